@@ -23,9 +23,15 @@ ECHO_PORT: Final = PROBE_PORTS[-1]
 METRICS_PORT_WORKER: Final = 9323
 METRICS_PORT_MANAGER: Final = 9324
 IPV6_CLIENT_ADDRESS: Final = ipaddress.IPv4Address("192.88.99.1")
-"""The source that tasks see for public IPv6 clients: the retired address of 6to4 relays, which is not private."""
+"""The source address that tasks see for public IPv6 clients.
+
+It is the retired address of 6to4 relays. It is not private, so a task does not mistake such a client for a node.
+"""
 IPV6_CLIENT_TOS: Final = 7 << 2
-"""The DSCP, from the pool for local use, that tells a task's node that the load balancer connects for such a client."""
+"""The DSCP mark that the load balancer sets on backend connections of public IPv6 clients.
+
+The task's node rewrites the source of marked packets to `IPV6_CLIENT_ADDRESS`. The value is reserved for local use.
+"""
 _PRIVATE_RANGES: Final = tuple(
     map(ipaddress.ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
 )

@@ -53,7 +53,7 @@ class Reason(enum.StrEnum):
     SIGNALLED = "signalled"
     PROGRAM_FAULT = "program_fault"  # a program of the node is missing or broken; also why a task has no node
 
-    # A version's verdict, which may also have the reason of a task
+    # Reasons for a version's verdict. A verdict may also use one of the task reasons above.
     EXITED_EARLY = "exited_early"
     KEEPS_FAILING = "keeps_failing"
     NOT_RESTARTED = "not_restarted"

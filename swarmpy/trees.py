@@ -20,7 +20,7 @@ Visit: TypeAlias = Callable[[int, os.DirEntry[str]], None]
 """Receives the descriptor of a directory, and one of its entries."""
 
 MAX_DEPTH: Final = 2048
-"""No path can name anything deeper. Each level holds two descriptors."""
+"""The maximum depth of a walk. No path that fits in PATH_MAX is deeper. Each level keeps two descriptors open."""
 _SORTED_NAMES: Final = 1000
 
 
@@ -39,7 +39,7 @@ def raise_error(_path: Path, error: OSError) -> None:
 
 
 def ignore_error(_path: Path, _error: OSError) -> None:
-    """Continue with the next entry."""
+    """An `OnError` handler that ignores the error, so that the walk continues with the next entry."""
 
 
 def is_empty_directory(directory: Path) -> bool:

@@ -33,7 +33,7 @@ class DockerSwarm:
 
 
 class DockerEngine:
-    """Requests to a Docker engine. They raise SwarmError if it cannot be reached, or responds with an error."""
+    """A client for a Docker engine. Requests raise SwarmError if the engine is unreachable or returns an error."""
 
     def __init__(self, session: aiohttp.ClientSession, host: str, prefix: str = "") -> None:
         self._session, self._host, self._prefix = session, host, prefix
@@ -104,13 +104,14 @@ async def read_swarm(host: str) -> DockerSwarm:
     async with connect(host) as engine:
         objects = {kind: await engine.get(kind) for kind in ("services", "networks", "configs", "secrets", "nodes")}
         listed = {network["Id"] for network in objects["networks"]}
-        for target in sorted(_attached_network_ids(objects["services"]) - listed):  # such as the swarm's ID for `host`
+        # Fetch the attached networks that the listing omits, such as `host` under its swarm-scoped ID.
+        for target in sorted(_attached_network_ids(objects["services"]) - listed):
             objects["networks"].append(await engine.get(f"networks/{target}?scope=swarm"))
     return DockerSwarm(**objects)
 
 
 def _negotiate_version(reported: Any, host: str) -> str:
-    """Return the API version that our parsers follow, or the nearest that the engine accepts."""
+    """Return the API version that our parsers are written for, or the nearest version that the engine accepts."""
     try:
         newest = min(API_VERSION, str(reported["ApiVersion"]), key=_version_numbers)
         return max(newest, str(reported.get("MinAPIVersion") or newest), key=_version_numbers)

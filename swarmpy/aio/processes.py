@@ -46,7 +46,7 @@ async def spawn(
 
     Args:
         reap_timeout_s: how long to wait for a killed process, which may be blocked on a hung disk.
-        is_node_process: it keeps this process's protection from the OOM killer. A build or a backup must not.
+        is_node_process: whether the child inherits this process's OOM protection. Builds and backups must not.
         options: passed to `asyncio.create_subprocess_exec`.
     """
     process = await asyncio.create_subprocess_exec(*command, **options)

@@ -136,7 +136,7 @@ class _ConcatenatedStreamDecompressor:
                 if len(data) < len(self._magic):
                     self._pending = data
                     return
-                # A zstd file has no padding, but may have frames of metadata with other magic bytes.
+                # zstd is exempt: its files have no padding, but may contain metadata frames with other magic bytes.
                 if not data.startswith(self._magic) and self._magic != ZSTD_MAGIC:
                     return  # trailing padding, which gzip ignores too
                 self._member = self._factory()

@@ -24,7 +24,7 @@ from swarmpy.units import human_bytes
 
 MAX_ENTRIES: Final = 10_000
 MAX_BYTES: Final = 50 * 1024 * 1024
-"""The limits on all archives of a task together. Nodes keep the files in memory."""
+"""The total size limit for all archives of one task. It is small because nodes keep the files in memory."""
 
 _BUCKET_BYTES: Final = 1024 * 1024
 _MAX_OVERHEAD_BYTES: Final = 4 * 1024 * 1024  # for paths and modes
@@ -52,7 +52,7 @@ def content_bytes(entries: Iterable[TreeEntry]) -> int:
 
 
 def pack_tree(entries: Sequence[TreeEntry], max_part_bytes: int) -> dict[str, bytes]:
-    """Return the parts of an archive in order, by names that stay the same when files are edited."""
+    """Pack entries into an archive, and return its parts in order. Part names stay the same when files are edited."""
     count = 1 << (content_bytes(entries) // _BUCKET_BYTES).bit_length()
     buckets: list[list[TreeEntry]] = [[] for _ in range(count)]
     for entry in sorted(entries, key=lambda one: one.path):
@@ -66,7 +66,7 @@ def pack_tree(entries: Sequence[TreeEntry], max_part_bytes: int) -> dict[str, by
 
 
 def unpack_tree(parts: Iterable[bytes], max_bytes: int = MAX_BYTES, max_entries: int = MAX_ENTRIES) -> list[TreeEntry]:
-    """Return the entries of an untrusted archive, parents first. Writing them in that order follows no link.
+    """Return the entries of an untrusted archive, parents first. Writing them in that order never follows a symlink.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if the archive is malformed or exceeds a limit.
@@ -101,7 +101,7 @@ def _decompress(parts: Iterable[bytes], max_bytes: int) -> Iterator[bytes]:
 
 
 def _check_structure(entries: Sequence[TreeEntry]) -> None:
-    """Check that the sorted entries form a tree: each has a path of its own, in a directory of the archive."""
+    """Check that the sorted entries form a tree: paths are unique, and each parent is a directory in the archive."""
     if not entries or entries[0].path or stat.S_ISLNK(entries[0].mode & 0xFFFF):
         raise _malformed_error("its root is neither a file nor a directory")
     kinds: dict[bytes, int] = {}
@@ -122,4 +122,4 @@ def _malformed_error(cause: str) -> SwarmError:
 
 
 def _too_large_error() -> SwarmError:
-    return invalid(f"a task can have at most {MAX_ENTRIES} such files, with {human_bytes(MAX_BYTES)}: mount fewer")
+    return invalid(f"a task can have at most {MAX_ENTRIES} uploaded files and {human_bytes(MAX_BYTES)}: mount fewer")

@@ -250,7 +250,10 @@ async def _needs_absolute_targets(buildah: Buildah) -> bool:
 
 
 async def _image_state(buildah: Buildah, name: str, spec: BuildSpec) -> StageState:
-    """Return the state in which a stage with this base starts; it is unknown unless buildah has that image."""
+    """Return the initial state of a stage based on the image `name`.
+
+    The state is unknown if buildah lacks the image.
+    """
     if name == SCRATCH:
         return StageState.of_image({})
     if name in spec.contexts and not spec.contexts[name].startswith(IMAGE_CONTEXT_PREFIX):

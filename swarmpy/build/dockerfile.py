@@ -67,7 +67,7 @@ def image_uses(
 def needed_stages(
     dockerfile: str, arguments: Mapping[str, str], target: str | None
 ) -> dict[int, list[DockerfileImageReference | int]]:
-    """Return the references of the stages that `target` needs, by their numbers. See `image_uses` for the arguments.
+    """Return the image references of each stage that `target` needs, by stage number. Arguments: see `image_uses`.
 
     The first reference is that of the stage's FROM. A reference to an earlier stage is replaced with its number.
     """

@@ -9,7 +9,8 @@ variables in its argument, so this module follows those through the stages:
 
 A value that cannot be known keeps a `$`. A step that depends on such a working directory is refused, not guessed.
 
-That buildah also gives a mount without a `type` that of the mount before it, so the default, `bind`, is spelled out.
+In buildah 1.28, a mount without a `type` inherits the type of the previous mount. So this module also adds the default,
+`type=bind`, explicitly.
 """
 
 from __future__ import annotations
@@ -78,10 +79,10 @@ def with_absolute_targets(dockerfile: str, arguments: Mapping[str, str], bases: 
         bases: for each stage that will be built, the state of its base image, or the number of the stage it extends.
 
     Raises:
-        SwarmError: NOT_SUPPORTED, with the edit, if one of their steps cannot be converted.
+        SwarmError: NOT_SUPPORTED if a step of those stages cannot be converted. The message suggests an edit.
     """
     lines = dockerfile.split("\n")
-    states = {-1: StageState(is_env_known=True)}  # that of the ARGs before the first stage
+    states = {-1: StageState(is_env_known=True)}  # stage -1 holds the ARGs before the first FROM
     for word, rest, numbers in parse_instructions(dockerfile):
         stage = len(states) - 2
         if word == "FROM":
@@ -99,7 +100,8 @@ def _after(
 ) -> StageState:
     """Return the state after an instruction."""
     words = split_quoted(rest)
-    has_literal_dollar = "\\$" in rest or ("$" in rest and "'" in rest)  # `split_quoted` has lost which ones
+    # `split_quoted` removes quotes and escapes, so afterwards a literal `$` looks like a variable.
+    has_literal_dollar = "\\$" in rest or ("$" in rest and "'" in rest)
 
     def value(text: str) -> str:
         return _UNKNOWN if has_literal_dollar else state.expand(text)
@@ -121,7 +123,7 @@ def _after(
 
 
 def _convert_step(rest: str, state: StageState, line: int) -> str:
-    """Return the arguments of a RUN. Only its leading flags are changed, never its command."""
+    """Return the arguments of a RUN with its `--mount` flags converted. The command itself is never changed."""
     flags = _FLAGS.match(rest)
     assert flags is not None
     return re.sub(r"--mount=\S+", lambda flag: _convert_mount(flag[0], state, line), flags[0]) + rest[flags.end() :]

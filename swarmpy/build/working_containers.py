@@ -38,6 +38,6 @@ async def _remove_marked(buildah: Buildah, mark: str) -> None:
             try:
                 description = await buildah.capture("inspect", "--type", "container", container)
             except SwarmError:
-                continue  # another build has just removed its own
+                continue  # another build has removed this container since the listing
             if mark in description:
                 await buildah.capture("rm", container)

@@ -1,4 +1,4 @@
-"""The question that a command asks before it gives up data or interrupts tasks, and the flag that answers it."""
+"""The confirmation prompt of commands that discard data or interrupt tasks, and the `--yes` flag that skips it."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ _HELP: Final = "Do not prompt for confirmation."
 
 yes_option: Final = click.option("-y", "--yes", is_flag=True, help=_HELP)
 force_option: Final = click.option("-y", "-f", "--yes", "--force", "force", is_flag=True, help=_HELP)
-"""`yes_option` for the commands in which it is also spelled `--force`, as in Docker's `prune`."""
+"""A variant of `yes_option` that also accepts `--force`, as Docker's `prune` commands do."""
 ignored_yes_option: Final = click.option("-y", "--yes", is_flag=True, hidden=True, expose_value=False)
-"""For the commands that interrupt tasks or cannot be undone but do not ask, so that a script can always pass it."""
+"""A hidden `--yes` that does nothing, for destructive commands without a prompt. Scripts can thus always pass it."""
 
 
 def format_effects(heading: str, effects: Iterable[str]) -> str:
@@ -23,7 +23,10 @@ def format_effects(heading: str, effects: Iterable[str]) -> str:
 
 
 def confirm(session: Session, warning: str, *, yes: bool = False) -> bool:
-    """Print a warning, and return whether to continue. Unless `yes` is set, standard input must confirm that."""
+    """Print a warning, ask for confirmation on standard input, and return whether to continue.
+
+    `yes` skips the prompt.
+    """
     if yes:
         session.echo(warning)
         return True

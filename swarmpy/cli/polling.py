@@ -58,7 +58,7 @@ class ProgressFollower:
 async def with_waits_printed(
     session: Session, client: Client, work: Coroutine[Any, Any, T], selects: Callable[[Operation], bool]
 ) -> T:
-    """Return the result of `work`, and meanwhile print what the selected operations wait for whenever that changes."""
+    """Run `work` and return its result. Meanwhile, print what blocks the selected operations whenever that changes."""
     from swarmpy.aio.cancellation import race
 
     async def read() -> Sequence[Operation]:
@@ -67,7 +67,7 @@ async def with_waits_printed(
         except SwarmError as error:
             if error.code is not Code.NOT_SUPPORTED:
                 raise
-            return ()  # a manager of an earlier release refuses an operation instead of letting it wait
+            return ()  # older managers have no waiting operations: they refuse an operation that is blocked
 
     async def print_waits() -> T:
         follower = ProgressFollower(session)
@@ -80,5 +80,5 @@ async def with_waits_printed(
 
 
 def continuing_note(subject: str, cancel: str = "operation cancel ID") -> str:
-    """Return what to print if the wait for an operation is interrupted. `cancel` has the arguments that cancel it."""
+    """Return what to print if the wait for an operation is interrupted. `cancel` is the command that cancels it."""
     return f"{subject} continues on the managers: see `swarmpy operation ls`, or cancel it with `swarmpy {cancel}`."

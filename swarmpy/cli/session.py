@@ -148,7 +148,7 @@ class Session:
 
     @property
     def command_prefix(self) -> str:
-        """The start of a suggested command, which must go to the same context as this one."""
+        """The prefix for commands that the output suggests, so that they use the same context as this command."""
         return f"{self.program_name} --context {self.context}" if self.context else self.program_name
 
     def remote_context(self) -> RemoteContext | UserPortContext | None:
@@ -200,11 +200,15 @@ class Session:
 
     @contextmanager
     def if_interrupted(self, note: str) -> Iterator[None]:
-        """Have the command end with `note` if Ctrl-C interrupts the block. It says what continues on the managers."""
+        """Print `note` at the command's end if Ctrl-C interrupts the block.
+
+        The note says what continues on the managers.
+        """
         self.ending.interruption_notes.append(note)
         try:
             yield
-        except SwarmError:  # the caller may handle it; an interruption ends the command, so its note stays
+        except SwarmError:
+            # The caller may handle this error and continue, so drop the note. After Ctrl-C, the note stays.
             self.ending.interruption_notes.remove(note)
             raise
         self.ending.interruption_notes.remove(note)
@@ -243,7 +247,7 @@ class Session:
         return self.connect_to(context) if isinstance(context, RemoteContext) else self.connect()
 
     def connect_to(self, context: RemoteContext) -> Client:
-        """Return a client for an SSH context, over the login that this session keeps for the context's name."""
+        """Return a client for an SSH context, reusing this session's SSH connection for that context name."""
         from swarmpy.client import Client
         from swarmpy.client.remote import ContextConnection, RemoteSockets
 

@@ -1,8 +1,8 @@
 """The choice of the node's addresses, at start-up and whenever the machine's addresses change.
 
-An address stands for its network. `node.json` records the interface of each, and a lost address is replaced by another
-one of that interface. So a new DHCP lease is followed, while a private network or a VPN that is down is waited for:
-cluster traffic never moves from a private address to a public one unless the user says so.
+`node.json` records the interface of each address, and a lost address is replaced only by another address of that
+interface. So the node follows a new DHCP lease, but waits for a private network or a VPN that is down. Cluster traffic
+never moves from a private address to a public one unless the user asks for it.
 """
 
 from __future__ import annotations
@@ -54,7 +54,8 @@ def address_fields(old: Mapping[str, object], settings: Settings, addr: str, dat
         "data_addr": data_addr,
         "data_addr_option": settings.data_addr,
         "data_addr_interface": interfaces.get(data_addr, ""),
-        # The default route may come up later than the address.
+        # "found" means that this is the default route's address. Keep an earlier True, because the default route may
+        # come up later than the address.
         "found": addr == primary_address() or (addr == old.get("addr") and old.get("found") is True),
     }
 
@@ -73,12 +74,14 @@ def find_replacement(lost: str, interface: str, interfaces: Mapping[str, str], d
         interfaces: the interface of each of the machine's addresses.
         default: the source address of the default route.
     """
-    from swarmpy.addresses import is_private_address  # only now: it costs this process a megabyte
+    # Imported late, because the module adds a megabyte to this process.
+    from swarmpy.addresses import is_private_address
 
     def is_suitable(address: str) -> bool:
         if is_private_address(lost):
             return is_private_address(address)
-        # Clouds add private addresses to a public interface for their own purposes.
+        # Replace a public address with a private one only if the default route uses it. Clouds add private addresses to
+        # a public interface for their own purposes.
         return address == default or not is_private_address(address)
 
     family = address_family(lost)
@@ -99,7 +102,7 @@ def _choose(old: Mapping[str, object], key: str, option: str) -> str:
         return check_address(flag, previous)
     interface, interfaces, default = str(old.get(f"{key}_interface", "")), _interfaces(), default_source(family)
     if key == "addr" and old.get("found") is True and not _has_interface(interface):
-        interface = interfaces.get(default, "")  # other hardware names its interfaces differently
+        interface = interfaces.get(default, "")  # after a move to other hardware, the interfaces have other names
     if replacement := find_replacement(previous, interface, interfaces, default):
         return replacement
     others = ", ".join(f"{address} ({name})" for address, name in list(interfaces.items())[:8]) or "none"

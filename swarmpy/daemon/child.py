@@ -166,7 +166,7 @@ class ChildProcess:
         return True
 
     def _is_own_command(self, recorded: list[str]) -> bool:
-        """Return whether a recorded command line, which has the program's path, is the current one."""
+        """Return whether a recorded command line equals the current one, which may omit the program's directory."""
         return bool(recorded) and self._argv in (recorded, [os.path.basename(recorded[0]), *recorded[1:]])
 
     def report(self) -> dict[str, object]:

@@ -2,8 +2,8 @@
 
 A private containerd is preferred to the system one: we control its version, plugins and restarts, Docker or Kubernetes
 cannot reconfigure or stop it, and several nodes can share a machine. The system containerd is used if it is configured
-explicitly or if a private one cannot be started. A node that has had a private one keeps it even if its programs are
-missing, since that one has the node's containers and images.
+explicitly or if a private one cannot be started. A node that has used a private containerd never switches, even if the
+binaries are missing, because that instance holds the node's containers and images.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.

@@ -1,7 +1,7 @@
-"""The node's provisions for a full disk: `run/` in memory, and a reserve of blocks and inodes.
+"""Two safeguards against a full disk: `run/` on a tmpfs, and a reserve of disk blocks and inodes.
 
-A task that keeps writing takes any freed block or inode at once. So whatever a process needs in order to restart beside
-such a task, such as its socket, is not on the disk at all, and the reserve is released only when a task has stopped.
+A task that keeps writing takes any freed block or inode at once. So the files that a process needs in order to restart,
+such as its socket, are kept in memory, and the reserve is released only when a task has stopped.
 """
 
 # pathlib would cost this process memory that it needs for nothing else.
@@ -24,7 +24,10 @@ _RUN_SOURCE = "swarmpy-run"
 
 
 class DiskReserve:
-    """Preallocated files in the state directory. A node without their directory keeps none. All methods block."""
+    """Preallocated files that can be deleted to free disk space. All methods block.
+
+    The reserve is disabled if its directory in the state directory does not exist.
+    """
 
     def __init__(self, state_dir: str) -> None:
         self._state_dir, self._directory = state_dir, os.path.join(state_dir, RESERVE_DIRECTORY)
@@ -43,7 +46,10 @@ class DiskReserve:
                     os.posix_fallocate(file.fileno(), 0, RESERVE_BYTES // RESERVE_FILES)
 
     def release(self, share: float) -> None:
-        """If the disk is full, delete a share of the remaining files. Some are thus left for the next attempt."""
+        """If the disk is full, delete the fraction `share` of the reserve's files.
+
+        The rest stay for a later attempt.
+        """
         if os.path.isdir(self._directory) and self.is_disk_full():
             names = sorted(os.listdir(self._directory), reverse=True)
             for name in names[: int(len(names) * share)]:
@@ -54,13 +60,13 @@ class DiskReserve:
         return os.path.join(self._directory, f"{number:04}")
 
     def _has_free(self, size_bytes: int, inodes: int) -> bool:
-        disk = os.statvfs(self._state_dir)  # a total of 0 means that there is no limit
+        disk = os.statvfs(self._state_dir)  # a block or inode total of 0 means that there is no limit
         has_blocks = not disk.f_blocks or disk.f_bavail * disk.f_frsize >= size_bytes
         return has_blocks and (not disk.f_files or disk.f_favail >= inodes)
 
 
 def prepare(state_dir: str) -> None:
-    """Set up both provisions before the supervisor starts. Needs root. A node also runs without them."""
+    """Mount `run/` and create the disk reserve before the supervisor starts. Needs root. Failures are not fatal."""
     try:
         with contextlib.closing(open_state(state_dir)) as state:
             _prepare(state)
@@ -77,9 +83,10 @@ def _prepare(state: StateDirectory) -> None:
     run = state.run("")
     if state.node.get("boot_id") != proc.boot_id():
         state.clear_run_directory()
-    if not os.listdir(run):  # so no task is running, and a mount hides nothing
+    if not os.listdir(run):  # an empty run/ means that no task is running, and that a mount hides no files
         DiskReserve(state.path).release(1 / 2)
-        # Unless the mount propagates, as it does under systemd, a client outside our namespace would find no sockets.
+        # Mount the tmpfs only if mounts propagate, as they do under systemd. Otherwise, a client outside our mount
+        # namespace would find no sockets.
         if propagation == {"shared"} and not os.path.ismount(run):
             _mount_tmpfs(run)
     os.makedirs(os.path.join(state.path, RESERVE_DIRECTORY), mode=0o700, exist_ok=True)
@@ -111,7 +118,7 @@ def _describe_mount(path: str) -> tuple[str, str, set[str]]:
 
 
 def _mount_tmpfs(directory: str) -> None:
-    import ctypes  # not at the top: the supervisor imports this module too
+    import ctypes  # imported late, because the supervisor imports this module too and must stay small
 
     arguments = (_RUN_SOURCE.encode(), os.fsencode(directory), b"tmpfs", ctypes.c_ulong(0), b"mode=750")
     if ctypes.CDLL(None, use_errno=True).mount(*arguments) != 0:

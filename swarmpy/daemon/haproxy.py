@@ -10,10 +10,10 @@ import os
 CONFIG = "edge/haproxy.cfg"
 """The configuration file in `run/`."""
 SOCKET = "edge/api.sock"
-"""The socket of its runtime API in `run/`."""
+"""The socket of HAProxy's runtime API, relative to `run/`."""
 PROXY_PROTOCOL_CONFIG = "proxy/haproxy.cfg"
 PROXY_PROTOCOL_SOCKET = "proxy/api.sock"
-"""The same for a second HAProxy, which serves the ports with the PROXY protocol."""
+"""The runtime API socket of the second HAProxy, which serves the ports that use the PROXY protocol."""
 OUTPUT = "haproxy.output"
 NOISE_MARKERS = (
     *(b"[NOTICE] ", b" : Server ", b"has no server available", b"no SSL certificate specified"),

@@ -1,7 +1,8 @@
-"""The exception that keeps needrestart, which Ubuntu runs after automatic updates, from restarting swarmpyd.
+"""A needrestart override that keeps Ubuntu from restarting swarmpyd after automatic updates.
 
-It would restart all nodes on the same morning, which locks autolocked managers and interrupts backups. It would also do
-so after every later update, because the processes that outlive swarmpyd keep their old libraries.
+Without the override, needrestart would restart all nodes on the same morning, which locks autolocked managers and
+interrupts backups. It would do so again after every later update, because the processes that outlive swarmpyd keep
+their old libraries.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ def is_system_service(cgroups: str) -> bool:
 
 
 def install_exception(cgroups: str, path: Path = EXCEPTION_FILE) -> None:
-    """Write the exception if this process is the system's swarmpyd.service, even if needrestart is not installed yet.
+    """Write the needrestart override if this process is swarmpyd.service, even if needrestart is not installed yet.
 
     Args:
         cgroups: the contents of /proc/self/cgroup.

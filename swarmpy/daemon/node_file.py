@@ -37,7 +37,7 @@
     gpu = 2                                      # or by name: ["GPU-1a", "GPU-2b"]
 
     [memory]
-    reserve = "256m"                             # a task that grows into it is evicted; "0" turns evictions off
+    reserve = "256m"                             # evict tasks to keep this much free; "0" turns evictions off
 
     [metrics]
     address = "10.0.0.5"                         # where /metrics is served; default: loopback

@@ -21,7 +21,8 @@ WORKER = "worker"
 MANAGER = "manager"
 API = "engineapi"  # serves the Docker Engine API; started on demand
 HAPROXY = "haproxy"  # serves routes; started on request of the worker
-PROXY_PROTOCOL_HAPROXY = "haproxy-proxy-protocol"  # serves routes to load balancers; likewise
+# Serves routes on the ports that use the PROXY protocol; started on request of the worker.
+PROXY_PROTOCOL_HAPROXY = "haproxy-proxy-protocol"
 WIREGUARD = "wireguard-go"  # serves the mesh if the kernel cannot; started on request of the worker
 PROCESSES = (TASKHOST, CONTAINERD, DATAPLANE, WORKER, MANAGER, API)  # in the order in which they start
 CONTAINER_SHUTDOWN = "containerend"  # runs once, when the node shuts down with its tasks

@@ -21,7 +21,10 @@ VERSION = 1
 MAX_SOCKET_PATH_BYTES = 107
 RECORD_BYTES = 4096
 TASKS_STOPPED = "tasks-stopped"
-"""The marker in `run/` of a shutdown with all tasks. The worker restarts none of them, and removes it."""
+"""A file in `run/` that records that the node was shut down together with its tasks.
+
+When the worker finds the file, it restarts none of those tasks, and removes the file.
+"""
 _LONGEST_SOCKET_NAME = "run/supervisor.sock"
 _LOCK_TIMEOUT_S = 10.0
 _LOCK_POLL_INTERVAL_S = 0.01

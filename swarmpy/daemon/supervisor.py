@@ -100,7 +100,8 @@ def supervise(settings: Settings) -> int:
     if handover:
         handover.hold()
     if supervisor.successor:
-        oom_score.drop_protection(os.getpid())  # release 0.5.0 would pass it on to tasks
+        # The successor may be release 0.5.0, which would pass the OOM protection on to tasks.
+        oom_score.drop_protection(os.getpid())
         try:
             os.execv(supervisor.successor, [supervisor.successor, *json.loads(settings.arguments)])
         except OSError as error:
@@ -233,7 +234,8 @@ class Supervisor:
         self._sync_wireguard()
         self._api.watch()
         for child in (*self._children.values(), *self._haproxies, self._wireguard):
-            if child.alive and child.name != TASKHOST:  # one of release 0.5.0 would pass the protection on to tasks
+            # Skip the task host: if it is from release 0.5.0, it would pass the OOM protection on to tasks.
+            if child.alive and child.name != TASKHOST:
                 oom_score.protect(child.pid)
 
     def _sync_haproxy(self) -> None:

@@ -22,7 +22,7 @@ from swarmpy.model.pattern import parse_pattern
 
 BACKLOG_LINES: Final = 2000
 EARLIER_LINES: Final = 500
-"""How many lines precede the moment that a page is about."""
+"""How many earlier lines a page shows when it is opened at a given time (`at`)."""
 MAX_LINE_BYTES: Final = 16 * 1024
 MAX_LINES_PER_S: Final = 2000
 """Faster new output would make the page unresponsive, so the stream falls behind instead."""
@@ -110,7 +110,7 @@ def format_lines(lines: Iterable[LogLine], grep: str) -> list[dict[str, Any]]:
 
 
 def _message(batch: LogBatch, request: LogRequest) -> dict[str, Any]:
-    """Return a batch for the page. Each result of a search links to the lines of its task around it."""
+    """Format a batch of log lines for the page. Each search result links to the surrounding lines of its task's log."""
     lines = format_lines(batch.lines, request.highlight)
     if request.grep or request.stderr_only:
         for shown, line in zip(lines, batch.lines, strict=True):
@@ -121,7 +121,10 @@ def _message(batch: LogBatch, request: LogRequest) -> dict[str, Any]:
 
 
 async def _messages(state: ClusterState, request: LogRequest) -> AsyncGenerator[dict[str, Any]]:
-    """Yield the last lines, or those around `at`. Continue with new ones, unless the range or the page ends first."""
+    """Yield the last log lines, or the lines around `at`.
+
+    New lines follow, unless the request has an end time or the lines after `at` have filled the page.
+    """
     since, until, at = request.period(state.clock.now())
     earlier_lines = stored_lines = 0
     if at:
@@ -150,7 +153,7 @@ async def _messages(state: ClusterState, request: LogRequest) -> AsyncGenerator[
 async def stream_logs(
     state: ClusterState, request: LogRequest, send: Callable[[dict[str, Any]], Awaitable[None]]
 ) -> None:
-    """Send a page its lines. They are replaced after a retry, and when a removed service or stack is created again."""
+    """Stream log lines to a page. They are replaced after a retry, or when a removed service or stack is re-created."""
     await send({"logs": {"clear": True}})
     is_retry = False
     while True:

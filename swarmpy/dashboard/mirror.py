@@ -43,7 +43,7 @@ class ClusterMirror:
         """Apply changes. Older versions are ignored, because a watch replays what happened during the listing."""
         for change in changes:
             row = change.object
-            if isinstance(row, Service) and is_helper(row.name):  # listings leave them out too
+            if isinstance(row, Service) and is_helper(row.name):  # hide helper services, as listings do
                 continue
             table = self._tables[type(row)]
             before = table.get(row.id)

@@ -139,7 +139,8 @@ def environment_flags(spec: ServiceSpec, form: Mapping[str, str]) -> Iterator[Fl
 def _parse_environment(text: str, current: Iterable[str]) -> dict[str, str]:
     """Return the entries of a `.env` text by name. As in Compose, the last line for a name wins.
 
-    An unedited line stands for its `current` entry, which may be a bare name, or a name that the syntax lacks.
+    A line that the user has not edited keeps its entry from `current` without being parsed. Such an entry may be a name
+    without a value, or have a name that the `.env` syntax does not allow.
     """
     unedited = {_environment_line(entry): entry for entry in current}
     entries: dict[str, str] = {}

@@ -107,7 +107,7 @@ def update_controls(service: Service) -> list[str]:
 
 
 def version_badge(entry: HistoryEntry) -> Badge:
-    if entry.number == 1 and entry.outcome is VersionOutcome.COMPLETED:  # it had no rollout to complete
+    if entry.number == 1 and entry.outcome is VersionOutcome.COMPLETED:  # a first version has no rollout
         return Badge(BadgeColor.IDLE, "Created")
     return Badge(_OUTCOME_COLORS[entry.outcome], enum_name(entry.outcome).replace("-", " ").capitalize())
 
@@ -149,7 +149,7 @@ def _failure_badge(tasks: Collection[Task], now: float) -> Badge | None:
 
 
 def task_waits(mirror: ClusterMirror, service: Service, now: float) -> dict[str, str]:
-    """Return why each task that waits for a node that is down does so, by task id."""
+    """Return a description of the wait for each task that is waiting for a down node, by task id."""
     waits = find_waits(service, mirror.tasks_of(service.id), mirror.nodes.get, now)
     return {wait.task.id: wait.description for wait in waits}
 

@@ -17,7 +17,7 @@ _zone: ContextVar[tzinfo | None] = ContextVar("zone", default=None)
 
 
 def parse_zone(cookie: str) -> tzinfo | None:
-    """Return the zone of a cookie such as `Europe/Berlin:60`, or its present offset if this machine lacks the zone."""
+    """Return the time zone in a cookie such as `Europe/Berlin:60`. For an unknown zone, use the offset in minutes."""
     if (match := _VALUE.fullmatch(cookie)) is None:
         return None
     try:
@@ -36,5 +36,5 @@ async def use_browser_zone(request: web.Request, handler: Handler) -> web.Stream
 
 
 def in_browser_zone(at: float) -> datetime:
-    """Return a Unix time in the browser's zone or, before the browser has named it, in this machine's."""
+    """Convert a Unix time to the browser's time zone, or to this machine's if the browser has not sent its zone yet."""
     return datetime.fromtimestamp(at, UTC).astimezone(_zone.get())

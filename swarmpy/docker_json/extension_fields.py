@@ -71,8 +71,8 @@ def mark_explicit_configs(requested: ServiceSpec, body: JsonObject) -> ServiceSp
 def mark_omitted_settings(requested: ServiceSpec, body: JsonObject, service: Service | None = None) -> ServiceSpec:
     """Record which update settings a client leaves to the swarm, in a new service or an update of `service`.
 
-    Docker's clients send back what they were shown. So a default that is echoed stays a default, and a config that
-    `without_defaults` has hidden stays as it was.
+    Docker's clients send back the whole spec that they have read. So a default value that comes back unchanged still
+    counts as omitted, and an update or rollback config that `without_defaults` has hidden stays as it was.
     """
     was_omitted = omitted_paths(service.spec) if service else ()
     omitted = {}
@@ -93,9 +93,9 @@ def mark_omitted_settings(requested: ServiceSpec, body: JsonObject, service: Ser
 
 
 def _is_echo(path: str, requested: ServiceSpec, service: Service) -> bool:
-    """Return whether a client has sent the default that it was shown.
+    """Return whether the client has only sent back the default value that it read from the service.
 
-    Docker's value is explicit after all if the same update would change the default, such as by publishing a port.
+    The value counts as explicit if the same update changes the default, for example by publishing a port.
     """
     value = attrgetter(path)
     updated = replace(service, spec=replace(requested, omitted=service.spec.omitted))

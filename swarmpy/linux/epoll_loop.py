@@ -94,7 +94,8 @@ class Loop:
             signal.set_wakeup_fd(self._wakeup_write, warn_on_full_buffer=False)
         self._signals[signum] = call
         signal.signal(signum, _noop_signal_handler)
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signum})  # a mask is inherited from whatever started this process
+        # The parent process may have blocked the signal, and signal masks are inherited.
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, {signum})
 
     def _dispatch_signals(self, _events: int) -> None:
         numbers = b""

@@ -49,7 +49,7 @@ def _read_addresses(*, only_lasting: bool) -> dict[str, str]:
                 is_wanted = is_lasting if only_lasting else scope != _RT_SCOPE_LINK
                 if is_wanted and family in (socket.AF_INET, socket.AF_INET6) and index in names:
                     attributes = dict(_split(body[_ADDRESS.size :], _ATTRIBUTE))
-                    # On a point-to-point link, IFA_ADDRESS is the peer's.
+                    # Prefer IFA_LOCAL, because on a point-to-point link IFA_ADDRESS is the peer's address.
                     packed = attributes.get(_IFA_LOCAL) or attributes[_IFA_ADDRESS]
                     found[socket.inet_ntop(family, packed)] = names[index]
 

@@ -10,16 +10,19 @@ import contextlib
 from swarmpy.linux import proc
 
 PROTECTED = -500
-"""A discount of half the machine's memory. With -1000, a leak in the node itself would kill every task instead."""
+"""The `oom_score_adj` of node processes: the kernel subtracts half the machine's memory from their usage.
+
+With -1000 they could never be killed, so a memory leak in the node itself would kill every task instead.
+"""
 
 
 def read(pid: int) -> int:
-    """Return a process's adjustment; 0 if it has exited, or if the system is not Linux."""
+    """Return a process's `oom_score_adj`; 0 if it has exited, or if the system is not Linux."""
     return int(proc.read(pid, "oom_score_adj") or 0)
 
 
 def protect(pid: int) -> bool:
-    """Lower a process's adjustment, and return whether that is permitted. It needs CAP_SYS_RESOURCE."""
+    """Lower a process's `oom_score_adj`, and return whether that succeeded. It needs CAP_SYS_RESOURCE."""
     try:
         if read(pid) > PROTECTED:
             _write(pid, PROTECTED)
@@ -29,7 +32,7 @@ def protect(pid: int) -> bool:
 
 
 def drop_protection(pid: int) -> None:
-    """Reset a negative adjustment, unless the process has exited or, like sudo, become another user's."""
+    """Reset a negative `oom_score_adj` to 0, unless the process has exited or, like sudo, has changed its user."""
     if read(pid) < 0:
         with contextlib.suppress(FileNotFoundError, ProcessLookupError, PermissionError):
             _write(pid, 0)

@@ -1,7 +1,7 @@
-"""The fate of a task whose node is down. Every component that replaces, waits for or reports such a task asks here.
+"""Decides what happens to a task whose node is down, for every component that replaces, awaits or reports such tasks.
 
 The managers cannot tell a machine that is off from one that is cut off and still runs its tasks. A replacement may
-therefore be a second copy, and each task waits for as long as a second copy would cost more than the outage:
+therefore be a second copy. The more harm a second copy can do, the longer the swarm waits before replacing the task:
 
     the task                                         waits                           fate while it waits
     belongs to a service with `at_most_one`          until its node is known off     AWAITS_CONFIRMATION
@@ -78,7 +78,10 @@ UNAFFECTED: Final = Ruling(TaskFate.UNAFFECTED)
 
 
 def node_absence(node: Node) -> NodeAbsence | None:
-    """Return what is known about a node that is down; None for any other. Levels below 11 store no cause."""
+    """Return the absence record of a node that is down; None for other nodes.
+
+    Feature levels below 11 store no cause.
+    """
     if node.state is not NodeState.DOWN:
         return None
     return node.absence or NodeAbsence(since=node.updated_at)
@@ -110,7 +113,7 @@ def rule_on_task(
         spec: the spec of the task's service.
         node: the task's node; None if that was removed.
         now: the Unix time.
-        is_needed: the service cannot do without this replica: it has no reachable one, or those are failing requests.
+        is_needed: the service needs this replica: its other replicas are all unreachable, or are failing requests.
     """
     if not task.node_id:
         return UNAFFECTED
@@ -132,12 +135,12 @@ def rule_on_task(
 
 
 def _may_run(task: Task, node: Node) -> bool:
-    """Return whether a task may be running. It may have started without a report, unless it is being held."""
+    """Return whether a task may be running. Unless it is held at READY, it may have started without reporting that."""
     return task.occupies_node and task.desired_state is not TaskState.READY and may_run_tasks(node)
 
 
 def _wait(fate: TaskFate, absence: NodeAbsence, duration_s: float, now: float) -> Ruling:
-    """Return `fate` until the node has been down for `duration_s`. A clock that was set back at most doubles that."""
+    """Return `fate` until the node has been down for `duration_s`. Setting the clock back at most doubles the wait."""
     if abs(now - absence.since) < duration_s:
         return Ruling(fate, absence.since + duration_s)
     return Ruling(TaskFate.REPLACEABLE)

@@ -8,7 +8,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.service import RegistryAuth
 
 TRANSFER_ID: Final = "compose"
-"""The transfer that the copies of Docker's data are labeled with."""
+"""The transfer id with which copies of Docker's data are labeled."""
 MAX_VOLUMES: Final = 50
 MAX_REPLICA_VOLUMES: Final = 100
 """The maximum number of volume claims of an adoption, which are stored in one transaction."""
@@ -18,7 +18,7 @@ GIVEN_UP_MESSAGE: Final = "the adoption made no progress for minutes, so the man
 
 
 class SurveyQuery(Model, frozen=True):
-    """What a deploy is about to use for the first time.
+    """A query to the nodes for existing Docker data in the paths and volumes that a deploy will use for the first time.
 
     Attributes:
         projects: the names that the stack may have had under Compose.
@@ -33,14 +33,14 @@ class SurveyQuery(Model, frozen=True):
 
 
 class DockerObject(Model, frozen=True):
-    """A container or volume by its name, or else its id, with its Compose project if that is known."""
+    """A Docker container or volume: its name (or its id if it has no name), and its Compose project if known."""
 
     name: str
     project: str = ""
 
 
 class ProjectSummary(Model, frozen=True):
-    """A Compose project on a node. `anonymous` has, by service, the paths of its anonymous volumes that have files."""
+    """A Compose project on a node. `anonymous` maps each service to the paths of its non-empty anonymous volumes."""
 
     is_running: bool = False
     anonymous: dict[str, tuple[str, ...]] = {}
@@ -51,7 +51,7 @@ class NodeSurvey(Model, frozen=True):
 
     Attributes:
         writers: by path, the containers that write to it.
-        docker_volumes: by the name of a stack's volume, Docker's counterpart, if that has files.
+        docker_volumes: maps a stack's volume to the corresponding Docker volume, if that volume has files.
         volumes, copies: the queried volumes that the node has itself. `copies` has those that an adoption made.
         has_docker: Docker has responded, so `projects` is complete. Release 0.6.0 does not set it.
         busy: the projects that the node is inspecting, taking over or handing back.
@@ -67,7 +67,7 @@ class NodeSurvey(Model, frozen=True):
 
 
 class Survey(Model, frozen=True):
-    """The nodes' responses and errors, by node id. `claimed` has the volumes that replicas are known to have data in.
+    """The nodes' responses and errors, by node id. `claimed` lists the volumes known to hold the data of replicas.
 
     Nodes that are down, or whose release has no survey, are omitted.
     """
@@ -78,11 +78,14 @@ class Survey(Model, frozen=True):
 
     @property
     def in_use(self) -> frozenset[str]:
-        """The volumes that the swarm has, apart from the leftovers of an adoption that no task could have used."""
+        """The volumes that exist in the swarm, except for copies left by an adoption that no task can have used."""
         return self.claimed.union(*(node.volumes for node in self.nodes.values()))
 
     def runs(self, adoption: "Adoption") -> bool:
-        """Return whether an adoption's project is running. Another node may have one of the same name."""
+        """Return whether the Compose project runs on the adoption's node.
+
+        Same-named projects on other nodes do not count.
+        """
         projects = self.nodes.get(adoption.node_id, NodeSurvey()).projects
         return projects.get(adoption.project, ProjectSummary()).is_running
 
@@ -110,7 +113,10 @@ class ComposeMount(Model, frozen=True):
 
 
 class ComposeContainer(Model, frozen=True):
-    """A container of Docker. `image` is the name that it was given, and `own_data` its databases outside any mount."""
+    """A Docker container.
+
+    `image` is the image name that it was created with. `own_data` lists its databases that are outside any mount.
+    """
 
     id: str
     name: str
@@ -130,9 +136,9 @@ class ComposeContainer(Model, frozen=True):
 
 
 class DockerVolume(Model, frozen=True):
-    """A volume of Docker. It `is_plain` if it has neither a plugin nor mount options, so that `path` has its data.
+    """A Docker volume. `is_plain` means that it has no plugin and no mount options, so its data is at `path`.
 
-    `device` is the node's directory that its options bind, if any.
+    `device` is the host directory that the volume's options bind-mount, if any.
     """
 
     path: str
@@ -143,7 +149,7 @@ class DockerVolume(Model, frozen=True):
 
 
 class DockerImage(Model, frozen=True):
-    """An image of Docker, with the digests under which registries have served it.
+    """A Docker image, with the digests under which registries have served it.
 
     `id` is empty if Docker has deleted the image's record, although a container still runs it.
     """
@@ -217,7 +223,10 @@ class ComposeProject(Model, frozen=True):
 
 
 class OldContainer(Model, frozen=True):
-    """A container as it was before the adoption. A higher `rank` means more dependencies, and an earlier stop."""
+    """A container as it was before the adoption.
+
+    A higher `rank` means more dependencies; such containers stop first.
+    """
 
     id: str
     name: str
@@ -231,8 +240,8 @@ class OldContainer(Model, frozen=True):
 class AdoptedPath(Model, frozen=True):
     """A bind mount's source or a volume's `device` that has become a volume, or the `subpath` of one.
 
-    `key` is its path from the stack file if it is in the project, and `node_path` where Docker had it. A path
-    without `is_copied` is inside a copied directory.
+    `key` is the path relative to the stack file, if it is inside the project. `node_path` is the host path that Docker
+    used. If `is_copied` is false, the path is inside another directory that is copied.
     """
 
     key: str
@@ -243,9 +252,10 @@ class AdoptedPath(Model, frozen=True):
 
 
 class AdoptedImage(Model, frozen=True):
-    """The `image` that a service ran under Compose, where the file has `named`.
+    """The image of an adopted service: `named` is the name in the Compose file, and `image` is what actually ran.
 
-    `tag_digest` is where that tag pointed during the adoption, if a registry knew. `database` is its `database_base`.
+    `tag_digest` is the digest of the `named` tag during the adoption, if a registry knew it. `database` is the image's
+    `database_base`.
     """
 
     named: str
@@ -320,7 +330,7 @@ class AdoptionAttempt(Model, frozen=True):
 
 
 class DataCopy(Model, frozen=True):
-    """A volume to create from the path `source` of the node or, with `container_id`, of that container."""
+    """A volume to create as a copy of `source`: a path on the node or, with `container_id`, in that container."""
 
     volume: str
     source: str
@@ -334,7 +344,7 @@ class Takeover(Model, frozen=True):
 
 
 class TakeoverProgress(Model, frozen=True):
-    """The step that a node has started. Only the last message has `copied_at`."""
+    """A progress message of an adoption, with the step that the node has started. Only the last one has `copied_at`."""
 
     step: str = ""
     copied_at: float = 0.0

@@ -11,7 +11,10 @@ from swarmpy.model.base import Model
 from swarmpy.units import human_bytes
 
 TRIAL_PARTS: Final = 13
-"""A weekly trial restore downloads one of this many parts of a repository, which makes a third of it in a month."""
+"""The number of parts into which a repository is divided for trial restores.
+
+Each weekly trial downloads one part, which adds up to a third of the repository per month.
+"""
 _MAX_CLOCK_LEAD_S: Final = 86400.0
 
 
@@ -69,7 +72,9 @@ def select_point(
 
 
 def saved_together(chosen: Sequence[BackupPoint], points: Sequence[Sequence[BackupPoint]]) -> Sequence[BackupPoint]:
-    """Return for each volume its backup from the run of one of the `chosen` ones; its own if no run has them all.
+    """Return a consistent set of backups, one per volume, all from the same run as one of the `chosen` backups.
+
+    If no such run has saved all related volumes, a volume keeps its chosen backup.
 
     A run that was interrupted may have saved only some volumes, which do not match the last backups of the others.
     Volumes that have never been saved together, such as those of two services, do not affect each other.
@@ -106,7 +111,7 @@ class RestoredBackup(Model, frozen=True):
 
     Attributes:
         volume: the volume that was backed up, which may have another name.
-        labels: those of the new volume.
+        labels: the labels to give the new volume.
         service_id: for a dump, the service whose image and restore command load it. A `RestorePoint` always has it.
     """
 
@@ -166,7 +171,7 @@ class WorkStatus(Model, frozen=True):
 
     @property
     def is_canceled(self) -> bool:
-        """Whether the present run, or the one that is due, is to end without a result."""
+        """Whether the current run, or the run that is due next, has been canceled."""
         return self.canceled > self.served
 
     @property
@@ -243,7 +248,7 @@ class BackupStatus(Model, frozen=True):
 
     @property
     def shrinkage(self) -> str:
-        """How much smaller the latest backup is, if it is suddenly empty or tiny."""
+        """A warning with both sizes if the latest backup is suddenly empty or tiny; otherwise an empty string."""
         if self.latest is None or not self.latest.shrunk_from_bytes:
             return ""
         sizes = f"from {human_bytes(self.latest.shrunk_from_bytes)} to {human_bytes(self.latest.size_bytes)}"
@@ -251,7 +256,7 @@ class BackupStatus(Model, frozen=True):
 
     @property
     def is_barred(self) -> bool:
-        """Whether the volume's name has the backups of another stack, which keeps the status with that id."""
+        """Whether another stack owns the backups under this volume's name. That stack's status keeps the regular id."""
         return self.id == barred_status_id(self.volume, self.stack)
 
     def work(self, kind: BackupWork) -> WorkStatus:

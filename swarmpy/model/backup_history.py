@@ -1,7 +1,7 @@
 """The history of a repository: who has owned it, and which of its backups are not to be trusted by default.
 
 The repository of the swarm's state records the swarm that owns the whole target, and that of a volume records its
-stack. Records are only ever added, so an append-only target can change hands too.
+stack. Records are only ever added, so the owner of an append-only target can change too.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -15,11 +15,11 @@ from swarmpy.model.base import Model
 _SHRUNK_RATIO: Final = 0.1
 _RECOVERED_RATIO: Final = 0.5
 _MIN_COMPARED_BYTES: Final = 4096
-"""A smaller volume counts as shrunk only once it is empty."""
+"""A volume below this size counts as shrunk only when it becomes empty."""
 
 
 class OwnerRecord(Model, frozen=True):
-    """A record in a repository. The one with the highest `number` is in force, whatever the clocks said.
+    """An ownership record in a backup repository. The highest `number` is the current one, regardless of timestamps.
 
     Attributes:
         owner: the `identity` of a swarm, or the name of a stack.
@@ -70,7 +70,9 @@ def _is_smaller(point: BackupPoint, good: BackupPoint, ratio: float) -> bool:
 def without_other_swarms(
     points: Iterable[BackupPoint], records: Sequence[OwnerRecord], reader: str
 ) -> list[BackupPoint]:
-    """Leave out the backups of a swarm that took the target from an owner which is the reader, or which took it back.
+    """Filter out the backups of temporary owners: swarms that held the target between two periods of another owner.
+
+    `reader`, the swarm that reads the backups, counts as the latest owner, and its own backups are always kept.
 
     If the owners were production, staging, production and then a recovered production, those of staging are left out.
     """

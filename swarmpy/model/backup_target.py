@@ -43,7 +43,10 @@ class TargetCredentials(Model, frozen=True):
     ssh_host_keys: tuple[str, ...] = ()
 
     def updated_with(self, new: "TargetCredentials", unset: Collection[str] = ()) -> "TargetCredentials":
-        """Return these credentials with the fields that `new` sets, and without the other ones in `unset`."""
+        """Return a copy with the fields that `new` sets.
+
+        Fields named in `unset` are cleared, unless `new` sets them.
+        """
         if unknown := set(unset) - set(self.__struct_fields__):
             raise invalid(f"unknown credential {min(unknown)!r}: use one of {', '.join(self.__struct_fields__)}")
         return replace(self, **{name: value for name, value in asdict(new).items() if value or name in unset})
@@ -67,12 +70,12 @@ class RepositoryAccess(Model, frozen=True):
 
 
 class Ownership(enum.StrEnum):
-    """Whose a target is, as far as this swarm knows. The values are stored."""
+    """Which swarm owns a backup target, as far as this swarm knows. The values are stored."""
 
     OWN = "own"
-    INHERITED = "inherited"  # it is that of the swarm from which this one was recovered, which it may replace
+    INHERITED = "inherited"  # owned by the swarm that this one was recovered from, which it may replace
     LOST = "lost"  # another swarm has taken it over, which is an issue until an admin decides
-    FOREIGN = "foreign"  # it is another swarm's
+    FOREIGN = "foreign"  # owned by another swarm
 
 
 class BackupTarget(Model, frozen=True):
@@ -82,7 +85,7 @@ class BackupTarget(Model, frozen=True):
         sealed_access: its `TargetAccess`, encrypted with the cluster's `data_key`; empty in API responses.
         is_read_only: backups are restored from it, but none are made or deleted. Recovery from a snapshot sets it, so
             that a copy of a swarm does not write to the original's backups.
-        other_owner: unless it is this swarm's own, the `identity` of its owner, if that is known.
+        other_owner: the `identity` of the swarm that owns the target, if that is another swarm and is known.
         state_keep_s: the shortest retention of the swarm's state; 0 is forever, and None the default of a volume.
     """
 
@@ -99,12 +102,12 @@ class BackupTarget(Model, frozen=True):
 
     @property
     def owner_label(self) -> str:
-        """`another swarm`, with its identity if that is known."""
+        """The owner's name for messages: the text `another swarm`, followed by its identity if that is known."""
         return f"another swarm ({self.other_owner})" if self.other_owner else "another swarm"
 
     @property
     def write_problem(self) -> str:
-        """Why no backups are made in it, with the fix; empty if it is writable."""
+        """Why no backups can be written to this target, with the fix; empty if it is writable."""
         if not self.is_read_only:
             return ""
         subject, update = f"backup target {self.name}", "swarmpy backup target update"

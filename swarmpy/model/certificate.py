@@ -76,7 +76,7 @@ class Certificate(Model, frozen=True):
 
 
 class ChallengeRecord(Model, frozen=True):
-    """A TXT value that may be in the zone, for the order of the certificate of `host`."""
+    """A DNS-01 challenge TXT record that may exist in the zone. It belongs to the certificate order for `host`."""
 
     name: str
     value: str
@@ -85,7 +85,7 @@ class ChallengeRecord(Model, frozen=True):
 
 
 class DnsZone(Model, frozen=True):
-    """The values that the swarm has put into the zone `id`, and the result of the last check of its provider.
+    """The challenge records that the swarm has added to the DNS zone `id`, and the result of the last provider check.
 
     `checked_version` identifies the provider and the credentials of that check, and `check_at` is the time of the next.
     """

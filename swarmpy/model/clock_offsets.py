@@ -6,7 +6,10 @@ from swarmpy.units import human_duration
 
 MAX_NODE_OFFSET_S: Final = 60.0
 MAX_CLIENT_OFFSET_S: Final = 300.0
-"""Larger, because a client reads its clock before a login that may wait for a password."""
+"""The tolerated offset between a client's clock and the swarm's.
+
+It is generous, because a client reads its clock before a login that may wait for a password.
+"""
 CLOCK_FIX: Final = "check both with `timedatectl`, and run `timedatectl set-ntp true` where the time is wrong"
 
 

@@ -120,5 +120,5 @@ class Cluster(Model, frozen=True):
 
     @property
     def identity(self) -> str:
-        """The id, with the time of the last recovery. It tells a swarm apart from the hosts that it has replaced."""
+        """The cluster id plus the time of the last recovery. It distinguishes a recovered swarm from the original."""
         return f"{self.id}.{self.recovered_at * 1000:.0f}" if self.recovered_at else self.id

@@ -15,7 +15,7 @@ from swarmpy.model.states import Availability, NodeState
 
 
 class Obstacle(NamedTuple):
-    """A reason why a service cannot run with the others. `problem` follows "but", and `fix` is an imperative."""
+    """A reason why a service cannot share a node with its group. In messages, `problem` follows the word "but"."""
 
     service: str
     problem: str
@@ -59,7 +59,8 @@ def obstacles(
     """Yield what keeps the tasks of a volume group from all running on one node.
 
     Args:
-        placed: by service name, the ids of the nodes that have its tasks. Under any other name, nodes that have data.
+        placed: by service name, the ids of the nodes that have its tasks. A key that is not the name of
+            one of `specs` maps to nodes that have the group's data.
     """
     for number, spec in enumerate(specs):
         yield from _replica_obstacles(spec)
@@ -121,7 +122,7 @@ def _pair_obstacles(spec: ServiceSpec, other: ServiceSpec) -> Iterator[Obstacle]
 
 
 def _node_obstacles(specs: Sequence[ServiceSpec], nodes: Sequence[Node]) -> Iterator[Obstacle]:
-    """Yield why none of these nodes suits the whole group. A service that can run nowhere has another problem."""
+    """Yield the reasons why no node suits the whole group. Yield nothing if a service cannot run on any node at all."""
     for spec in specs:
         if not any(can_run_on(spec, node) for node in nodes):
             return

@@ -158,8 +158,8 @@ def _normalize_key(key: str) -> str:
 def matches(constraint: Constraint, node: Node) -> bool:
     """Return whether a node satisfies the constraint. A missing label equals no value.
 
-    A node also has its former hostnames, so that renaming a server neither stops its tasks nor lets others in.
-    `SERVICE` constraints always pass here; the scheduler evaluates them.
+    A node also matches its former hostnames. So renaming a server neither stops its tasks nor admits tasks that a `!=`
+    constraint excludes. `SERVICE` constraints always pass here; the scheduler evaluates them.
     """
     if constraint.key == SERVICE:
         return True

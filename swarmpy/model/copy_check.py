@@ -7,7 +7,7 @@ class CopyCheck(Model, frozen=True):
     """One check of a staging volume.
 
     Attributes:
-        checkpoint: the new node's Unix time before the check. The next one reads the files that have changed since.
+        checkpoint: the new node's Unix time before the check. The next check reads only files changed since.
         mismatches: how many files differ in content.
         first_mismatch: the path of one of them, within the volume.
     """

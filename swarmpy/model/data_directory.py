@@ -4,8 +4,9 @@
     up to 17    /var/lib/postgresql/data        /var/lib/postgresql/data
     from 18     /var/lib/postgresql/18/docker   /var/lib/postgresql
 
-Version 18 exits if anything is mounted at the old path. It also exits if it finds the files of 17 at the top of its
-`VOLUME`. That is allowed, because it is the step of an upgrade in which a restore replaces those files.
+Version 18 exits if anything is mounted at the old path. It also exits if it finds the files of version 17 at the top of
+its `VOLUME`. The checks allow this second case, because it is a step of an upgrade: a restore then replaces those
+files.
 """
 
 from __future__ import annotations
@@ -44,7 +45,7 @@ class DataDirectory(NamedTuple):
 
 
 def may_move_data(old: ServiceSpec | None, new: ServiceSpec) -> bool:
-    """Return whether a service with PostgreSQL's mounts or with PGDATA is new, or changes those or its image."""
+    """Return whether a service with a PostgreSQL mount or PGDATA is new, or changes its mounts, PGDATA or image."""
 
     def settings(spec: ServiceSpec) -> set[str]:
         container = spec.task.container
@@ -67,7 +68,10 @@ def find_data_directory(task: TaskSpec, base: str) -> DataDirectory | None:
 
 
 def find_problem(name: str, old: DataDirectory | None, new: DataDirectory) -> str:
-    """Return why a deploy must be refused; usually empty. A server that already has the old mount may work with it."""
+    """Return why a deploy must be refused, or an empty string.
+
+    A mount at the old data path is accepted if the service already has it and its data directory is unchanged.
+    """
     if old is None:
         return find_old_mount(new)
     is_known = find_old_mount(old) and old.path == new.path
@@ -75,7 +79,7 @@ def find_problem(name: str, old: DataDirectory | None, new: DataDirectory) -> st
 
 
 def find_old_mount(directory: DataDirectory) -> str:
-    """Return why a mount at the path of earlier versions would make the server exit, with the edit; usually empty."""
+    """Return an error with the fix if a mount at the old data path would make PostgreSQL exit; otherwise ""."""
     mount = directory.mounts.get(POSTGRES_OLD_DATA)
     if mount is None or not directory.is_versioned:
         return ""
@@ -90,10 +94,11 @@ def find_old_mount(directory: DataDirectory) -> str:
 
 
 def _find_missed_data(name: str, old: DataDirectory, new: DataDirectory) -> str:
-    """Return why a service would start empty although its data is still mounted, with the edit; usually empty."""
+    """Return an error with the fix if PostgreSQL would start empty although its data is still mounted; otherwise ""."""
     (source, old_part), (new_source, new_part) = old.location, new.location
     targets = [target for target, mount in new.mounts.items() if source and mount.source == source]
-    # Between these two layouts, the server exits instead of starting empty, until a restore has replaced its files.
+    # A major upgrade between the two standard layouts is allowed: the server then exits, instead of starting empty,
+    # until a restore has replaced its files.
     was_standard, is_standard = (re.fullmatch(rf"\.|{_VERSIONED}", part) for part in (old_part, new_part))
     is_major_change = was_standard and old.default != new.default
     if not targets or (source == new_source and (old_part == new_part or (is_major_change and is_standard))):

@@ -1,4 +1,4 @@
-"""The report on a deploy that failed: what it changed, what returned, and how to undo the rest. Pure."""
+"""The report on a failed deploy: what it changed, what was rolled back, and how to undo the rest. Pure."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _LASTING: Final = ("Updated", "Created", "Removed", "Deployed again")
 
 
 def group_changes(run: DeployRun) -> dict[str, list[str]]:
-    """Return the names of the services by what the deploy has last done to them, such as `Rolled back`."""
+    """Return service names grouped by the deploy's last action on them, such as `Rolled back`."""
     groups: defaultdict[str, list[str]] = defaultdict(list)
     labels = {event.name: _LABELS[event.kind] for event in run.events if event.kind in _LABELS}
     for name, label in labels.items():
@@ -49,7 +49,7 @@ def describe_failure(deploy: StackDeploy) -> str:
 
 
 def describe_changes(stack: str, run: DeployRun, data: Sequence[str] = ()) -> list[str]:
-    """Return the lines that follow a deploy's error. They list no single object, which the error describes.
+    """Return the lines to print after a deploy's error. Changes are listed only if the deploy touched several objects.
 
     Args:
         data: the secrets and configs that got new data, such as `secret shop_key`.
@@ -94,7 +94,8 @@ def _describe_services(stack: str, run: DeployRun, data: Sequence[str]) -> list[
     if sum(map(len, groups.values())) + len(data) <= 1 and not groups["Deployed again"]:
         return []
     undo = []
-    # The error has the advice for the service that failed, which may be a job that a rollback skips.
+    # Suggest a rollback only if other services were updated. The error already has advice for the failed service, which
+    # may be a job that a rollback would skip.
     if any(name not in run.failed for name in groups["Updated"]):
         undo.append(f"run `swarmpy stack rollback {stack}`")
     if groups["Created"]:
@@ -107,7 +108,7 @@ def _describe_services(stack: str, run: DeployRun, data: Sequence[str]) -> list[
     lines += [f"  {label}: {', '.join(groups[label])}" for label in dict.fromkeys(_LABELS.values()) if groups[label]]
     explained = (DeployEventKind.STAYED, DeployEventKind.REAPPLIED)
     reasons = [f"{event.name} {event.note}." for event in run.events if event.kind in explained]
-    # What an undo has left in place on purpose is no candidate for another rollback.
+    # Give no undo advice if the automatic undo deliberately left changes in place, unless a write was refused.
     is_refused = any(event.kind is DeployEventKind.REFUSED for event in run.events)
     advice = [f"To undo it, {' and '.join(undo)}."] if undo and (is_refused or not reasons) else []
     return [*lines, *reasons, *advice]

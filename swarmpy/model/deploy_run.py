@@ -1,4 +1,4 @@
-"""A stack deploy that the leader carries out: the services that the client stages, and the record of each step."""
+"""The state of a stack deploy that the leader runs: the services that the client stages, and a record of each step."""
 
 import enum
 from typing import Final
@@ -11,12 +11,15 @@ from swarmpy.model.verdict import Baseline
 
 MAX_STAGED_SERVICES: Final = 500
 MAX_STAGED_BYTES: Final = 16 * 1024 * 1024
-"""The limit on the specs of one deploy, in total."""
+"""The limit on the total size of the specs in one deploy."""
 MAX_SERVICES_PER_CALL: Final = 100
 
 
 class DeployPhase(enum.IntEnum):
-    """The phases only move forward. No service changes during STAGING, and the leader changes nothing once DONE."""
+    """The phase of a deploy, which only moves forward.
+
+    No service is changed during STAGING or after DONE is reached.
+    """
 
     STAGING = 0
     APPLYING = 1
@@ -29,7 +32,7 @@ class RegressionTest(enum.IntEnum):
     """The progress of a deploy's test that its stack's routes and published ports still respond."""
 
     NOT_STARTED = 0
-    RECORDED = 1  # what worked before the first change is known
+    RECORDED = 1  # the routes and ports that worked before the first change are recorded
     RUNNING = 2  # the changed services are good, and those to be pruned are out of traffic
     PASSED = 3
 
@@ -40,20 +43,20 @@ class DeployEventKind(enum.IntEnum):
     KEPT = 0
     CREATED = 1
     UPDATED = 2
-    RETRIED = 3  # its spec is unchanged, but what an earlier deploy left unfinished was resumed
-    RELEASED = 4  # it gave a port or a route to `successor`
+    RETRIED = 3  # the spec is unchanged, but an earlier deploy's unfinished work was resumed
+    RELEASED = 4  # the service gave up a port or a route to `successor`
     REMOVED = 5
     PRUNED = 6
     SKIPPED = 7  # the deploy ended before it changed the service
     ROLLED_BACK = 8
     DISCARDED = 9  # the undo of CREATED
     RECREATED = 10  # the undo of REMOVED
-    STAYED = 11  # the undo left it as it was
-    REAPPLIED = 12  # it got its new spec again, because the restored one failed too
+    STAYED = 11  # the undo did not change the service
+    REAPPLIED = 12  # the new spec was applied again, because the restored spec failed too
     WARNING = 13
     REFUSED = 14
-    BACKED_UP = 15  # `name` is that of a volume
-    PROTECTED = 16  # it got its backup settings ahead of the rest of its spec
+    BACKED_UP = 15  # the event's `name` is a volume, not a service
+    PROTECTED = 16  # the backup settings were applied before the rest of the spec
 
 
 _REMARKS: Final = frozenset(
@@ -62,7 +65,7 @@ _REMARKS: Final = frozenset(
 
 
 class DeployEvent(Model, frozen=True):
-    """One step of a deploy. `note` gives its reason. `successor` is the service for which it had to make way."""
+    """One step of a deploy. `note` is its reason. `successor` is the service that takes over from this one."""
 
     kind: DeployEventKind
     name: str
@@ -89,7 +92,7 @@ class DeployRun(Model, frozen=True):
     """The state of a deploy that the leader carries out.
 
     Attributes:
-        token_id, address: the credential with whose rights it writes, and its client's address; empty for a node's
+        token_id, address: the token whose permissions the deploy uses, and the client's address; empty for a node's
             admin. No call returns them.
         digest: identifies its specs, so that `stack rollback` undoes a repeated deploy as one.
         pruned, unused: the services and the other objects that it removes once it has succeeded.
@@ -101,10 +104,10 @@ class DeployRun(Model, frozen=True):
         is_backed_up: it has made its backups, if any, and `restore_point` is final.
         restore: set if it is a rollback with data.
         complete_dumps: the ids of the dumps that have all writes from before their database got its new image.
-        allows_regressions: it is not judged against what worked before. From here on: feature level 11.
-        regression_test, working: the progress of the test at its end, and what that test requires.
+        allows_regressions: it skips the regression test. This and the following fields need feature level 11.
+        regression_test, working: the progress of the final regression test, and the entry points that must work.
         testing_since: the Unix time at which that test began to run.
-        failing_since: the Unix time since which it has failed while no service was starting; otherwise 0.
+        failing_since: the Unix time since which the test has failed while no service was starting; otherwise 0.
     """
 
     phase: DeployPhase = DeployPhase.STAGING
@@ -154,7 +157,7 @@ class DesiredService(Model, frozen=True):
 
 
 class StagedService(Model, frozen=True):
-    """What a running deploy needs for one service. No call returns it, and it is deleted when the deploy is done.
+    """A running deploy's data for one service. The API never returns it, and it is deleted when the deploy is done.
 
     Attributes:
         desired: None for a service that the deploy prunes.

@@ -13,11 +13,17 @@ from swarmpy.model.spec import ServiceSpec, UpdateConfig
 MAX_DEPLOYS: Final = 20
 """The number of deploys in a stack's history."""
 NEW_SERVICE_MONITOR_S: Final = 10.0
-"""A server may open its port and crash seconds later, once it has loaded the application."""
+"""How long the tasks of a new service must stay up by default.
+
+A server may open its port and crash seconds later, once it has loaded the application.
+"""
 
 
 class DeployResult(enum.IntEnum):
-    """INTERRUPTED means that the client stopped before it had submitted everything, without reporting an error."""
+    """The result of a deploy.
+
+    INTERRUPTED means that the client stopped before it had submitted everything, without reporting an error.
+    """
 
     IN_PROGRESS = 0
     SUCCEEDED = 1
@@ -32,7 +38,7 @@ class DeployResult(enum.IntEnum):
 
 
 class DeployTicket(Model, frozen=True, order=True):
-    """When a deploy's command started: the store's revision and, to order equal ones, the leader's Unix time."""
+    """When a deploy command started. Deploys are ordered by the store's revision, then by the leader's Unix time."""
 
     revision: int = 0
     issued_at: float = 0.0
@@ -90,12 +96,12 @@ class StackDeploy(Model, frozen=True):
 
     @property
     def is_active(self) -> bool:
-        """Whether the leader is carrying it out."""
+        """Whether the leader is running this deploy now."""
         return self.run is not None and DeployPhase.STAGING < self.run.phase < DeployPhase.DONE and not self.ended_at
 
     @property
     def restore(self) -> DataRestore | None:
-        """Its progress, if it is a rollback with data."""
+        """The progress of the data restore, if this deploy is a rollback with data."""
         return None if self.run is None else self.run.restore
 
     @property
@@ -107,11 +113,14 @@ class StackDeploy(Model, frozen=True):
         return f"{self.user} deployed {what}{subject} at {at:%Y-%m-%d %H:%M:%S} UTC"
 
     def follows(self, other: Self) -> bool:
-        """Return whether this is a later deploy that concerns a service of another one."""
+        """Return whether this deploy is later than `other` and has a service in common with it."""
         return self.number > other.number and self.overlaps(other)
 
     def overlaps(self, other: Self) -> bool:
-        """Return whether two deploys of a stack concern a common service. A whole deploy concerns all of them."""
+        """Return whether two deploys of a stack have a service in common.
+
+        A deploy that is not partial covers all services.
+        """
         names = {service.name for service in self.services}
         return not (self.is_partial and other.is_partial) or any(one.name in names for one in other.services)
 
@@ -122,7 +131,7 @@ def first_monitor_s(spec: ServiceSpec) -> float:
 
 
 def superseded_message(later: StackDeploy) -> str:
-    """Return the error of a deploy that has lost to `later`."""
+    """Return the error message for a deploy that `later` has superseded."""
     return (
         f"a deploy that started later has superseded this one: {later.summary}. To replace it with your version, "
         "deploy again"

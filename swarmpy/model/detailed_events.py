@@ -26,7 +26,7 @@ GAP_KIND: Final = "events"
 """The `kind` of the marker for missing events. Its action is `gap`."""
 MAX_MESSAGE_LENGTH: Final = 300
 MIN_OVERLAP_S: Final = 1.0
-"""A shorter overlap may be only the difference between two nodes' clocks."""
+"""The shortest overlap of two tasks that is reported. A shorter one may be only clock skew between their nodes."""
 
 
 def gap_event(at: float, message: str) -> NodeEvent:

@@ -114,7 +114,7 @@ class SmokeTest(Model, frozen=True):
 
     @property
     def headers(self) -> dict[str, str]:
-        """The headers of the request that a browser would cause."""
+        """The request's headers, as a task would receive them from a browser."""
         headers = {"Host": self.host, "Accept": "text/html,*/*;q=0.8"}
         if self.scheme:
             headers |= {"X-Forwarded-Proto": self.scheme, "X-Forwarded-For": "192.0.2.1"}
@@ -183,11 +183,12 @@ class ServiceEndpoint(Model, frozen=True):
     `<short>.<stack>.swarm` also resolves to the service. Tasks on a network discover the services that list it in
     `networks`; tasks without a network use `vip_index`.
 
-    `counts_connections` keeps the published ports out of the kernel, which counts nothing. With `scales_to_zero`, a
-    client that finds no backend is reported to the leader, and waits up to `WAKE_TIMEOUT_S`. `volumes`, with `*` for
-    templates, are those that a prune must skip: the service needs them even while it has no container.
+    `counts_connections` makes the load balancer serve the published ports, since nftables does not count connections.
+    With `scales_to_zero`, a client that finds no backend is reported to the leader, and waits up to `WAKE_TIMEOUT_S`.
+    `volumes`, with `*` for templates, are those that a prune must skip: the service needs them even while it has no
+    container.
 
-    `is_updating` is set while an update or a rollback is under way. A client then waits as long, for the new task.
+    `is_updating` is set while an update or a rollback is under way. Clients then wait for a task in the same way.
 
     Services with the same `first_hostname` give their tasks the same hostnames; see `swarmpy.model.hostnames`.
     """
@@ -207,7 +208,7 @@ class ServiceEndpoint(Model, frozen=True):
 
     @property
     def expects_task(self) -> bool:
-        """Whether a task is about to start whenever there is none, so that clients wait up to `WAKE_TIMEOUT_S`."""
+        """Whether clients should wait for a task, for up to `WAKE_TIMEOUT_S`, when the service has none."""
         return self.scales_to_zero or self.is_updating
 
 

@@ -51,7 +51,7 @@ ENGINES: Final = (
     Engine(6379, ("valkey",), "VALKEY_VERSION", "valkey-server", data_path="/data"),
     Engine(9042, ("cassandra",), "CASSANDRA_VERSION"),
     Engine(8086, ("influxdb",), "INFLUXDB_VERSION"),
-    Engine(0, ("rabbitmq",), "RABBITMQ_VERSION"),  # its port is often published on purpose
+    Engine(0, ("rabbitmq",), "RABBITMQ_VERSION"),  # no port, because RabbitMQ's port is often published on purpose
     # SQL Server, Oracle, etcd, CouchDB, Elasticsearch and Memcached are known only by their ports.
     *map(Engine, (1433, 1521, 2379, 5984, 9200, 11211)),
 )
@@ -107,7 +107,10 @@ def is_database_path(path: str) -> bool:
 
 
 def is_changing_file(name: str, content: bytes) -> bool:
-    """Return whether a project's file is plainly one that programs change. A `.db` file with text is a DNS zone."""
+    """Return whether a project's file is clearly one that programs write to.
+
+    A text `.db` file is taken for a DNS zone.
+    """
     if name.endswith(".db") and content and b"\0" not in content:
         return False
     is_named_so = name.endswith((*DATABASE_SUFFIXES, ".log")) or name in ("acme.json", *SERVER_MARKERS)
@@ -115,7 +118,7 @@ def is_changing_file(name: str, content: bytes) -> bool:
 
 
 def database_base(image_env: Iterable[str], image_command: Sequence[str] = ()) -> str:
-    """Return what an image's configuration says about its database; usually empty.
+    """Return a summary of the database settings in an image's configuration; empty if the image has no database.
 
     An example is `CMD=postgres PGDATA=/var/lib/postgresql/data PG_VERSION=17.2`. An image that only uses a server's
     tools has no `CMD`.
@@ -133,7 +136,7 @@ def database_versions(spec: ServiceSpec) -> list[str]:
 
 
 def find_engine(spec: ServiceSpec) -> Engine | None:
-    """Return the database whose image a service has, or has built on."""
+    """Return the database engine that a service's image is, or is built on."""
     name = _repository(spec).rpartition("/")[2]
     base = spec.labels.get(DATABASE_LABEL, "")
     entries = {word for entry in base.split() for word in (entry, entry.partition("=")[0])}
@@ -158,7 +161,7 @@ def undeclared_data_paths(spec: ServiceSpec) -> list[str]:
 
 
 def _may_save(container: ContainerSpec, engine: Engine) -> bool:
-    """Return whether a command may run a Redis server that saves its data. A script or a configuration file may."""
+    """Return whether a command may run a Redis server that saves to disk. Assume so for a script or a config file."""
     words = [*container.command, *container.args]
     if len(words) > 2 and words[0].endswith("sh") and re.fullmatch(r"-\w*c", words[1]):
         script = words[2]

@@ -79,7 +79,8 @@ def record_status(task: Task, status: TaskStatus, now: float) -> Task:
     updated = task.with_status(status)
     kills = count_new_oom_kills(task, updated)
     has_crashed = is_crash(updated)
-    if task.desired_state > TaskState.RUNNING or not (kills or has_crashed):  # it may fail as it is being stopped
+    # A failure of a task that is being stopped does not count.
+    if task.desired_state > TaskState.RUNNING or not (kills or has_crashed):
         return updated
     return msgspec.structs.replace(
         updated,
@@ -111,7 +112,7 @@ def _with_local_restarts(task: Task, reported: LocalRestarts, now: float) -> Tas
 
 
 def all_runs(tasks: Iterable[Task]) -> Iterator[Task]:
-    """Yield the tasks, each after its previous run if its node has restarted it in place."""
+    """Yield the tasks. If a node has restarted a task in place, yield that task's previous run first."""
     for task in tasks:
         if (previous := task.previous_run) is not None:
             yield previous

@@ -185,13 +185,13 @@ REMEDIES: Final = 9
 """Minimum feature level for recording the remedies of an alert's issue."""
 
 ARBITER: Final = 9
-"""Minimum feature level for canceling a conversion, and for the times by which operations wait for each other."""
+"""Minimum feature level for canceling a conversion, and for the timestamps that order waiting operations."""
 
 PARTIAL_TRIALS: Final = 9
 """Minimum feature level for recording which part of a repository a trial restore has read."""
 
 BACKUP_OWNERS: Final = 9
-"""Minimum feature level for recording whose a backup target is, its retention of the state, and shrunk backups."""
+"""Minimum feature level for recording a backup target's owner and state retention, and shrunk backups."""
 
 VOLUME_COPIES: Final = 9
 """Minimum feature level for recording the identity of a replica's data, and that it is missing."""
@@ -245,7 +245,7 @@ LEADER_DEPLOYS: Final = 10
 """Minimum feature level for deploys that the leader carries out."""
 
 MANAGER_PROBES: Final = 10
-"""Minimum feature level of a manager that the leader can ask which other managers it reaches."""
+"""Minimum feature level at which the leader can ask a manager which other managers it can reach."""
 
 UPDATE_BACKUPS: Final = 10
 """Minimum feature level for recording the backups before an update, and for rollbacks with data."""

@@ -12,7 +12,7 @@ from swarmpy.model.route import EdgeSpec
 def exposes_database(port: ServicePort) -> bool:
     """Return whether a port is a database's, and published without choosing an address.
 
-    Compose files for development publish such ports, so they are no sign that anyone wants the firewall open.
+    Compose files for development often publish such ports, so the port does not mean that the firewall should open.
     """
     is_anywhere = port.address in ("", "0.0.0.0", "::")
     return port.transport is Transport.TCP and port.target in DATABASE_PORTS and is_anywhere
@@ -53,7 +53,7 @@ class PortRule(NamedTuple):
         return cls(protocol, port, port, destination=destination)
 
     def ports(self, separator: str) -> str:
-        """Return the port or the range, whose separator differs between firewalls."""
+        """Return the port, or the port range joined with `separator`, which differs between firewalls."""
         return str(self.first) if self.first == self.last else f"{self.first}{separator}{self.last}"
 
     @property
@@ -71,7 +71,7 @@ def manager_rule(control_port: int) -> PortRule:
 
 
 def route_rules(edge: EdgeSpec) -> list[PortRule]:
-    """Return the rules for the ports of routes. Those for the PROXY protocol are only for the load balancers."""
+    """Return the rules for the ports that serve routes. The PROXY protocol ports admit only the load balancers."""
     # ufw stores a single address without its prefix length.
     sources = [cidr.removesuffix("/128" if ":" in cidr else "/32") for cidr in edge.proxy_protocol.sources]
     rules = [PortRule.for_port("tcp", port) for port in (edge.http_port, edge.https_port)]
@@ -85,7 +85,10 @@ def tunnel_rule(address: str, data_path_port: int) -> PortRule:
 
 
 def peer_rules(address: str, data_path_port: int) -> tuple[PortRule, ...]:
-    """Return the rules for traffic from another node outside the mesh. It is not authenticated, hence the source."""
+    """Return the rules for traffic from another node outside the mesh.
+
+    That traffic is not authenticated, so the rules admit only that node's source address.
+    """
     return (
         tunnel_rule(address, data_path_port),
         PortRule("esp", source=address),

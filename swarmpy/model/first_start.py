@@ -28,7 +28,10 @@ def describe_half_initialized(service: Service, task: Task) -> str:
 
 
 def half_initialized_fix(service: Service, task: Task, node: str) -> str:
-    """Return how to start again, and how to accept the data. `node` is the name or ID of the task's node."""
+    """Return advice with the commands that start over on new volumes, and that accept the half initialized data.
+
+    `node` is the name or ID of the task's node.
+    """
     stop, remove, start, accept = (
         f"`{shlex.join(('swarmpy', *command))}`"
         for command in (

@@ -1,7 +1,7 @@
-"""The services that the managers run on behalf of another: the job of its hook, and the loader of its dump.
+"""Helper services, which the managers run for another service: its hook job, and the loader of its database dump.
 
-Listings leave them out, and commands that act on many services skip them. Users cannot put a dot in a service's name,
-so their names are never taken.
+Listings leave them out, and commands that act on many services skip them. A helper's name contains a dot, which users
+cannot put in a service's name, so the names never collide.
 """
 
 from typing import Final

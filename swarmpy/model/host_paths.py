@@ -5,11 +5,11 @@ from typing import Final
 from swarmpy.model.base import Model
 
 MAX_PATHS: Final = 1000
-"""The most paths in one request."""
+"""The maximum number of paths in one request."""
 
 
 class PathLocations(Model, frozen=True):
-    """The nodes that have some paths. Nodes that are down, or whose release cannot look, appear nowhere.
+    """Which nodes have the requested paths. Nodes that are down, or too old to support the check, are omitted.
 
     Attributes:
         found: the paths that exist, by the id of each node that has responded.

@@ -11,10 +11,10 @@ from swarmpy.model.version_order import version_key
 MIN_VERSIONS: Final = MappingProxyType(
     {
         "containerd": "1.6",  # the oldest that is tested
-        "runc": "1.1",  # recursive read-only mounts
-        "haproxy": "2.6",  # adding servers at run time, and rules in a `defaults` section
+        "runc": "1.1",  # for recursive read-only mounts
+        "haproxy": "2.6",  # for adding servers at run time, and for rules in a `defaults` section
         "restic": "0.18",
-        "linux": "5.10",  # `nosymfollow` mounts, which only backups need
+        "linux": "5.10",  # for `nosymfollow` mounts, which only backups need
     }
 )
 _HAPROXY_FEATURES: Final = MappingProxyType({"+LUA": "Lua", "+OPENSSL": "OpenSSL"})
@@ -24,7 +24,7 @@ class ProgramUse(enum.StrEnum):
     """What a node needs a program for. The values are stored, so they must never be renamed.
 
     An OCI runtime that a task names has the use `runtime:NAME`, and the node's default runtime has `DEFAULT_RUNTIME`.
-    `BOOT` is the next start of containerd, which keeps working without its file until then.
+    `BOOT` is the next start of containerd: a running containerd keeps working even if its binary is gone.
     """
 
     BOOT = "boot"
@@ -48,7 +48,7 @@ class ProgramFault(Model, frozen=True):
         problem: completes a sentence that starts with the program's name, such as `is missing`.
         uses: the `ProgramUse` values that fail. There are none if nothing fails yet, as before a restart.
         package: the package whose installation repairs it, if any.
-        action: what else the repair takes, or what it takes instead.
+        action: a repair step that is needed in addition to installing `package`, or instead of it.
     """
 
     program: str
@@ -68,7 +68,7 @@ def describe_faults(faults: Sequence[ProgramFault]) -> str:
 
 
 def describe_repair(faults: Sequence[ProgramFault]) -> str:
-    """Return what to do as root on the node, with one command for all packages."""
+    """Return the repair steps to run as root on the node, with one command that reinstalls all packages."""
     steps = [fault.action for fault in faults if fault.action]
     if packages := dict.fromkeys(fault.package for fault in faults if fault.package):
         steps.append(f"run `apt-get install --reinstall {' '.join(packages)}`")

@@ -41,8 +41,9 @@ _HASH_LENGTH: Final = 8
 def can_keep_volumes(spec: ServiceSpec) -> bool:
     """Return whether a service with the safe defaults gets image volumes.
 
-    A task that overlaps with its predecessor would be a second writer, and could not get a new image's files. So a user
-    who asks for that has chosen disposable tasks, unless the service looks like a database: one ready-made replica.
+    A task that overlaps with its predecessor would be a second writer to the volume, and could not get a new image's
+    files. So a service with start-first updates or canaries gets no image volumes, unless it looks like a database: a
+    single replica of an image that the stack does not build.
     """
     overlaps = spec.update.order is UpdateOrder.START_FIRST or spec.release.has_canary
     return (
@@ -84,7 +85,7 @@ def engine_volumes(spec: ServiceSpec) -> list[str]:
 
 
 def inherited_paths(spec: ServiceSpec, paths: Iterable[str]) -> tuple[str, ...]:
-    """Return the paths of the image volumes that a new spec keeps. It takes over a volume by mounting it by name."""
+    """Return the paths whose image volumes a new spec keeps. A volume that the spec mounts by name is no longer one."""
     stack, sources = spec.labels.get(STACK_LABEL, ""), {mount.source for mount in spec.task.container.mounts}
     return tuple(path for path in paths if volume_name(stack, spec.name, path) not in sources)
 
@@ -96,7 +97,10 @@ def with_image_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:
 
 
 def add_image_volumes(task: TaskSpec, owner: ServiceSpec, paths: Iterable[str]) -> TaskSpec:
-    """Return a template with its service's image volumes, which follow any anonymous volumes that they replace."""
+    """Return a task template with its service's image volumes.
+
+    They are listed after the anonymous volumes they replace.
+    """
     if not paths or owner.task.placement.volume_affinity is VolumeAffinity.NONE:
         return task
     stack = owner.labels.get(STACK_LABEL, "")
@@ -112,7 +116,7 @@ def add_image_volumes(task: TaskSpec, owner: ServiceSpec, paths: Iterable[str]) 
 
 
 def without_image_volumes(task: TaskSpec) -> TaskSpec:
-    """Return a template as the user has declared it."""
+    """Return a task template without its image volumes, as the user declared it."""
     declared = tuple(mount for mount in task.container.mounts if not is_image_volume(mount))
     return task if len(declared) == len(task.container.mounts) else _with_mounts(task, declared)
 
@@ -124,18 +128,19 @@ def is_image_volume(mount: Mount) -> bool:
 def merges_new_files(mount: Mount) -> bool:
     """Return whether an image volume gets a new image's files even if its replica has written other files there.
 
-    The code of a build or of a replicated service must be current, although it leaves logs and caches beside itself.
+    This is for built images and replicated services. Their volumes may hold code, which must be updated even though the
+    application writes logs and caches next to it.
     """
     return mount.options.get(_OPTION) == _MERGE
 
 
 def replica_source(mount: Mount, slot: int) -> str:
-    """Return a mount's source for one replica. Each has its own image volumes, and the first has the plain name."""
+    """Return a mount's source for one replica. Each replica has its own image volumes; slot 1 has no name suffix."""
     return f"{mount.source}-{slot}" if slot > 1 and is_image_volume(mount) else mount.source
 
 
 def for_worker(task: TaskSpec, *, has_slots: bool) -> TaskSpec:
-    """Return a template in which `replica_source` is a placeholder, which the workers of every release expand."""
+    """Return a task template whose image volume names have a slot placeholder. Workers of every release expand it."""
     suffix = _SLOT_SUFFIX if has_slots else ""
     mounts = {
         normalize_path(mount.target): replace(mount, source=mount.source + suffix) if is_image_volume(mount) else mount
@@ -156,14 +161,17 @@ def for_one_replica(task: TaskSpec, slot: int) -> TaskSpec:
 
 
 def volume_name(stack: str, service: str, path: str) -> str:
-    """Return a name such as `shop_db-data-5e0c41a7`. The hash tells `/a/data` from `/b/data`."""
+    """Return the name of an image volume, such as `shop_db-data-5e0c41a7`.
+
+    The hash distinguishes `/a/data` from `/b/data`.
+    """
     word = re.sub(r"[^A-Za-z0-9]", "", posixpath.basename(path))[:_MAX_WORD_LENGTH]
     owner = f"{stack}\0{service}\0{path}"
     return f"{service}-{word}-{sha256(owner.encode()).hexdigest()[:_HASH_LENGTH]}"
 
 
 def own_volumes(spec: ServiceSpec) -> dict[str, Mount]:
-    """Return the mounts that have their `volume_name`, by path. Only release 0.5.0 put those into a stored spec."""
+    """Return the mounts that are named like image volumes, by path. Only release 0.5.0 stored such mounts in a spec."""
     stack = spec.labels.get(STACK_LABEL, "")
     mounts = (
         (normalize_path(mount.target), mount) for mount in spec.task.container.mounts if STACK_LABEL in mount.labels

@@ -89,7 +89,7 @@ class ValueMasker:
 
 
 def _is_name(entry: str) -> bool:
-    """Return whether an environment variable's value is a plain word, such as a database's name, and no password."""
+    """Return whether an environment variable's value is a plain word, such as a database name, not a password."""
     name, _, value = entry.partition("=")
     return value.isalpha() and len(value) < _LONG_PREFIX and not _CREDENTIAL_NAME.search(name)
 

@@ -24,7 +24,7 @@ PLACEHOLDER_FILES: Final = (
     ".placeholder",
     ".empty",
 )
-"""Files that only keep an empty directory in a repository."""
+"""Placeholder files whose only purpose is to keep an empty directory in a repository."""
 
 
 def normalize_path(path: str) -> str:
@@ -81,7 +81,7 @@ def requires_its_node(task: TaskSpec, mount: Mount, *, has_backups: bool) -> boo
 def is_kept_by_default(spec: ServiceSpec, mount: Mount) -> bool:
     """Return whether the safe defaults make a service wait for its data in this local mount.
 
-    They do for a single replica, which has the only copy. The data of a service with more is taken for a cache.
+    This is true for a single replica, which has the only copy. With more replicas, the data is assumed to be a cache.
     """
     return is_single_replica(spec) and mount.type is MountType.VOLUME and not spec.task.placement.volume_affinity
 

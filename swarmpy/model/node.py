@@ -151,8 +151,8 @@ class NodeDescription(Model, frozen=True):
     def predates(self, release: str) -> bool:
         """Return whether the node runs an earlier release than, for example, `0.4`.
 
-        Give a new feature a `Capability` instead. This tells why a capability is missing, and covers the features that
-        were released without one.
+        For a new feature, add a `Capability` instead of calling this method. Use it only to explain why a capability is
+        missing, and for features that were released without a capability.
         """
         return version_key(self.engine_version) < version_key(release)
 
@@ -205,7 +205,7 @@ class AbsenceCause(enum.StrEnum):
     """Why a node is down.
 
     SILENT: its heartbeats have stopped. It may still run its tasks.
-    NETWORK: the same, together with most workers, so that the network is the likely cause.
+    NETWORK: its heartbeats stopped together with those of most workers, so the network is the likely cause.
     OFF: it runs no tasks. It has left the swarm, or an admin has confirmed that it is off.
     """
 
@@ -222,7 +222,7 @@ class NodeAbsence(Model, frozen=True):
 
 
 class NodeSilences(Model, frozen=True):
-    """The leader's record of the nodes that are silent but not yet down, from which the next leader continues.
+    """The nodes that are silent but not yet marked down. It is stored so that a new leader can continue the timers.
 
     `silent_s` is the time for which leaders have not heard from each node. `partitioned` has the nodes that fell silent
     together with most workers.
@@ -426,7 +426,7 @@ def client_addresses(node: Node, reported: Iterable[str] = ()) -> tuple[str, ...
 
 
 def turn_key(node: Node, *, is_leader: bool) -> tuple[bool, bool, bool, str]:
-    """Return the sort key for an operation that takes one node at a time.
+    """Return the key that orders nodes for an operation that handles one node at a time.
 
     Workers go first, since they risk least, and the leader last, so that leadership changes only once.
     """

@@ -8,7 +8,7 @@ from swarmpy.model.issues import Remedy
 
 
 class OperationKind(enum.StrEnum):
-    """CONVERSION is the conversion to the mesh, and TRIAL is the trial restore of a backup."""
+    """The kinds of operations. CONVERSION is the conversion to the mesh, and TRIAL is the trial restore of a backup."""
 
     UPGRADE = "upgrade"
     REBOOT = "reboot"
@@ -59,7 +59,7 @@ class Operation(Model, frozen=True):
 
     @property
     def role_to_cancel(self) -> Role:
-        """The role on its stack that can cancel it, which is the role that can start it."""
+        """The role that a user needs on the operation's stack to cancel it. The same role can start it."""
         if self.kind == OperationKind.DEPLOY:
             return Role.DEPLOYER
         is_backup = self.kind in (OperationKind.BACKUP, OperationKind.TRIAL)

@@ -18,7 +18,7 @@ ARCHIVE_LABEL: Final = "swarmpy.files"
 
 READ_ONLY_ARCHIVE: Final = 0o444
 WRITABLE_ARCHIVE: Final = 0o644
-"""The modes of references to the parts of an archive. Nodes before release 0.6.0 mount both read-only."""
+"""The file mode that marks a reference to an archive part as writable. Nodes before 0.6.0 mount it read-only."""
 
 
 class DataSpec(Model, frozen=True):

@@ -109,7 +109,7 @@ class PingResult(Model, frozen=True):
 
 
 class MoveNotice(Model, frozen=True):
-    """A datagram to a node's echo port: the manager that was at one of `former_addrs` is now at `addr`.
+    """A datagram to a node's echo port, announcing that a manager has moved from one of `former_addrs` to `addr`.
 
     It is not authenticated, and only makes the node try that address. TLS decides whether a manager is there.
     """

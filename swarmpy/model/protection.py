@@ -1,7 +1,8 @@
 """What protects a service's data (backups, the volume affinity `require`, `at_most_one`), and the ways to lose it.
 
-Backups are often turned on by a command, and not in the stack's file or in the version that a rollback restores. Both
-therefore keep them, and a rollback keeps `at_most_one`. Every other change that weakens the protection gets a warning.
+Backups are often turned on by a command, so the stack file, or the version that a rollback restores, may lack them.
+Deploys and rollbacks therefore keep the backup policy, and a rollback also keeps `at_most_one`. Every other change that
+weakens the protection gets a warning.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from swarmpy.model.validate.backup import check_backup
 
 
 def keep_backups(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    """Return a spec with the present backup policy, if it has none and that one is valid for it."""
+    """Return `restored` with the backup policy of `present`, if `restored` has none and the policy is valid for it."""
     if restored.backup is not None or present.backup is None:
         return restored
     kept = replace(restored, backup=present.backup)
@@ -30,7 +31,7 @@ def keep_backups(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
 def keep_at_most_one(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
     """Return a spec with `at_most_one` if either spec has it, unless the restored settings ask for a second task.
 
-    Those include the replica count, which a rollback may have taken from the present spec.
+    The restored settings include the replica count, which a rollback may have taken from the present spec.
     """
     kept = replace(restored, at_most_one=present.at_most_one or restored.at_most_one)
     return replace(restored, at_most_one=False) if kept.release.has_canary or any(check_at_most_one(kept)) else kept
@@ -44,7 +45,7 @@ def backup_interval_s(policy: BackupPolicy) -> float:
 
 
 def protection_warnings(before: ServiceSpec | None, spec: ServiceSpec) -> list[str]:
-    """Return how a new or changed spec leaves data with less protection than it had, or than it seems to have."""
+    """Return warnings if a new or changed spec protects its data less than before, or less than it appears to."""
     known = () if before is None else set(_hazards(before))
     return [*(() if before is None else _losses(before, spec)), *(one for one in _hazards(spec) if one not in known)]
 

@@ -180,7 +180,7 @@ def _check_resource(
 
 
 def _usage(resource: _Resource, service: CountedService, nodes: Sequence[Node]) -> _Usage:
-    if is_helper(service.spec.name):  # it is counted with its service
+    if is_helper(service.spec.name):  # a helper's usage is counted with the service that it belongs to
         return _Usage()
     tasks = _max_tasks(service.spec, nodes)
     usages = [_tasks_usage(resource, service.spec, tasks)]

@@ -22,7 +22,7 @@ class RecoveryKind(enum.StrEnum):
 class RecoveryOrder(Model, frozen=True):
     """A request to restart the cluster with this manager as its only Raft member.
 
-    `hostname` names the node if it is new to the cluster. `is_drill` marks the restore of a swarm that is running.
+    `hostname` names the node if it is new to the cluster. `is_drill` means that the original swarm is still running.
     """
 
     id: str

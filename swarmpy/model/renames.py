@@ -36,7 +36,7 @@ def contested_mounts(old: ServiceSpec, new: ServiceSpec) -> list[Mount]:
 
 
 def is_taken_over(mount: Mount, old: ServiceSpec, new: ServiceSpec, *, is_same_file: bool) -> bool:
-    """Return whether the new service seems to use one of the `contested_mounts` as the old one's successor.
+    """Return whether `new` seems to be `old` under a new name, judging by how it uses one of the `contested_mounts`.
 
     Unrelated services often share a host's directory, such as that of logs, so a bind mount needs more evidence.
 
@@ -60,14 +60,17 @@ def twin_volume(old: ServiceSpec, new: ServiceSpec) -> str:
 
 
 def may_be_second_copy(old: ServiceSpec, new: ServiceSpec) -> bool:
-    """Return whether a new service looks like another name for one that may run at most one task."""
+    """Return whether a new service looks like a renamed copy of an `at_most_one` service."""
     if not old.at_most_one or not has_same_image(old, new):
         return False
     return new.at_most_one or has_same_command(old, new)
 
 
 def has_same_settings(one: ServiceSpec, other: ServiceSpec) -> bool:
-    """Return whether two services have the same image, command and environment. Secrets are named after a stack."""
+    """Return whether two services have the same image, command and environment.
+
+    Secrets are not compared, because their names contain the stack's name.
+    """
     has_same_environment = set(one.task.container.env) == set(other.task.container.env)
     return has_same_image(one, other) and has_same_command(one, other) and has_same_environment
 
@@ -78,7 +81,7 @@ def _environment(spec: ServiceSpec) -> tuple[set[str], dict[str, str]]:
 
 
 def stack_volumes(spec: ServiceSpec) -> list[Mount]:
-    """Return the mounts of local volumes that a deploy has named after the stack, and that a rename thus replaces."""
+    """Return the mounts of local volumes whose names start with the stack's name. Renaming the stack replaces them."""
     stack = spec.labels.get(STACK_LABEL)
     return [
         mount
@@ -88,7 +91,7 @@ def stack_volumes(spec: ServiceSpec) -> list[Mount]:
 
 
 def kept_volumes(spec: ServiceSpec) -> list[Mount]:
-    """Return the exclusive mounts of local volumes that the service must not lose unasked."""
+    """Return the exclusive mounts of local volumes that the service must not lose without the user's consent."""
     if spec.task.placement.volume_affinity is VolumeAffinity.PREFER:
         return []
     exclusive = exclusive_mounts(spec)
@@ -96,7 +99,7 @@ def kept_volumes(spec: ServiceSpec) -> list[Mount]:
 
 
 def is_per_service(mount: Mount) -> bool:
-    """Return whether a mount's source has a placeholder that gives each service its own."""
+    """Return whether a mount's source has a placeholder that gives each service a separate source."""
     return ".Service." in mount.source
 
 
@@ -110,8 +113,9 @@ def has_same_command(one: ServiceSpec, other: ServiceSpec) -> bool:
 
 
 def has_same_image(one: ServiceSpec, other: ServiceSpec) -> bool:
-    """Return whether two images differ at most in tag and digest. Built images are named after their service, so they
-    all count as the same.
+    """Return whether the images of two services differ at most in tag and digest.
+
+    All built images count as the same, because each is named after its service.
     """
     return _repository(one.task.container.image) == _repository(other.task.container.image)
 

@@ -82,19 +82,19 @@ def accepts_zstd(feature_level: int, nodes: Iterable[Node]) -> bool:
 
 
 def program_uses(task: TaskSpec) -> tuple[str, ...]:
-    """Return the uses of the node's programs on which the start of a task depends."""
+    """Return the `ProgramUse` values that must work on a node for a task to start there."""
     if task.runtime is Runtime.PROCESS:
         return ()
     return (ProgramUse.CONTAINERS, runtime_use(task), *([ProgramUse.INIT] if task.container.init else []))
 
 
 def runtime_use(task: TaskSpec) -> str:
-    """Return the use of the OCI runtime that starts a container and the commands in it."""
+    """Return the `ProgramUse` value of the OCI runtime that starts a task's container and runs commands in it."""
     return f"{RUNTIME_PREFIX}{task.container.isolation.runtime}"
 
 
 def blocking_faults(faults: Iterable[ProgramFault], task: TaskSpec) -> list[ProgramFault]:
-    """Return those of a node's faults that keep it from starting a task."""
+    """Return the program faults that keep a node from starting a task."""
     return faults_for(faults, program_uses(task))
 
 

@@ -1,4 +1,4 @@
-"""The backups that a deploy makes before it changes a ready-made image, and the rollback that returns to them."""
+"""The backups that a deploy makes before it updates a third-party image, and the rollback that restores them."""
 
 from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.base import Model
@@ -19,7 +19,7 @@ class RestorePoint(Model, frozen=True):
 
     Attributes:
         deploy_number: the number of the first attempt.
-        updated: the services that get a new ready-made image.
+        updated: the services that get a new third-party image.
         backups: each backup's `service_id` names the service that had the volume.
         omitted: the volumes and directories that those services may use, but that have no backup here.
     """
@@ -32,7 +32,7 @@ class RestorePoint(Model, frozen=True):
 
 
 class BackupRequest(Model, frozen=True):
-    """A backup that a deploy waits for. It has ended once the volume's status has served request `number`.
+    """A backup that a deploy waits for. It has ended once `served` in the volume's backup status reaches `number`.
 
     Attributes:
         has_writers: at the time of the request, other services could write to the volume's service.

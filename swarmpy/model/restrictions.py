@@ -1,4 +1,4 @@
-"""What no abort or rollback lifts (restrictions of routes, backups, `at_most_one`), and what else an undo changes."""
+"""Settings that aborts and rollbacks keep (route restrictions, backups, `at_most_one`), and their other effects."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
 
 
 def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    """Return the spec to restore, changed so that it stays protected and serves no request that is refused now.
+    """Return the spec to restore, adjusted to keep the present data protection and to refuse the requests refused now.
 
     Routes are compared by the requests that they get, not by address. If `/admin` has a password and the restored spec
     has only `/`, dropping that route would open `/admin`, so it stays.

@@ -61,8 +61,8 @@ class NodeInfo(Model, frozen=True):
     `state` is inactive, joining, connected, disconnected or locked. `missing` maps each capability that the node lacks
     to the reason. `problems` are messages, such as that another program uses a published port. `error_reason` is the
     `Reason` value for `error`, if one applies. `unsupported_limits` names the container limits that its kernel lacks,
-    and `apparmor_profile` is the default profile of its containers, if any. `waiting_tasks` is the problem, if there is
-    one, that tasks stay down until the node reaches a manager.
+    and `apparmor_profile` is the default profile of its containers, if any. `waiting_tasks` is a message that is set
+    if tasks stay down until the node reaches a manager.
     """
 
     node_id: str = ""

@@ -28,7 +28,7 @@ class CertificateStatus(Model, frozen=True):
 
     Times are Unix times, or 0 if they do not apply. `problem` is the cause of the last failure, and `fix` its remedy.
     `renewals_completed` is the number of the last renewal that a user requested and that has succeeded. If the
-    host shares the certificate of a `wildcard`, the other fields describe that one.
+    host shares the certificate of a `wildcard`, the other fields describe the wildcard's certificate.
     """
 
     host: str
@@ -78,7 +78,7 @@ class RouteStatus(Model, frozen=True):
 class EdgeNodeStatus(Model, frozen=True):
     """A node that is meant to serve routes. `is_current` is whether it has applied the latest routes.
 
-    `addr` is the address for DNS records, and `other_addrs` lead to the node too. `closed_ports` are the ports for
+    `addr` is the address for DNS records, and `other_addrs` also reach the node. `closed_ports` are the ports for
     routes that it could not open.
     """
 

@@ -1,10 +1,10 @@
 """What an exit with code 0 means for a stack's service that has no restart policy. Pure.
 
-Such a service may be a migration, so the safe defaults deploy it with the condition `on-failure`. It may as well be a
-database, and the file does not say. What its node has seen of the task decides:
+Such a service may be a migration, so the safe defaults deploy it with the condition `on-failure`. But it may also be a
+database, and the file does not say which. So the decision depends on what the node has observed of the task:
 
     it was signalled, or had listened on a port      restarted
-    its update is open, and its predecessor ran on   restarted, and judged like a crash
+    its update is open, and the old task was steady  restarted, and judged like a crash
     it had stayed up for longer than a deploy waits  not restarted, and reported as an issue
     none of these                                    not restarted
 """
@@ -29,7 +29,8 @@ _DEFAULT_POLICY: Final = RestartPolicy(condition=RestartCondition.ON_FAILURE)
 def looks_like_default(spec: ServiceSpec) -> bool:
     """Return whether a spec's restart policy is the one that a deploy gives to a service that may run once.
 
-    A user's own policy of that shape is marked, rather than the default, so that the services of 0.5.0 count too.
+    If the user has written an identical policy, `omitted.has_restart_policy` marks that. The default itself has no
+    marker, so that services deployed by release 0.5.0 are recognized too.
     """
     task = spec.task
     is_plain = task.runtime is Runtime.CONTAINER and task.container.healthcheck is None
@@ -37,7 +38,7 @@ def looks_like_default(spec: ServiceSpec) -> bool:
 
 
 def may_run_once(service: Service) -> bool:
-    """Return whether it is left to the swarm to tell if a service runs once."""
+    """Return whether a service may be a run-once task: the user gave it no restart policy, so the swarm must decide."""
     omitted = service.spec.omitted
     is_left = omitted is not None and not omitted.has_restart_policy
     return is_left and service.has_safe_defaults and bool(service.stack) and looks_like_default(service.spec)
@@ -64,7 +65,7 @@ def is_unfinished_exit(task: Task) -> bool:
 
 
 def find_stopped_task(service: Service, tasks: Collection[Task]) -> Task | None:
-    """Return a task that stayed up and then exited with code 0, and that nothing replaces although it may be needed."""
+    """Return the last task of a service that stayed up, exited with code 0 and was not restarted, but may be needed."""
     if not may_run_once(service) or any(task.is_wanted for task in tasks):
         return None
     latest = max(tasks, key=lambda task: task.created_at, default=None)
@@ -80,7 +81,7 @@ def restart_policy(service: Service, task: Task) -> RestartPolicy:
 
 
 def has_finished_a_batch(service: Service, task: Task) -> bool:
-    """Return whether a worker has outlasted the monitor period and exited with code 0, and will be restarted."""
+    """Return whether a batch worker's task exited with code 0 after the monitor period, and will be restarted."""
     spec = service.spec
     if task.state is not TaskState.COMPLETE or task.desired_reason or not task.ready_since:
         return False

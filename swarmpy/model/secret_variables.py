@@ -22,7 +22,10 @@ MAX_ENTRY_BYTES: Final = 131_071
 """The kernel's size limit for one argument or one environment variable."""
 
 MAX_TOTAL_BYTES: Final = 1536 * 1024
-"""The size limit for all of a task's variables from secrets. The kernel allows 2 MiB, including the spec's own."""
+"""The size limit for all of a task's variables from secrets.
+
+The kernel allows 2 MiB, including the spec's variables.
+"""
 
 REFERENCE_PREFIX: Final = "secret://"
 """In a stack file, the start of a variable's value that refers to a secret."""

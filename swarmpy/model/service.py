@@ -194,7 +194,7 @@ class Service(Model, frozen=True):
 
     @property
     def pauses_for_new_image(self) -> bool:
-        """Whether a failed update is rolled back by default, except after a new image has started on the data."""
+        """Whether a failed update pauses by default, instead of rolling back, once a new image has run on the data."""
         return self.has_safe_defaults and pauses_for_new_image(with_image_volumes(self.spec, self.image_volumes))
 
     @property
@@ -218,7 +218,7 @@ class Service(Model, frozen=True):
 
     @property
     def was_proven(self) -> bool:
-        """Whether the stored verdict proves its version. Unlike `current_verdict`, it may predate the last change."""
+        """Whether the stored verdict says that its version works. Unlike `current_verdict`, it may be out of date."""
         return self.verdict is not None and self.verdict.is_proven
 
     @property
@@ -253,7 +253,10 @@ class Service(Model, frozen=True):
 
     @property
     def counts_connections(self) -> bool:
-        """Whether the autoscaler needs its connections counted, which keeps its ports with the load balancer."""
+        """Whether the autoscaler needs connection counts.
+
+        If so, the load balancer serves the ports instead of nftables.
+        """
         policy = self.spec.autoscaling
         return policy is not None and bool(policy.connections or policy.idle_after_s)
 

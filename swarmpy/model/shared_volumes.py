@@ -25,9 +25,12 @@ GROUP_LABEL: Final = "swarmpy.shared-volumes"
 A deploy creates services one after another, so without it the managers would place the first as if it were alone.
 """
 START_NODES_LABEL: Final = "swarmpy.shared-volumes.nodes"
-"""Lists ids of nodes that suit the whole group, unless all do. It counts only until the group has data or tasks.
+"""Lists the ids of the nodes on which the whole group can run. It is omitted if all nodes qualify.
 
-For a service outside any group, they are the nodes that have its bind mounts, or the Compose project that it replaces.
+The label matters only until the group has data or tasks.
+
+For a service outside any group, it lists the nodes that have the service's bind mounts, or that have the Compose
+project which the service replaces.
 """
 
 
@@ -42,7 +45,7 @@ class SharingServices:
 def shareable_mounts(task: TaskSpec) -> dict[str, Mount]:
     """Return the mounts that tie a task to other users of their volumes, by name. Read-only ones count too.
 
-    A name with a placeholder stands for a volume of each slot, node or task, so it is not shared.
+    A name with a placeholder expands to a separate volume for each slot, node or task, so it is not shared.
     """
     if task.placement.volume_affinity is VolumeAffinity.NONE:
         return {}

@@ -12,7 +12,7 @@ NO_RESPONSE: Final = -1
 """The status of a request that timed out, or whose connection was refused or closed."""
 
 SLOW_START_STATUSES: Final = (NO_RESPONSE, 503)
-"""A task that is still loading has these too. They keep it from becoming ready, but are no certain failure."""
+"""Statuses that a task may also have while it is still loading. They delay readiness, but do not prove a failure."""
 
 _WORKING: Final = frozenset((*range(100, 400), 401, 403, 429))
 _NOT_IMPLEMENTED: Final = 501
@@ -38,14 +38,15 @@ def compare_statuses(previous: int, status: int, *, has_check: bool) -> SmokeTes
     had_responded = has_responded(previous)
     if status == NO_RESPONSE:
         return SmokeTestResult.FAIL if had_responded else SmokeTestResult.PASS
-    # Many APIs have a 404 at their root. A 400 is how frameworks reject a host name.
+    # A 4xx is a regression only if the previous version worked, since many APIs return 404 at their root. A new 400 is
+    # always suspicious, because frameworks use it to reject a host name.
     if previous in _WORKING or (had_responded and status == 400 != previous):
         return SmokeTestResult.WARN if has_check else SmokeTestResult.FAIL
     return SmokeTestResult.WARN if status == 400 != previous else SmokeTestResult.PASS
 
 
 def has_responded(status: int) -> bool:
-    """Return whether a status is that of a response in HTTP, other than a server error."""
+    """Return whether a status is an HTTP response other than a server error."""
     return status > 0 and not _is_server_error(status)
 
 

@@ -80,10 +80,10 @@ class FileReference(Model, frozen=True):
     the latest. They also set `is_template` if the data has placeholders. Only the nine permission bits of `mode` are
     used. `swarmpy.model.secret_variables` has the targets that name variables.
 
-    A secret with an `archive_part` is that part, counted from 1, of the archive of a file or directory that `stack
-    deploy` has uploaded. The parts share a `target`, where the node mounts what it unpacks. The owner does not apply,
-    and the mode only says whether the files are writable. A new version of the secret is not rolled out, since it fits
-    only the other parts of its own upload.
+    If `archive_part` is set, the secret holds that part, counted from 1, of an archive that `stack deploy` has uploaded
+    for a file or directory. All parts have the same `target`, where the node mounts the unpacked files. The owner is
+    ignored, and the mode only says whether the files are writable. A new version of such a secret is not rolled out by
+    itself, since it is valid only with the other parts of the same upload.
     """
 
     source: str

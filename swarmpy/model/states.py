@@ -115,7 +115,7 @@ class UpdateOrder(enum.IntEnum):
 
 
 class Defaults(enum.IntEnum):
-    """The behavior of services that do not configure their updates and placement: swarmpy's SAFE one, or DOCKER's."""
+    """The defaults for services that omit update and placement settings: swarmpy's (SAFE) or Docker's (DOCKER)."""
 
     UNSPECIFIED = 0
     SAFE = 1

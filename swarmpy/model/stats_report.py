@@ -18,7 +18,7 @@ MAX_ROWS: Final = 10_000
 """The maximum number of tasks in a report, and also of traffic rows."""
 MAX_REPORT_BYTES: Final = 4 * 1024 * 1024
 MAX_CONSUMERS: Final = 3
-"""How many of the largest tasks an issue names."""
+"""How many of the largest consumers are named in an issue about a node's resources."""
 MAX_NAME_LENGTH: Final = 256
 DISK_RECOVERED: Final = 0.80
 """The `fullness` up to which a disk needs no attention."""
@@ -53,7 +53,7 @@ class DiskSample(Model, frozen=True):
     """The space on the file system of `path`. `total_bytes` excludes the blocks that are reserved for root.
 
     `inode_ratio` is the highest used fraction of inodes among the node's file systems. Above `DISK_RECOVERED`,
-    `consumers` has those with the most bytes, and those with the most inodes.
+    `consumers` lists the tasks and volumes that use the most bytes, and those that use the most inodes.
     """
 
     path: Annotated[str, msgspec.Meta(max_length=4096)]

@@ -69,7 +69,7 @@ class SwarmImage(Model, frozen=True):
 
     @property
     def is_complete(self) -> bool:
-        """Whether it has been uploaded and verified."""
+        """Whether the image has been fully uploaded and verified."""
         return bool(self.pushed_at)
 
     @property

@@ -27,8 +27,8 @@ _ESCAPE_SEQUENCE: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*
 class LocalRestarts(Model, frozen=True):
     """The restarts in place that a task's node has made without managers. Times are Unix times of the node's clock.
 
-    `count` is their number. The next five fields are like those of `Task`, but the times are only of these exits. The
-    rest describes the last exit, like a final `TaskStatus`. See `swarmpy.model.local_restart`.
+    `count` is the number of restarts. The next five fields are like those of `Task`, but list only the times of these
+    exits. The remaining fields describe the last exit, like a final `TaskStatus`. See `swarmpy.model.local_restart`.
     """
 
     count: int = 0
@@ -261,7 +261,7 @@ class Task(Model, frozen=True):
 
     @property
     def previous_run(self) -> Self | None:
-        """The run before the last restart in place, as the row of a task that has exited and was replaced."""
+        """The task's run before its last in-place restart, represented as a `Task` that has exited and was replaced."""
         if (last := self.local_restarts) is None:
             return None
         ended = TaskStatus(
@@ -343,7 +343,7 @@ class Task(Model, frozen=True):
 
     @property
     def port_problem(self) -> str:
-        """The ports of a task that became ready without listening on them, and where it listens; usually empty."""
+        """A message that names the ports on which a ready task does not listen, and where it listens instead; or ""."""
         if not self.is_endpoint or not self.closed_ports:
             return ""
         shown = ", ".join(map(str, self.closed_ports[:_MAX_PORTS_SHOWN]))
@@ -353,7 +353,10 @@ class Task(Model, frozen=True):
         return f"nothing listens on {noun} {shown}" + (f" and {hidden} more" if hidden > 0 else "") + elsewhere
 
     def describe_unserved_ports(self) -> str:
-        """Return the cause and the fix for a task that listens on none of its ports, to follow a subject."""
+        """Return the cause and the fix for a task that listens on none of its ports.
+
+        The caller prepends the subject.
+        """
         is_elsewhere = self.status_reason in _OTHER_LISTENERS
         cause = (self.message if self.ready else self.not_ready_reason) if is_elsewhere else "nothing listens there"
         ports = ", ".join(map(str, self.closed_ports))
@@ -366,7 +369,7 @@ class Task(Model, frozen=True):
 
     @property
     def smoke_test_warning(self) -> str:
-        """The bad status of a task that became ready in spite of it; usually empty."""
+        """A warning if the task became ready although its smoke test got a bad status; otherwise ""."""
         previous, status = self.previous_http_status, self.http_status
         if not self.is_endpoint or compare_statuses(previous, status, has_check=True) is SmokeTestResult.PASS:
             return ""
@@ -385,7 +388,7 @@ class Task(Model, frozen=True):
 
     @property
     def data_warning(self) -> str:
-        """Which data or files the task does not see; usually empty."""
+        """A warning about volume data or image files that the task cannot see; empty if there are none."""
         return "; ".join(filter(None, (self.volume_warning, self.hidden_files if self.is_wanted else "")))
 
     @property

@@ -29,7 +29,8 @@ def count_tasks(
 ) -> TaskCounts:
     """Count a service's tasks; for a job, only those of its latest run.
 
-    `ready` counts the tasks that get traffic: neither a blue-green set on standby, nor tasks that serve no port.
+    `ready` counts only the tasks that get traffic. It excludes blue-green tasks on standby, and tasks that serve no
+    port.
     """
     running = ready = 0
     pinned: set[str] = set()

@@ -1,4 +1,4 @@
-"""The tasks that wait for a node that is down, and what users are told about them. `absence.py` decides. Pure."""
+"""Finds the tasks that wait for a down node, and describes each wait to users. The rules are in `absence.py`. Pure."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class TaskWait(NamedTuple):
 
     @property
     def reason(self) -> str:
-        """What the task waits for, to follow its name."""
+        """What the task waits for, as a phrase to print after the task's name."""
         why = {
             TaskFate.AWAITS_CONFIRMATION: "is down but may still run the only copy",
             TaskFate.AWAITS_DATA: "has its data",
@@ -78,7 +78,7 @@ def find_waits(
         data = SlotData.REQUIRED if (has_data(task) if has_data else is_tied) else SlotData.NONE
         ruling = rule_on_task(service.spec, task, node, now, data=data)
         is_replaceable = bool(task.slot or task.iteration)  # no other node could run a global service's task
-        # The successor of the only copy is held back, so that task is awaited even if it is no longer wanted.
+        # With `at_most_one`, the replacement cannot start, so the old task is awaited even if it is no longer wanted.
         is_awaited = latest.get(task.place) is task or ruling.fate is TaskFate.AWAITS_CONFIRMATION
         if ruling.is_waiting and is_replaceable and is_awaited:
             waits.append(TaskWait(service, task, node, ruling))

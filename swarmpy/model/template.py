@@ -52,7 +52,9 @@ def lasting_template(spec: ServiceSpec) -> Template:
 
 
 def _as_read_only(reference: FileReference) -> FileReference:
-    """Ignore whether uploaded files are writable, so that the first deploy after an upgrade restarts no database.
+    """Return the reference with an archive's mode set to read-only, so that template comparisons ignore that mode.
+
+    Otherwise, the first deploy after an upgrade of swarmpy could restart a database.
 
     Adding or removing `:ro` still replaces the tasks, since it changes the names of the secrets.
     """

@@ -24,9 +24,9 @@ class UnsavedFiles(Model, frozen=True):
     """The unsaved files of one task. Paths are those in the container; one that ends with `/` is a directory.
 
     Attributes:
-        service: its name, which outlasts a removal and a new deploy.
+        service: the service's name, which, unlike its id, survives a removal and a new deploy.
         databases: the database files, wherever they are.
-        changed: the other files that were written below sent ones.
+        changed: the other files that were written inside uploaded directories.
         volume: where the node keeps the files; empty while the task is running.
     """
 
@@ -63,7 +63,10 @@ class UnsavedDatabase(Model, frozen=True):
 
 
 def with_path(paths: Collection[str], path: str) -> Collection[str]:
-    """Add a path to a summary of at most `MAX_PATHS` printable ones, in which directories stand for their contents."""
+    """Add a path to a summary of at most `MAX_PATHS` paths.
+
+    A parent directory replaces long, unprintable or excess paths.
+    """
     if _is_covered(path, paths):
         return paths
     while len(path) > MAX_PATH_LENGTH or not path.isprintable() or "`" in path:

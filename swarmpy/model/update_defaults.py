@@ -24,13 +24,15 @@ def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
         return spec
     update, rollback = spec.update, spec.rollback
     omitted = omitted_paths(spec)
-    if "update.failure_action" in omitted:  # but see `safe_update_policy`
+    if "update.failure_action" in omitted:  # `safe_update_policy` may override this
         update = replace(update, failure_action=FailureAction.ROLLBACK)
-    # A service without clients may be a scheduler, which must not run twice.
+    # Use start-first only for a service with a route or a published port. Any other may be a scheduler, which must not
+    # run twice.
     if _is_stateless(spec) and _has_entry_point(spec) and not (spec.at_most_one or _occupies_node_ports(spec)):
         if "update.order" in omitted:
             update = replace(update, order=UpdateOrder.START_FIRST)
-        if "rollback.order" in omitted:  # a service that must not overlap in an update must not in a rollback either
+        # Copy the update's order: if tasks must not overlap in an update, they must not in a rollback either.
+        if "rollback.order" in omitted:
             rollback = replace(rollback, order=update.order)
     return replace(spec, update=update, rollback=rollback)
 
@@ -44,14 +46,14 @@ def safe_update_policy(previous: ServiceSpec | None, spec: ServiceSpec) -> Updat
 
 
 def pauses_for_new_image(spec: ServiceSpec) -> bool:
-    """Return whether the default rollback depends on the image, because a new one may migrate the service's data."""
+    """Return whether a failed update pauses by default if it has a new image, which may have migrated the data."""
     return _has_default_for_data(spec) and (not _is_built(spec) or DATABASE_LABEL in spec.labels)
 
 
 def has_new_image_for_data(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool:
-    """Return whether an update brings a third party's new program: a ready-made image, or a build's database.
+    """Return whether an update changes third-party software: an image that is not built, or a built image's database.
 
-    It may migrate the data that it reaches, which the older program would then misread.
+    The new software may migrate the data that it can access, which the old software would then misread.
     """
     if old_spec.task.container.image == new_spec.task.container.image:
         return False
@@ -61,7 +63,7 @@ def has_new_image_for_data(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool
 def is_database(spec: ServiceSpec) -> bool:
     """Return whether a service runs a well-known database server, which changes no other service's data."""
     container = spec.task.container
-    # The image also has the client, which a service without a volume may run instead.
+    # A database image also contains the client. A service with its own command and no volume may be running that.
     return find_engine(spec) is not None and (not _is_stateless(spec) or not (container.command or container.args))
 
 
@@ -90,7 +92,7 @@ def _is_built(spec: ServiceSpec) -> bool:
 
 
 def _is_stateless(spec: ServiceSpec) -> bool:
-    """Return whether the tasks can write to no bind mount, including sockets, and to no volume that may hold data."""
+    """Return whether the tasks have no writable bind mount (not even a socket) and no writable volume for data."""
     uncovering = uncovering_paths(spec.task)
     for mount in (one for one in spec.task.container.mounts if not one.read_only and one.type is not MountType.TMPFS):
         path = normalize_path(mount.target)

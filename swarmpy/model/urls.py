@@ -18,7 +18,7 @@ _TLS_PORTS: Final = frozenset({443, 8443})
 NON_HTTP_PORTS: Final = frozenset(
     {21, 22, 25, 53, 389, 465, 587, 993, 1025, 1433, 1883, 2222, 3306, 4222, 5432, 5672, 6379, 9092, 11211, 27017}
 )
-"""Target ports of well-known other protocols. Any other TCP port is assumed to serve HTTP."""
+"""The target ports of well-known protocols other than HTTP. Any other TCP port is assumed to serve HTTP."""
 _WEB_PORTS: Final = frozenset({80, 81, 1880, 2368, 3000, 3001, 4000, 5000, 5001, 5678, *range(8000, 8100), 8888, 9090})
 
 

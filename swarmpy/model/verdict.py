@@ -1,4 +1,4 @@
-"""The leader's verdicts: on a service's version, with what it is judged against, and on a node for its next task."""
+"""The leader's verdicts on service versions and on nodes, and the baseline that a version is judged against."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from swarmpy.model.base import Model
 from swarmpy.reasons import Reason
 
 RECOVERY_WAIT_S: Final = 60.0
-"""How long a deploy waits for a version that was bad before it began: the longest restart delay, and time to start."""
+"""How long a deploy waits for a version that was already bad to recover: the longest restart delay plus start-up."""
 
 
 class VerdictState(enum.IntEnum):
@@ -49,7 +49,7 @@ def check_regressions_can_be_allowed(feature_level: int) -> None:
 
 
 class Symptom(Model, frozen=True):
-    """A problem that makes a version bad if it lasts, and the Unix time `since` which the leader has seen it.
+    """A problem that makes a version bad if it lasts. `since` is the Unix time at which the leader first saw it.
 
     `slot` and `node_id` are those of a `SlotId`. `task_id` is empty if the problem spans the slot's tasks.
     """
@@ -68,9 +68,9 @@ class VersionVerdict(Model, frozen=True):
         reason: the `Reason` value of a bad verdict. A good verdict has NO_TASKS if there was nothing to judge.
         message: the cause of a bad verdict, and the next command.
         decided_at: the Unix time since which it has had this state.
-        updated_at: that of the service. Any later change, such as more replicas or a resumed update, is judged again.
+        updated_at: the service's `updated_at` when it was judged. Any later change, such as scaling, is judged again.
         symptoms: for each reason, the oldest symptom that the leader is timing (feature level 11).
-        cause: that of a bad verdict alone, for a deploy's result; empty if `message` has no shorter form (the same).
+        cause: `message` without the next command, for a deploy's result; empty if the two are equal (feature level 11).
     """
 
     spec_version: int
@@ -89,7 +89,7 @@ class VersionVerdict(Model, frozen=True):
 
     @property
     def may_recover(self) -> bool:
-        """Whether the version is bad in a way that a fix of another service or of a node can end."""
+        """Whether the version is bad for a reason that fixing another service or a node could remove."""
         reasons = (Reason.KEEPS_FAILING, Reason.NOT_READY_IN_TIME, Reason.SMOKE_TEST_FAILED)
         return self.state is VerdictState.BAD and self.reason in reasons
 

@@ -11,7 +11,10 @@ ANY_SLOT: Final = 0
 
 
 class DataState(Enum):
-    """The state of a claim's copy, derived from its flags. The first that applies counts."""
+    """The state of a claim's data, derived from the claim's flags.
+
+    If several states apply, the first one listed wins.
+    """
 
     GONE = auto()  # void or superseded
     RELEASED = auto()
@@ -21,7 +24,7 @@ class DataState(Enum):
 
 
 class OtherCopy(Model, frozen=True):
-    """A volume that has the name of a claim's missing data, and that a user could adopt.
+    """A volume on another node with the same name as a claim's missing volume. A user could adopt it instead.
 
     `is_newer`: it is known to have replaced the missing data, as after a move that a restored swarm has forgotten.
     """

@@ -1,4 +1,4 @@
-"""The identity of a local volume's data. Its name is not enough, since a node creates any volume that it lacks."""
+"""The identity of a local volume's data. The name is not enough, since a node re-creates a missing volume empty."""
 
 from typing import Final
 
@@ -39,10 +39,10 @@ class VolumeCopy(Model, frozen=True):
         return bool(self.created_at)
 
     def continues(self, earlier: "VolumeCopy") -> bool:
-        """Return whether this is the same data as an earlier state of a copy, with everything that was written since.
+        """Return whether this copy holds the data of `earlier`, plus everything that was written since.
 
-        Another directory counts if it has files, so that a node's state can be copied to a larger disk. The node
-        rules out the directories that the data has left, through `used_at`.
+        A different directory is accepted if it is not empty, so that a node's state can be copied to a larger disk. For
+        a directory that the data has been moved out of, the node reports a `used_at` of 0, which fails the comparison.
         """
         has_directory = (self.file_system_id, self.inode) == (
             earlier.file_system_id,

@@ -14,7 +14,7 @@ TRANSFER_LABEL: Final = "swarmpy.volume.transfer"
 """The id of the transfer that filled a volume. By this label, a node recognizes a swap that it has already made."""
 
 UNSAFE_RECEIVER: Final = "runs release 0.4.0, which can corrupt the files that are moved to it: upgrade it first"
-"""Why a node is refused as the destination of a move. That release writes in place with any version of rsync."""
+"""The error for a move to a node of release 0.4.0, which overwrites files in place with any version of rsync."""
 
 _MAX_PREFIX_LENGTH: Final = 230
 """Leaves space for a suffix within the 255 characters of a volume's name."""
@@ -93,7 +93,10 @@ class VolumeTransfer(Model, frozen=True):
 
     @property
     def precedes_deploy(self) -> bool:
-        """Whether it restores a dump whose service did not exist at the start. That service must not start empty."""
+        """Whether this transfer restores a dump for a service that did not exist yet.
+
+        That service must not start empty.
+        """
         return any(backup.point.is_stream and not backup.service_id for backup in self.backups)
 
     @property

@@ -23,7 +23,10 @@ def parse_mode(text: str) -> BackupMode:
 
 
 def parse_keep_s(text: str) -> float:
-    """Parse a retention, where `forever` is 0. The advice of other durations, to add `s`, would delete backups."""
+    """Parse a backup retention period, where `forever` is 0.
+
+    A number without a unit gets its own error: the usual hint to add `s` would make backups expire within seconds.
+    """
     if text == "forever":
         return 0.0
     if units.is_whole_number(text) and int(text):

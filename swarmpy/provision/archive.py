@@ -111,7 +111,8 @@ def _read_contents(path: Path) -> tuple[Manifest, int, bool]:
     manifest, by_suffix, has_restic = None, Counter[str](), False
     with gzip.open(path) as stream, tarfile.open(fileobj=stream, mode="r|") as archive:
         for member in archive:
-            by_suffix[member.name.rpartition(".")[2]] += member.size + 2048  # half a block is wasted on average
+            # Each file wastes half a 4 KiB block on average.
+            by_suffix[member.name.rpartition(".")[2]] += member.size + 2048
             has_restic |= member.name.partition("/")[2] == RESTIC
             if member.isfile() and member.name.split("/")[1:] == [MANIFEST] and (file := archive.extractfile(member)):
                 manifest = msgspec.json.decode(file.read(MAX_MANIFEST_BYTES), type=Manifest)
@@ -126,8 +127,8 @@ def _read_contents(path: Path) -> tuple[Manifest, int, bool]:
 def find_archives(named: Iterable[Path], scratch: Path) -> list[ReleaseArchive]:
     """Return the archives to install from, of which each host gets the one for its architecture.
 
-    Unless some are named, they are those of this version in the working directory or its `dist`. Failing that, a
-    program that runs from an unpacked archive packs its own directory into `scratch`. There may be none.
+    If `named` is empty, use this version's archives in the working directory or in `dist/`. If there are none and this
+    program runs from an unpacked archive, pack its own directory into `scratch`. The result may be empty.
 
     Raises:
         SwarmError: as for `read_archive`.

@@ -54,7 +54,7 @@ class ExaminedHost:
         address: the address that its node will have.
         nat_address: the address that it advertises as a manager, if it is behind NAT.
         has_started: this installer has started its node.
-        warnings: those about its programs that have been reported.
+        warnings: the warnings about its programs that have already been printed.
     """
 
     login: SshHost
@@ -114,7 +114,7 @@ class Installer:
         return Client(remote.sockets, clock=self._clock, remote=remote)
 
     async def examine_first(self, login: SshHost, addresses: FirstAddresses) -> ExaminedHost:
-        """Examine the host that will create a swarm. `prepare_first` completes the checks, and raises any problems."""
+        """Examine the host that will create a swarm. `prepare_first` completes the checks and raises any problems."""
         examined = await self._examine([login], addresses.advertise.host if addresses.advertise else "", ())
         if isinstance(host := examined[login], SwarmError):
             raise _problems_error([f"{login}: {host.message}"])
@@ -172,7 +172,8 @@ class Installer:
             host.problems += _firewall_problems(host.facts, spec)
             if mesh and role is NodeRole.MANAGER and checks.is_public_ipv4(host.facts.peer_address):
                 await self._find_nat_address(host)
-            if own_ports and manager_login and not (spec.firewall and host.facts.firewalls):  # or its node opens it
+            # Skip this check if the swarm manages the host's firewall, because the node then opens the port itself.
+            if own_ports and manager_login and not (spec.firewall and host.facts.firewalls):
                 await self._check_manager_port(host, manager_login)
 
         for host in examined.values():
@@ -336,7 +337,8 @@ class Installer:
         found = await self._shell.call(host.login, "programs", *map(str, ports), "restic" if needs_restic else "")
         problems = list(programs.version_problems(found))
         for warning in (
-            *(problems if host.facts.is_installed else ()),  # its administrator may not want routes or containers
+            # On an installed host these are only warnings: its administrator may not want routes or containers.
+            *(problems if host.facts.is_installed else ()),
             *programs.version_warnings(found, needs_restic=needs_restic),
             *programs.route_port_warnings(found, *ports),
         ):

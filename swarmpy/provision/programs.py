@@ -1,4 +1,4 @@
-"""The checks of a host's programs: their versions, and those that hold the ports for routes. Pure.
+"""Checks of a host's programs: their versions, and whether any already listens on the ports for routes. Pure.
 
 `found` has the lines that `programs` in `host.sh` prints:
 
@@ -34,7 +34,10 @@ def version_problems(found: Mapping[str, str]) -> Iterator[str]:
 
 
 def version_warnings(found: Mapping[str, str], *, needs_restic: bool) -> Iterator[str]:
-    """Yield the versions that are unknown, and what only backups lack. `needs_restic`: the archive has none."""
+    """Yield warnings about programs whose version is unknown, and about versions that are too old only for backups.
+
+    `needs_restic` means that the release archive does not include restic.
+    """
     for program, feature in _NEEDED_FOR.items():
         if found.get(f"installed_{program}") == "":
             yield f"its {program} reports no version, and {feature} need {MIN_VERSIONS[program]} or later: check it"
@@ -48,7 +51,10 @@ def version_warnings(found: Mapping[str, str], *, needs_restic: bool) -> Iterato
 
 
 def route_port_warnings(found: Mapping[str, str], http_port: int, https_port: int) -> Iterator[str]:
-    """Name the holders of the route ports. They are no obstacle, since a migration runs beside the old web server."""
+    """Yield a warning for each route port that another program or container uses.
+
+    This is not an error, since the old web server keeps running during a migration.
+    """
     for port, flag in ((http_port, "--route-http-port"), (https_port, "--route-https-port")):
         if container := found.get(f"container_{port}"):
             holder = f"the Docker container {container}"

@@ -44,9 +44,8 @@ _NO_PASSWORD: Final = 78
 _CHUNK_BYTES: Final = 64 * 1024
 _STARTED: Final = "swarmpy-started"
 """The first output of every command. Anything before it comes from the login itself."""
-# The login shell parses this, and may be fish or csh: it must need no quoting but one pair of single quotes.
-# The first line of the input is sudo's password, if any. It is tried alone first: after a wrong one, sudo would take
-# the following lines for further attempts.
+# The first line of the input is sudo's password, if any. The script first tests the password by itself, because after a
+# wrong password sudo would read the following input lines as further attempts.
 _AS_ROOT: Final = (
     f'echo {_STARTED}; IFS= read -r password; export LOGIN_PATH="$PATH"; [ "$(id -u)" -ne 0 ] || exec "$@"; '
     'set -- env "SSH_CONNECTION=$SSH_CONNECTION" "LOGIN_PATH=$PATH" "$@"; '

@@ -316,7 +316,10 @@ class RegistryClient:
         return Descriptor(kind, digest, len(raw)), raw
 
     async def _try_endpoints(self, name: Reference, fetch: Callable[[Endpoint], Awaitable[Result]]) -> Result:
-        """Call `fetch` on each mirror and on the registry, if need be anonymously, and return the first success."""
+        """Call `fetch` on each mirror and then on the registry, and return the first success.
+
+        If the registry rejects the login, try once more anonymously.
+        """
         for endpoint in self.endpoints.mirrors(name.domain):
             try:
                 return await fetch(endpoint)
@@ -330,7 +333,8 @@ class RegistryClient:
             if error.code not in DENIED_CODES or await self._keychain.get(upstream.registry) is None:
                 raise
             rejection = error
-        # Registries refuse an expired login even for a public image. If it is one, its blobs need no login either.
+        # Registries refuse an expired login even for a public image, so retry anonymously. If that works, remember it,
+        # since the image's blobs need no login either.
         key = (upstream, (repository_scope(name.path),))
         self._anonymous_scopes.add(key)
         try:

@@ -13,7 +13,7 @@ from swarmpy.reasons import Reason
 TOO_MANY_REQUESTS: Final = 429
 DENIED_CODES: Final = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)
 PRIVATE_IMAGE_CODES: Final = (*DENIED_CODES, Code.NOT_FOUND)
-"""The errors of an anonymous request for a private image. Some registries hide that it exists."""
+"""The error codes of an anonymous request for a private image. Some registries use NOT_FOUND to hide that it exists."""
 MAX_RETRY_AFTER_S: Final = 60.0
 """The longest Retry-After that is honored. For a longer one, the error is raised to the caller."""
 

@@ -8,7 +8,9 @@ from swarmpy.registry.reference import Reference
 
 
 async def fetch_manifests(registry: RegistryClient, name: Reference) -> dict[str, str]:
-    """Return the platform of each manifest in an index by its digest, without attestations; empty if it is no index.
+    """Return the platform of each manifest in an index, by digest.
+
+    Attestations are left out. The result is empty if the image is not an index.
 
     Raises:
         SwarmError: a request failed, or CORRUPT.

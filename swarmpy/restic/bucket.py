@@ -1,4 +1,4 @@
-"""The check that an S3 bucket exists. restic would create one, without the versioning or the lock of the right one."""
+"""Checks that an S3 bucket exists. restic would create a missing bucket, but without versioning or object lock."""
 
 from __future__ import annotations
 

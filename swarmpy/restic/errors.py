@@ -61,10 +61,10 @@ _FIXES: Final = {
 class ErrorOutput:
     """Collects the causes of a failure from restic's standard error, which mixes JSON and plain lines.
 
-    Its exit status is not enough. restic repeats a failed request for 15 minutes, even if no one listens at the
-    address, and it succeeds after failing to delete a snapshot. `retries` and `is_fatal` let the caller decide. The
-    delay between the attempts of one request doubles, so one of a minute means an outage of about two. It never
-    reconnects to an SFTP server, and may then hang or report damage, so the loss of that connection is fatal.
+    restic's exit status is not enough: it retries a failed request for 15 minutes, even if nothing listens at the
+    address, and it exits with 0 after failing to delete a snapshot. `retries` and `is_fatal` let the caller decide when
+    to give up. The delay between retries doubles, so a delay of one minute means an outage of about two minutes. restic
+    never reconnects to an SFTP server, and may then hang or report damage, so losing that connection is fatal.
     """
 
     def __init__(self) -> None:
@@ -101,7 +101,8 @@ class ErrorOutput:
         code = Code.NOT_FOUND if exit_code == _NO_REPOSITORY else Code.FAILED_PRECONDITION
         pattern, explanation = self._explain(exit_code)
         reason = self._reason
-        if pattern in (_UNREACHABLE, _NO_SESSION) and location.startswith(f"{SFTP}:"):  # not a refused login
+        # A lost connection, as opposed to a refused login.
+        if pattern in (_UNREACHABLE, _NO_SESSION) and location.startswith(f"{SFTP}:"):
             reason = Reason.TARGET_DISCONNECTED
         return SwarmError(code, f"{location}: {_BY_EXIT_CODE.get(exit_code) or explanation}", reason=reason)
 

@@ -1,4 +1,7 @@
-"""Where a node looks for restic, and which it accepts. Unlike the rest of the package, every worker imports this."""
+"""Where a node looks for restic, and which versions it accepts.
+
+Every worker imports this module, unlike the rest of the package.
+"""
 
 from __future__ import annotations
 

@@ -10,7 +10,10 @@ from typing import Any, Final
 from swarmpy.aio.cancellation import race
 
 MAX_INTERRUPTIONS: Final = 10
-"""After this many, a prune keeps the lock. One that never fits between two backups would let the target fill up."""
+"""How often a prune may be interrupted before it keeps the lock.
+
+Without a limit, a prune that never fits between two backups would let the target fill up.
+"""
 
 
 class RepositoryLock:
@@ -19,7 +22,7 @@ class RepositoryLock:
 
     @contextlib.asynccontextmanager
     async def hold(self) -> AsyncIterator[None]:
-        """Hold the lock, which interrupts the work of `run_when_idle`."""
+        """Hold the lock. Requesting it interrupts any work that `run_when_idle` is running."""
         self._users += 1
         self._is_wanted.set()
         try:
@@ -31,7 +34,7 @@ class RepositoryLock:
                 self._is_wanted.clear()
 
     async def run_when_idle(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        """Run `work` with the lock. If another caller wants that, cancel `work`, and start it again afterwards."""
+        """Run `work` with the lock. If another caller wants the lock, cancel `work`, and restart it afterwards."""
         for _ in range(MAX_INTERRUPTIONS):
             async with self._lock:
                 was_interrupted = await race(work(), self._is_wanted.wait())

@@ -23,17 +23,20 @@ from swarmpy.restic.location import RESTIC_REQUIREMENT, find_restic_defect, rest
 
 CHUNK_BYTES: Final = 512 * 1024
 _REAP_TIMEOUT_S: Final = 2.0
-"""A killed restic may stay blocked on a hung disk, while the caller has paused tasks to resume."""
+"""How long to wait for a killed restic. It may be stuck on a hung disk, and the caller has paused tasks to resume."""
 _MAX_LINE_BYTES: Final = 8192
 _LAUNCHER: Final = ("setpriv", "--pdeathsig", "KILL", "nice", "-n", "10")
-"""restic must die with its parent, whose successor knows nothing of it."""
+"""Runs restic at low priority, and kills it if its parent dies, because a restarted parent would not know about it."""
 _INHERITED: Final = re.compile(r"PATH|SSL_CERT_(FILE|DIR)|(HTTPS?|NO)_PROXY", re.IGNORECASE)
 _SSH_OPTIONS: Final = (
     *("BatchMode=yes", "IdentitiesOnly=yes", "StrictHostKeyChecking=yes", "GlobalKnownHostsFile=/dev/null"),
     *("UpdateHostKeys=no", "ConnectTimeout=20", "ServerAliveInterval=20", "LogLevel=ERROR"),
     *("ControlMaster=auto", "ControlPersist=30"),
 )
-"""A node's commands share one login, since servers limit their number and rate. It ends 30 s after the last command."""
+"""A node's restic commands share one SSH connection, since servers limit the number and rate of logins.
+
+The connection is closed 30 s after the last command.
+"""
 
 
 def repository_url(access: RepositoryAccess) -> str:
@@ -117,8 +120,9 @@ class ResticCommand:
                 async with asyncio.TaskGroup() as group:
                     watching = group.create_task(self._watch(process, max_retries))
                     yield process.stdout
-                    # If it failed while the group exits, older Pythons would leave this task marked as cancelled,
-                    # and its next timeout would raise CancelledError.
+                    # Wait for the watcher inside the group. If the watcher failed while the group is exiting, older
+                    # Pythons would leave the current task marked as cancelled, and its next timeout would raise
+                    # CancelledError.
                     await asyncio.wait([watching])
 
     async def _watch(self, process: asyncio.subprocess.Process, max_retries: float) -> None:
@@ -169,7 +173,10 @@ def build_command(
 
 
 def _login_socket(access: RepositoryAccess, work_dir: Path, cleanup: contextlib.ExitStack) -> Path:
-    """Return the socket of the shared SSH login. Each set of keys has its own, so that the server checks them."""
+    """Return the control socket of the shared SSH connection.
+
+    Each set of keys gets its own socket, so that the server really checks those keys.
+    """
     directory = os.open(work_dir, os.O_PATH)  # the directory's own path may be too long for a socket
     cleanup.callback(os.close, directory)
     login = "\n".join((access.url, access.credentials.ssh_key, *access.credentials.ssh_host_keys))

@@ -48,7 +48,7 @@ _MAX_CLOCK_ERROR_S: Final = 30.0
 _MAX_IDS_PER_COMMAND: Final = 1000
 _QUERY_RETRIES: Final = 2
 _LIST_OPTIONS: Final = tuple(f"--option={kind}.connections=32" for kind in (S3, REST, SFTP))
-"""A node without a cache fetches each snapshot with a request of its own, and there may be tens of thousands."""
+"""More parallel connections for listing snapshots. Without a cache, each of up to tens of thousands needs a request."""
 _STREAM_FILE: Final = "data"
 _READ_STREAM: Final = 'cat "$1" && test -s "$2"'
 """Succeeds only if the stream's producer has confirmed its end. A plain pipe also ends when the producer dies."""
@@ -95,7 +95,7 @@ class Repository:
         try:
             await self._query("unlock")
         except SwarmError as error:
-            if error.reason is Reason.LOCK_NOT_DELETED:  # a backup's lock only prevents deletions
+            if error.reason is Reason.LOCK_NOT_DELETED:  # not fatal: a leftover lock blocks only deletions, not backups
                 self._lock_error = (
                     f"{self._command.location} refuses to delete restic's locks, so nothing expires, and each backup "
                     "is slower than the last: allow deleting the files in locks/"
@@ -111,11 +111,14 @@ class Repository:
         return self._points(await self._snapshots())
 
     async def records(self) -> list[OwnerRecord]:
-        """Return the records of its owners, in order. Raises NOT_FOUND if the repository does not exist."""
+        """Return the repository's ownership records, in order. Raises NOT_FOUND if the repository does not exist."""
         return owner_records(await self._snapshots())
 
     async def save_record(self, record: OwnerRecord) -> None:
-        """Add a record. It waits for a short lock, which the former owner holds while it checks or deletes backups."""
+        """Add an ownership record.
+
+        Wait up to a minute for the lock, which the former owner may hold for a check or prune.
+        """
         tags = (Tag.RECORD, f"number={record.number}", f"owner={record.owner}", f"accepted={record.accepted}")
         await self._query(*self._backup_options(*tags), "--retry-lock=1m", "--stdin-from-command", "--", "echo")
 
@@ -150,7 +153,10 @@ class Repository:
         return self._decode(summary, Summary).snapshot_id
 
     async def confirm_backup(self, snapshot_id: str) -> None:
-        """Make the snapshot from `save_directory` count. The confirmation holds its id, for users of restic alone."""
+        """Mark the snapshot from `save_directory` as a complete backup, by saving a confirmation snapshot.
+
+        The confirmation contains the snapshot's id, for users who read the repository with plain restic.
+        """
         await self._save_stream(lambda write: write(f"{snapshot_id}\n".encode()), (Tag.CONFIRMATION,), ())
 
     async def save_stream(
@@ -204,7 +210,7 @@ class Repository:
             return replace(saved, retention_error=self._lock_error)
         ids = expired(snapshots, point, keep_s, {one.id for one in points if one.shrunk_from_bytes}, pinned)
         try:
-            await self._forget(ids[:_MAX_IDS_PER_COMMAND])  # the next backup continues
+            await self._forget(ids[:_MAX_IDS_PER_COMMAND])  # the next backup deletes any others
         except SwarmError as error:
             return replace(saved, retention_error=error.message)
         return saved
@@ -215,12 +221,13 @@ class Repository:
             if ids := abandoned(await self._snapshots(), self._run_tag):
                 await self._query("unlock")
                 await self._forget(ids, max_retries=_QUERY_RETRIES)
-        except SwarmError as error:  # the caller is reporting the first failure
+        except SwarmError as error:  # only log it, since the caller reports the backup's own error
             _log.warning("failed_backup_not_discarded", tag=self._run_tag, reason=error.message)
 
     async def restore_directory(self, point: BackupPoint, wrapper: Sequence[str]) -> None:
         """Restore a backup into the working directory that `wrapper` sets."""
-        # restic removes the attributes that the backup lacks, and SELinux forbids removing a file's label.
+        # Exclude the SELinux label: restic removes extended attributes that the backup lacks, and SELinux forbids
+        # removing a file's label.
         options = ("--no-lock", "--sparse", "--exclude-xattr=security.selinux", "--target=.")
         await self._run("restore", *options, point.id, wrapper=wrapper)
 
@@ -262,13 +269,16 @@ class Repository:
             raise precondition(message, error.reason) from error
 
     async def count_index_files(self) -> int:
-        """Return how many files each backup loads at its start. Each snapshot adds one, and a prune merges them."""
+        """Return the number of index files, which every backup must load.
+
+        Each snapshot adds one; a prune merges them.
+        """
         arguments = ("list", "index", "--no-lock")
         async with self._query_timeout(), self._command.start(*arguments, max_retries=_QUERY_RETRIES) as output:
             return len((await output.read()).split())
 
     async def _delete_warm_ups(self) -> bool:
-        """Return whether there were any, and the target has let us delete them."""
+        """Delete the warm-up snapshots. Return True if there were any and the target allowed deleting them."""
         ids = [one.id for one in tagged(await self._snapshots(), Tag.WARM_UP)]
         try:
             await self._forget(ids, max_retries=_QUERY_RETRIES)
@@ -283,10 +293,12 @@ class Repository:
         return mark_shrunk(points, accepted) if self._access.volume else points
 
     def _backup_options(self, *tags: str) -> tuple[str, ...]:
-        # The directory's previous snapshot is the base for detecting changes, even if the node has been renamed.
+        # `--group-by=paths` makes the directory's previous snapshot the base for detecting changes, even if the node
+        # has been renamed.
         tag_list = ",".join((*tags, self._run_tag))
         options = ("backup", "--no-scan", "--group-by=paths", f"--host={self._node}", f"--tag={tag_list}")
-        if abs(self._clock_error_s) <= _MAX_CLOCK_ERROR_S:  # restic's own time is more precise than its flag
+        # Omit `--time` if the clock is right, because that flag has only whole seconds.
+        if abs(self._clock_error_s) <= _MAX_CLOCK_ERROR_S:
             return options
         return *options, f"--time={datetime.fromtimestamp(time.time() - self._clock_error_s, UTC):%Y-%m-%d %H:%M:%S}"
 

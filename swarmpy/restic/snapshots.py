@@ -2,9 +2,9 @@
 
 A backup has the tag `backup`. But restic also saves a snapshot from which files are missing, and an append-only target
 does not let us delete it. A snapshot of files is therefore `provisional`, and counts only if a `confirmation` with the
-same run tag exists. Streams need none, since restic saves no snapshot of an incomplete one. Nor do the backups of
-releases up to 0.4.0, which are never provisional. Pause mode first saves a `warm-up`, so that little is left to save
-during the pause:
+same run tag exists. Streams need no confirmation, since restic saves no snapshot of an incomplete stream. Neither do
+the backups of releases up to 0.4.0, which are never provisional. Pause mode first saves a `warm-up`, so that little is
+left to save during the pause:
 
     tags                          is a backup
     warm-up, run-1
@@ -97,7 +97,7 @@ class Snapshot(Model, frozen=True):
 
 
 def hostname_tags(hostname: str) -> tuple[str, ...]:
-    """Return the tags that record the hostname of a backup's replica. restic's own field names the node."""
+    """Return the tags that record the hostname of a backup's replica. restic's own host field names the node."""
     return (f"hostname={hostname}",) if hostname else ()
 
 
@@ -113,7 +113,7 @@ def complete_backups(snapshots: Sequence[Snapshot]) -> list[Snapshot]:
 
 
 def owner_records(snapshots: Sequence[Snapshot]) -> list[OwnerRecord]:
-    """Return the records among some snapshots, in order."""
+    """Return the ownership records among the snapshots, in order."""
     records = []
     for one in snapshots:
         fields = dict(tag.partition("=")[::2] for tag in one.tags)
@@ -136,11 +136,11 @@ def expired(
 
     Ages count from the latest backup, so a volume whose backups fail, have stopped or have shrunk loses none. The
     newest few are always kept, or the first backup after a long outage would delete all the others.
-    A snapshot without a confirmation expires no sooner than a backup, since a user may have deleted that.
+    A snapshot without a confirmation expires no sooner than a backup, since a user may have deleted its confirmation.
 
     Args:
-        shrunk: the ids of the backups that have shrunk. Each expires together with the good one before it, without
-            which it would pass for good.
+        shrunk: the ids of the backups that have shrunk. Each expires together with the last good backup before it,
+            because without that backup it would look like a good one.
         pinned: the ids of the backups that are kept at any age.
     """
     if not keep_s:

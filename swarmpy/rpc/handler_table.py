@@ -24,7 +24,7 @@ class _CallDetails(grpc.HandlerCallDetails):
 
 @dataclass(frozen=True, slots=True)
 class _Context:
-    """All that a handler in the table may use of its context."""
+    """A minimal stand-in for the gRPC context, with the only members that a handler in the table may use."""
 
     write: Callable[[Any], Awaitable[None]]
 
@@ -46,7 +46,7 @@ class HandlerTable(grpc.GenericRpcHandler):
         self._services += services
 
     def add_registered_method_handlers(self, service: str, handlers: object) -> None:
-        """Do nothing, since these repeat the generic handlers."""
+        """Do nothing, since `add_generic_rpc_handlers` receives the same handlers."""
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any] | None:
         return next(filter(None, (service.service(details) for service in self._services)), None)
@@ -61,7 +61,7 @@ class HandlerTable(grpc.GenericRpcHandler):
         """
         try:
             if (handler := self.service(_CallDetails(method))) is None:
-                raise NotImplementedError  # as a servicer does that lacks the method
+                raise NotImplementedError  # the same error as from a servicer that lacks the method
             await _run(handler, requests, respond)
         except Exception as error:  # noqa: BLE001  # an RPC boundary
             raise to_swarm_error(method, error) from None

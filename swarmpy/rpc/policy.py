@@ -30,7 +30,8 @@ class Runs(enum.Enum):
     """Where a call to a manager is executed."""
 
     HERE = enum.auto()  # at once; the handler itself waits for a quorum or finds the leader, if it needs to
-    HERE_OR_RELAYED = enum.auto()  # here, or on the leader for a node that cannot reach it; the handler asks who called
+    # Here, or relayed to the leader for a node that cannot reach the leader. The handler must look up the caller.
+    HERE_OR_RELAYED = enum.auto()
     READ = enum.auto()  # here, after a read barrier unless the caller accepts a stale read
     LEADER = enum.auto()  # writes, and reads of state that only the leader has
     LEADER_UNLESS_STALE = enum.auto()  # reads that are more complete on the leader
@@ -171,7 +172,8 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     },
     "Operations": {
         "ListOperations": Policy(Runs.READ, Role.VIEWER, "view operations"),
-        "CancelOperation": Policy(Runs.LEADER, Role.OPERATOR, "cancel operations"),  # all but backups need an admin
+        # The handler also checks the role that the operation itself requires (`Operation.role_to_cancel`).
+        "CancelOperation": Policy(Runs.LEADER, Role.OPERATOR, "cancel operations"),
     },
     "Backups": {
         "ListBackups": Policy(Runs.READ, Role.VIEWER, "view backups"),
@@ -260,14 +262,15 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     },
     "NodeAdoptions": {
         "InspectProject PullImage SaveImage TakeOver": _on_node(Role.ADMIN, "adopt Compose projects"),
-        # Not audited before it runs, so that it works on a full disk. The adoption's row is audited.
+        # HandBack is not audited before it runs, so that it works on a full disk. The change to the stored adoption is
+        # audited instead.
         "HandBack": _on_node(Role.ADMIN, "adopt Compose projects", Audit.CHANGES),
-        "SurveyNode": replace(_on_node(Role.ADMIN, "survey a node", Audit.CHANGES), user_port=False),  # for managers
+        "SurveyNode": replace(_on_node(Role.ADMIN, "survey a node", Audit.CHANGES), user_port=False),  # managers only
     },
-    "NodePaths": {  # a manager calls it
+    "NodePaths": {  # called only by managers
         "FindPaths": replace(_on_node(Role.ADMIN, "look for paths on a node", Audit.CHANGES), user_port=False),
     },
-    "NodePing": {  # a manager calls it
+    "NodePing": {  # called only by managers
         "MeasurePaths": replace(_on_node(Role.ADMIN, "have a node send probes", Audit.CHANGES), user_port=False),
     },
     "Machine": {"Reboot": replace(_on_node(Role.ADMIN, "reboot nodes"), user_port=False)},  # the leader calls it

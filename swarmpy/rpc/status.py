@@ -35,7 +35,7 @@ RELAY_KEY: Final = "swarmpy-relay"
 """The metadata key for the address of a leader that a node cannot reach. A follower of that leader relays the call."""
 ANY_LEADER: Final = "any"
 TO_ANY_LEADER: Final = ((RELAY_KEY, ANY_LEADER),)
-"""The metadata of a node's call that any follower is to relay."""
+"""The metadata with which a node asks any follower to relay its call to the current leader."""
 
 MAX_DETAILS_BYTES: Final = 2000  # a status may take 8 KiB, and percent-encoding can triple each byte
 _MAX_TEXT_BYTES: Final = 7000  # of those 8 KiB, for the encoded message and the problems together

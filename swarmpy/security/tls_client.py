@@ -52,7 +52,7 @@ def client_context(
 
 
 def fallback_bundle() -> str:
-    """Return the distribution's file of roots if OpenSSL has no default ones, as in the release archive; else ""."""
+    """Return the distribution's CA bundle if OpenSSL has no default CA paths, as in the release archive; else ""."""
     paths = ssl.get_default_verify_paths()
     if paths.cafile or paths.capath or os.environ.keys() & {paths.openssl_cafile_env, paths.openssl_capath_env}:
         return ""

@@ -2,8 +2,8 @@
 
 Keys are EC P-256, except for user-supplied roots. There is no I/O, and times are passed as arguments.
 
-Certificates are valid from 1970. A later start protects against nothing, and one that a wrong clock has put into the
-future would lock nodes and users out until then. The time of issue is in the extension PrivateKeyUsagePeriod.
+Certificates are valid from 1970. A later start date adds no security, and if a wrong clock put it in the future, nodes
+and users would be locked out until then. The time of issue is stored in the extension PrivateKeyUsagePeriod.
 """
 
 from __future__ import annotations
@@ -27,7 +27,10 @@ from swarmpy.security.names import CertificateSubject, node_name, role_name, spi
 
 ROOT_LIFETIME_S: Final = 20 * 365 * 86400.0
 SERVER_BACKDATE_S: Final = 365 * 86400.0
-"""Browsers see server certificates, and Apple's refuse one that is valid for more than 825 days."""
+"""How far server certificates are backdated.
+
+They cannot start in 1970, because Apple's browsers refuse a certificate that is valid for more than 825 days.
+"""
 MAX_CSR_BYTES: Final = 16 * 1024
 
 RootKey: TypeAlias = "ec.EllipticCurvePrivateKey | rsa.RSAPrivateKey"
@@ -170,7 +173,8 @@ def sign_leaf(
 def validity(cert_pem: bytes) -> tuple[float, float]:
     """Return `(issued at, valid until)` as Unix times, for a certificate created by `issue`."""
     cert = x509.load_pem_x509_certificate(cert_pem)
-    issued_at = cert.not_valid_before_utc.timestamp() + BACKDATE_S  # up to 0.4.0
+    # The fallback for certificates of releases up to 0.4.0.
+    issued_at = cert.not_valid_before_utc.timestamp() + BACKDATE_S
     for extension in cert.extensions:
         if isinstance(period := extension.value, x509.PrivateKeyUsagePeriod) and period.not_before is not None:
             issued_at = period.not_before.replace(tzinfo=datetime.UTC).timestamp()

@@ -113,7 +113,8 @@ class _ArchiveReader:
             paths.update(zip(config.diff_ids, files, strict=True))
         missing = [diff_id for diff_id in paths if diff_id not in skip]
         if not isinstance(self._archive.fileobj, io.BufferedReader):
-            # A compressed archive is read from its start for each step back, so its own order is the fastest.
+            # Read the layers in archive order, because each backward seek in a compressed archive restarts
+            # decompression.
             positions = {name: member.offset for name, member in self._members.items()}
             missing.sort(key=lambda diff_id: positions.get(paths[diff_id], 0))
         layers = {}

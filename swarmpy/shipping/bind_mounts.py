@@ -71,18 +71,18 @@ class BindMount:
 
     @property
     def hidden(self) -> frozenset[str]:
-        """The paths below the target, and relative to it, at which the service mounts something else."""
+        """The paths inside this mount that the service's other mounts cover, relative to this mount's target."""
         container, prefix = self.service.spec.task.container, f"{self.target}/"
         targets = (*(normalize_path(one.target) for one in container.mounts), *dict(mounted_files(container)))
         return frozenset(one.removeprefix(prefix) for one in targets if one.startswith(prefix))
 
     def edit(self, source: str, target: str = "", *, read_only: bool = False) -> str:
-        """Return the entry of `volumes` that replaces this one."""
+        """Return a `volumes` entry to suggest to the user as a replacement for this mount."""
         return f"`- {source}:{target or self.mount.target}{':ro' if read_only else ''}`"
 
 
 def bind_mounts(service: StackService) -> Iterator[BindMount]:
-    """Yield a service's bind mounts, except those whose paths the nodes work out for themselves."""
+    """Yield a service's bind mounts, except those whose paths each node resolves: templates and engine paths."""
     assert service.node is not None, "everything in a converted stack has its node"
     for number, mount in enumerate(service.spec.task.container.mounts):
         is_literal = "{{" not in mount.source + mount.target and map_engine_path(mount.source) is None
@@ -104,7 +104,7 @@ def archive_name(stack: str, bind: BindMount, relative: str) -> str:
 
 
 def slug(path: str) -> str:
-    """Return a name for a path. It has no underscore, which would make it look like a name of another stack."""
+    """Return a name derived from a path. It has no underscore, which would make it look like another stack's name."""
     return "-".join(re.findall(r"[a-zA-Z0-9]+", path)).lower() or "project"
 
 
@@ -137,11 +137,11 @@ class Deployed(NamedTuple):
 
 
 class MountDecision(NamedTuple):
-    """What becomes of a bind mount. By default it stays one.
+    """The decision on a bind mount: keep it (the default), upload its source, or report an error.
 
-    `may_upload` marks a read-only mount that only some nodes have. Updates would fail on the others, so an upload is
-    better, if the files can be sent and no other mount changes them. `node_ids` are those that have the path, if
-    others lack it.
+    `may_upload` marks a read-only mount whose path only some nodes have. Updates would fail on the other nodes, so an
+    upload is better, provided that the files can be sent and no other mount changes them. `node_ids` lists the nodes
+    that have the path, if other nodes lack it.
     """
 
     upload: bool = False
@@ -152,7 +152,7 @@ class MountDecision(NamedTuple):
 
 
 class NodeCensus(NamedTuple):
-    """The names of some nodes, by what they said about a path. `unknown` ones are down or run an older release."""
+    """Node names, grouped by whether the node has a path. `unknown` nodes are down or run an older release."""
 
     having: list[str]
     lacking: list[str]
@@ -208,7 +208,7 @@ def _choose(
 
 
 def _replace_mount(bind: BindMount, deployed: Deployed) -> MountDecision:
-    """Upload the source, unless that hides the data of a deploy from another directory or machine."""
+    """Decide to upload the source, unless that would hide data in the host directory that the service mounts now."""
     old = deployed.bind_at(bind.target)
     if old is None or old.read_only or bind.mount.read_only or not deployed.versions_that_ran():
         return MountDecision(upload=True)

@@ -86,7 +86,8 @@ class DockerBuilder:
         # A push needs a temporary tag, and Docker deletes an image along with its last tag.
         if image.has_tag and await self._is_local():
             if _is_saving_faster(image, diff_ids, directory):
-                # The push remains if the daemon lacks space for its own copy, or if a snap cannot write the file.
+                # Fall back to the push below if the daemon has no space for its own copy of the archive, or if Docker
+                # runs as a snap and cannot write the file.
                 with contextlib.suppress(SwarmError):
                     return await self._export_by_save(image, diff_ids, directory, packing)
             layers = await self._export_by_push(image, diff_ids, directory, packing)
@@ -157,11 +158,12 @@ class DockerBuilder:
         rootfs = {"type": "layers", "diff_ids": (found.get("RootFS") or {}).get("Layers") or []}
         raw = json.dumps({**config, "config": found.get("Config") or {}, "rootfs": rootfs}, sort_keys=True)
         tags = found.get("RepoTags") or ()
-        uncompressed_bytes = 0 if "Descriptor" in found else found.get("Size", 0)  # containerd's store compresses
+        # "Descriptor" means that Docker uses containerd's image store, which keeps layers compressed.
+        uncompressed_bytes = 0 if "Descriptor" in found else found.get("Size", 0)
         return StoredImage(found["Id"], parse_config(raw.encode()), bool(tags), uncompressed_bytes), tags
 
 
 def _is_saving_faster(image: StoredImage, diff_ids: Collection[str], directory: Path) -> bool:
-    """Return whether a push would compress the whole image, and there is space for its archive and packed layers."""
+    """Return whether `docker save` beats a push: all layers are needed, and the disk can hold them twice."""
     is_whole = set(diff_ids) >= set(image.config.diff_ids)
     return is_whole and 0 < 2 * image.uncompressed_bytes < shutil.disk_usage(directory).free

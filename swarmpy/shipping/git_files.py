@@ -15,7 +15,7 @@ from swarmpy.errors import invalid
 _TIMEOUT_S: Final = 30.0
 _SUBMODULE_MODE: Final = "160000"
 _REPOSITORY_VARIABLES: Final = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
-"""Git sets these for its hooks, where they would override the repository of the directory."""
+"""Variables to remove from the environment. Git sets them in hooks, and they would select the wrong repository."""
 
 
 def find_work_tree(path: Path) -> Path | None:
@@ -77,5 +77,5 @@ class TrackedFiles:
 
 
 def _normalize(path: str) -> str:
-    """Git on macOS composes accented letters, which the file system may not."""
+    """Return a path in Unicode NFC. Git on macOS reports that form, but the file system may not."""
     return unicodedata.normalize("NFC", path)

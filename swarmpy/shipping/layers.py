@@ -31,7 +31,7 @@ from swarmpy.registry.manifests import OCI_LAYER_GZIP, OCI_LAYER_ZSTD
 _CHUNK_BYTES: Final = 1 << 20
 _TIME_HEADERS: Final = ("mtime", "atime", "ctime", "LIBARCHIVE.creationtime")
 _MAX_ZSTD_THREADS: Final = 4
-"""Each takes about 20 MB. More would only wait for the thread that reads and hashes the layer."""
+"""The limit on compression threads, of about 20 MB each. More would only wait for the thread that reads the layer."""
 
 
 @dataclass(frozen=True)
@@ -77,7 +77,7 @@ def pack_layer(source: IO[bytes], directory: Path, packing: Packing = GZIP, diff
 
 
 def describe_layer(path: Path, packing: Packing = GZIP) -> PackedLayer:
-    """Like `pack_layer`, but use the file itself if it is gzipped and may stay so."""
+    """Like `pack_layer`, but reuse the file as it is if it is gzipped and zstd is not required."""
     with path.open("rb") as file:
         if packing.uses_zstd or not _magic(file).startswith(GZIP_MAGIC):
             return pack_layer(file, path.parent, packing)
@@ -94,7 +94,8 @@ def receive_layer(source: IO[bytes], path: Path, packing: Packing = GZIP) -> Pac
     with path.open("ab") as file:
         if file.tell() == 0:
             stream = cast(IO[bytes], _TeeReader(source, (file.write,)))
-            # It may be a config or a part of a layer. `describe_layer` reports a layer that is really corrupt.
+            # Ignore errors: the stream may be an image config or only a part of a layer. `describe_layer` later reports
+            # a layer that is really corrupt.
             with contextlib.suppress(SwarmError), gzip.GzipFile(fileobj=stream, mode="rb") as archive:
                 if packing.uses_zstd:
                     packed = _compress(cast(IO[bytes], archive), path.parent, packing)
@@ -115,7 +116,10 @@ def decompressed(source: IO[bytes]) -> contextlib.AbstractContextManager[IO[byte
 
 
 def open_tar_stream(source: IO[bytes]) -> tarfile.TarFile:
-    """Open a plain archive for one pass. Since Python 3.13, that needs no memory for each of its members."""
+    """Open an uncompressed tar archive for one sequential read.
+
+    On Python 3.13 and later, its members are not cached.
+    """
     options: dict[str, Any] = {"stream": True} if sys.version_info >= (3, 13) else {}
     return tarfile.open(fileobj=source, mode="r|", bufsize=64 * 1024, **options)
 
@@ -134,7 +138,7 @@ def _compress(archive: IO[bytes], directory: Path, packing: Packing, diff_id: st
 
 @contextlib.contextmanager
 def _compressor(file: IO[bytes], packing: Packing) -> Iterator[Callable[[bytes], object]]:
-    """Yield a function that compresses bytes into a file. Other threads do that, while the caller hashes the next."""
+    """Yield a function that compresses bytes into a file. It uses other threads, so the caller can hash meanwhile."""
     if not packing.uses_zstd:
         with igzip_threaded.open(file, "wb") as gzip_file:  # type: ignore[no-untyped-call]  # it has no annotations
             yield gzip_file.write
@@ -159,7 +163,10 @@ def _packed(path: Path, media_type: str, diff_id: str, content_digest: str) -> P
 
 
 def _archive_digests(source: IO[bytes], *copies: Callable[[bytes], object], diff_id: str = "") -> tuple[str, str]:
-    """Return the diff ID, unless it is given, and the content digest of a plain archive. `copies` get all its bytes."""
+    """Return the diff ID and the content digest of an uncompressed archive.
+
+    The diff ID is computed only if it is not given. Each function in `copies` receives all bytes of the archive.
+    """
     hasher = hashlib.sha256()
     archive = _TeeReader(source, copies if diff_id else (hasher.update, *copies))
     try:

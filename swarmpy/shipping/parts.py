@@ -27,11 +27,11 @@ if TYPE_CHECKING:
     from swarmpy.shipping.layers import PackedLayer
 
 MIN_PART_BYTES: Final = 8 << 20
-"""The new compressed bytes for which a part is worth its round trips. A smaller change is sent with the manifest."""
+"""The minimum size of a part's new compressed layers. Less is not worth the round trips, and goes with the manifest."""
 
 
 def split_parts(layers: Sequence[ImageBlob], known: Mapping[str, ImageBlob]) -> list[tuple[ImageBlob, ...]]:
-    """Return the parts of an image that starts with these layers. More layers only add parts."""
+    """Return the parts of an image that starts with these layers. Further layers never change earlier parts."""
     parts, new_bytes = [], 0
     for count, layer in enumerate(layers, 1):
         new_bytes += 0 if layer.diff_id in known else layer.size_bytes
@@ -47,7 +47,7 @@ class _PartSender:
         self._same_content = {blob.content_digest: blob for blob in known.values()} if reuse else {}
         self._blobs = dict(known)
         self._queued_count = 0
-        # The queues are bounded by the number of an image's layers. None ends them.
+        # The queues are bounded by the number of an image's layers. A None item marks the end of a queue.
         self.unsent: asyncio.Queue[tuple[ImageBlob, ...] | None] = asyncio.Queue()
         self._uncommitted: asyncio.Queue[str | None] = asyncio.Queue()
 
@@ -93,4 +93,5 @@ async def send_parts(
         async with asyncio.TaskGroup() as group:
             group.create_task(sender.run())
             yield on_packed
-            loop.call_soon(sender.unsent.put_nowait, None)  # after the calls that `on_packed` has scheduled
+            # Use call_soon, so that the end marker follows the calls that `on_packed` has scheduled.
+            loop.call_soon(sender.unsent.put_nowait, None)

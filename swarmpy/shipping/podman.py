@@ -41,10 +41,11 @@ class PodmanBuilder:
             *await asyncio.to_thread(write_secrets, request),
             *(f"--build-arg={name}={value}" for name, value in build.args.items()),
             *(f"--build-context={name}={location}" for name, location in request.contexts.items()),
-            *(("--no-cache",) if build.no_cache_filter else ()),  # it cannot skip the cache of single stages
+            *(("--no-cache",) if build.no_cache_filter else ()),  # Podman cannot skip the cache for single stages
             *(("--pull=newer",) if build.pull else ()),  # `always` fails for a base that was built here
         )
-        # After `FROM scratch`, Podman 4.3 takes cached steps from builds for other platforms.
+        # After `FROM scratch`, Podman 4.3 reuses cached steps from builds for other platforms. So rebuild without the
+        # cache if the image has the wrong platform.
         for retry_options in ((), ("--no-cache",)):
             await self._podman.run("build", *options, *retry_options, build.context)
             image = await self._inspect((await asyncio.to_thread(id_file.read_text, "ascii")).strip())
@@ -73,7 +74,7 @@ class PodmanBuilder:
     async def _inspect(self, name: str) -> StoredImage:
         (found,) = json.loads(await self._podman.capture("image", "inspect", "--", name))
         settings = found.get("Config") or {}
-        if check := found.get("Healthcheck"):  # Docker has it in Config
+        if check := found.get("Healthcheck"):  # Podman reports this at the top level, and Docker inside Config
             settings["Healthcheck"] = check
         config = {
             **{key.lower(): found[key] for key in ("Created", "Os", "Architecture", "Variant") if found.get(key)},

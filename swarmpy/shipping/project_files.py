@@ -130,8 +130,8 @@ class Project:
     def _tracked_files(self, source: MountSource) -> TrackedFiles | None:
         """Return the files to which a directory is limited, or None to read all of them.
 
-        A read-only directory is sent whole, since it may hold certificates or the output of a build. The project's own
-        directory is not: what Git ignores there is a developer's tools and settings.
+        A read-only directory is sent whole, since it may hold certificates or build output. The project's own directory
+        is limited to tracked files, because the ignored files there are a developer's tools and settings.
         """
         path = source.path
         if source.read_only and not self.directory.is_relative_to(path):
@@ -147,7 +147,10 @@ class Project:
         return tracked or None
 
     def _check_links_to(self, path: Path) -> None:
-        """Refuse a source that a symbolic link takes out of the project. `../common` is the user's own choice."""
+        """Refuse a source that leaves the project through a symbolic link.
+
+        An explicit path like `../common` is allowed.
+        """
         base = Path(os.path.commonpath((path, self.directory)))
         resolved = Path(os.path.realpath(path))
         if resolved != base.resolve() / path.relative_to(base) and not self._contains_resolved(resolved):
@@ -171,7 +174,7 @@ class Project:
             raise invalid(f"{self.display(found.path)} is {kind}, which cannot be sent: {fix}")
         if found.size_bytes > MAX_BYTES:
             size, limit = human_bytes(found.size_bytes), human_bytes(MAX_BYTES)
-            raise invalid(f"it has {size}, and the limit is {limit}: copy it into the image instead")
+            raise invalid(f"the file has {size}, and the limit is {limit}: copy it into the image instead")
         return found, ""
 
 
@@ -210,7 +213,7 @@ def _walk(source: MountSource, tracked: TrackedFiles | None) -> Iterator[_Found]
 
 
 def _read_entry(found: _Found, link_target: str) -> TreeEntry:
-    """Read an entry. Of its mode, only what does not depend on the usual umasks is kept: executable, and private."""
+    """Read an entry. Its mode is reduced to whether it is executable and whether it is private, to ignore the umask."""
     name, mode = os.fsencode(found.relative), found.status.st_mode
     if link_target:
         return TreeEntry(name, stat.S_IFLNK | 0o777, os.fsencode(link_target))

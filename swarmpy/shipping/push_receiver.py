@@ -119,7 +119,7 @@ class _BlockingBody(io.RawIOBase):
         return len(data)
 
     async def _read(self, max_bytes: int) -> bytes:
-        # gzip and tarfile read repeatedly at the end of a file, for which aiohttp would log a stack trace.
+        # Check for the end first: gzip and tarfile keep reading after it, and aiohttp would then log a stack trace.
         return b"" if self._body.at_eof() else await self._body.read(max_bytes)
 
 

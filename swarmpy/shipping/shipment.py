@@ -1,4 +1,4 @@
-"""The way of one image from the client to the swarm: which layers it needs, their compression, and the upload."""
+"""Sends one image from the client to the swarm: selects the missing layers, compresses them, and uploads them."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Shipment:
         return reuse_layers(image, self.known) if reuse else image
 
     async def _pack_lost_image(self, read: ImageReader) -> PackedImage:
-        """Keep gzip for the layers that the swarm has lost, so that uploading their image again restores its digest."""
+        """Pack an image again with gzip for the layers that the swarm has lost, so that it gets its original digest."""
         image = await read(GZIP)
         layers = dict(image.layers)
         for diff_id in layers.keys() - self._lost_gzip_layers:
@@ -79,7 +79,7 @@ class Shipment:
 async def start_shipment(
     client: Client, stack: str, on_progress: Callable[[ImageBlob, int], None] | None = None, *, is_dry_run: bool = False
 ) -> Shipment:
-    """Ask the swarm what it has and accepts.
+    """Return a `Shipment`, after querying the swarm for the stack's images and for the upload formats it accepts.
 
     Args:
         on_progress: called with a layer and the number of its bytes that have been sent.

@@ -48,7 +48,8 @@ class UploadBuilder:
     def build(self, binds: Iterable[BindMount]) -> list[tuple[BindMount, Upload]]:
         """Return the upload of each mount that can have one."""
         built = []
-        for bind in sorted(binds, key=lambda one: one.mount.read_only):  # a writer's data concerns its readers
+        # Handle writable mounts first: if their source turns out to be data, that also affects read-only mounts of it.
+        for bind in sorted(binds, key=lambda one: one.mount.read_only):
             try:
                 built.append((bind, self._upload(bind)))
             except MutableDataError as error:
@@ -110,7 +111,7 @@ class UploadBuilder:
         return self._data_volumes[source]
 
     def _check_limits(self, owner: str, built: Sequence[tuple[BindMount, Upload]]) -> None:
-        """Report at the largest mount if the mounts together exceed a limit."""
+        """If the mounts together exceed a limit, record an error at the position of the largest mount."""
         for measure, limit, describe in (
             (len, MAX_ENTRIES, "{} files".format),
             (content_bytes, MAX_BYTES, human_bytes),

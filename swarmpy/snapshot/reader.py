@@ -47,7 +47,10 @@ class SnapshotFile:
     """
 
     def __init__(self, path: Path, content: bytes | None = None) -> None:
-        """Open the file at `path`. Given its `content`, `path` only names it in errors."""
+        """Open the snapshot at `path`.
+
+        If `content` is given, read that instead, and use `path` only in error messages.
+        """
         self._path = path
         self._offset = 0
         self._sha256 = ""

@@ -40,7 +40,7 @@ from swarmpy.spec_diff.equivalence import normalize_spec
 
 _ENV: Final = "task.container.env"
 _MOUNTS: Final = "task.container.mounts"
-_UPLOADS: Final = ".uploads"  # they are secrets in a spec, but volumes in a stack file
+_UPLOADS: Final = ".uploads"  # uploads are secrets in a spec, but volumes in a stack file
 _COMMANDS: Final = ("task.container.command", "task.container.args", "release.before_update.command")
 _BACKUP_COMMANDS: Final = {"backup.dump": "backup.dump_command", "backup.restore": "backup.restore_command"}
 _INTERNAL_FIELDS: Final = ("name", "task.force_update", "omitted")
@@ -100,7 +100,8 @@ def _masked(values: tuple[str, ...], field: str, spec: ServiceSpec) -> tuple[str
         }
         return tuple(_format_item(masked[value], {}) for value in values)
     row = fields_by_path().get(_BACKUP_COMMANDS.get(field) or field.partition("[")[0])
-    if row is None or row.sensitivity in (Sensitivity.PUBLIC, Sensitivity.PRIVATE):  # no row: a formatted policy
+    # A field without a row is a policy that has been formatted as one text.
+    if row is None or row.sensitivity in (Sensitivity.PUBLIC, Sensitivity.PRIVATE):
         return values
     return tuple(value and HIDDEN for value in values)
 

@@ -1,7 +1,7 @@
 """A table row for each service: what it keeps, what happens if its node fails, and how it is updated. Pure.
 
-Nothing is decided here. Each cell reports the answer of the code that owns its question. The manual has the keys that
-change those answers.
+This module only reports. Each cell comes from the code that makes the actual decision. The manual lists the Compose
+keys that change each behavior.
 """
 
 from __future__ import annotations
@@ -99,7 +99,7 @@ def _failover(service: Service, stack: Sequence[Service], nodes: Collection[Node
 
 
 def _describe_moved_data(spec: ServiceSpec, *, is_shared: bool) -> str:
-    """Return what becomes of the data of a task that moves. Only a plugin knows if other nodes reach its volumes."""
+    """Describe what happens to a task's data when the task moves. For a volume plugin, that depends on the plugin."""
     mounts, local = _lasting_mounts(spec), local_mounts(spec.task)
     if is_shared or any(mount in local for mount in mounts):
         return " without its local data"

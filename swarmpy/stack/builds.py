@@ -149,14 +149,14 @@ def group_builds(
 
 
 def in_build_order(images: Sequence[StackImage]) -> list[StackImage]:
-    """Return the images with each after those that it uses."""
+    """Return the images in build order: each image comes after the images that it uses."""
     return [images[number] for number in TopologicalSorter(_base_images(images)).static_order()]
 
 
 def with_base_images(images: Sequence[StackImage], wanted: Sequence[StackImage]) -> tuple[StackImage, ...]:
-    """Return those of a stack's images that are `wanted`, or that those use, even indirectly."""
+    """Return the `wanted` images, together with the stack's images that they use directly or indirectly."""
     bases = _base_images(images)
-    if find_cycle(bases):  # only `--build` needs the bases, and it refuses a cycle
+    if find_cycle(bases):  # ignore the cycle here: only `--build` needs the bases, and it reports cycles
         return tuple(wanted)
     needed = {number for number, image in enumerate(images) if image in wanted}
     for number in reversed(list(TopologicalSorter(bases).static_order())):

@@ -24,8 +24,8 @@ def with_restart_default(service: StackService, deployed: ServiceSpec | None, fe
     """Return the spec with the restart condition `on-failure` if the service may be meant to run once.
 
     Compose does not restart a service without `restart`, and Docker Swarm would repeat a migration forever. A failed
-    task is still restarted, because it may only have started before its database. So is one that turns out to be a
-    server: see `swarmpy.model.run_once`.
+    task is still restarted, because it may only have started before its database. A task that turns out to be a
+    server is restarted too: see `swarmpy.model.run_once`.
     """
     spec, condition = service.spec, RestartCondition.ON_FAILURE
     if spec.omitted is not None and looks_like_default(spec) and feature_level >= features.OBSERVED_STARTS:

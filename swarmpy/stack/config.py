@@ -19,7 +19,11 @@ TypedKeys = Mapping[str, "TypedKeys"]
 
 _WILDCARD: Final = "*"
 _EMPTY_VARIABLE: Final = "${_:+}"
-"""Always expands to nothing. It keeps `secret://NAME` from an env file or a variable from becoming a reference."""
+"""An expression that always expands to nothing.
+
+`stack config` puts it before a `secret://NAME` value from an env file or a variable, so that the value is not read as a
+secret reference when the output is deployed.
+"""
 _ROLLOUT: Final[TypedKeys] = {"parallelism": {}, "max_failure_ratio": {}}
 _TYPED: Final[TypedKeys] = {
     "services": {

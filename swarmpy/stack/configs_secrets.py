@@ -222,7 +222,9 @@ def used_data(specs: Collection[ServiceSpec]) -> set[tuple[str, str]]:
 
 
 def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec] = ()) -> list[StackConfigOrSecret]:
-    """Return the secrets and configs with their data loaded and validated, also as the variables of `specs`.
+    """Return the secrets and configs with their data loaded and validated.
+
+    A secret that `specs` use as an environment variable is also checked to be a valid variable value.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.

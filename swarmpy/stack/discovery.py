@@ -21,7 +21,10 @@ _HOST: Final = re.compile(r"(?:\*\.)?[\w-]+(?:\.[\w-]+)*")
 
 @dataclass(frozen=True)
 class Backend:
-    """A service that a proxy must find. `routes` would replace the proxy for it, but for what `differences` lists."""
+    """A service that a reverse proxy must discover.
+
+    `routes` are the swarm routes that could replace the proxy, and `differences` lists what they would do differently.
+    """
 
     spec: ServiceSpec
     routes: tuple[str, ...]
@@ -52,7 +55,7 @@ def is_marked_for_a_proxy(spec: ServiceSpec) -> bool:
 
 
 def discovering_proxies(specs: Sequence[ServiceSpec]) -> Iterator[DiscoveringProxy]:
-    """Yield the proxies among these services, each with its backends among them."""
+    """Yield the discovering proxies among these services, each with the services that are its backends."""
     with_socket = [spec for spec in specs if mounts_docker_socket(spec)]
     for spec in specs if with_socket else ():
         observer = spec if spec in with_socket else next((one for one in with_socket if _connects(spec, one)), None)
@@ -80,7 +83,8 @@ def _identify(
     has_docker, has_swarm = _DOCKER_PROVIDER.search(_settings(spec)) is not None, reads_services(spec)
     if has_docker and "swarmmode" not in _settings(spec):
         return "Traefik", lambda one: None if has_swarm and _has_traefik_labels(one.labels) else _traefik_backend(one)
-    # Its providers may be set in a file. Only the swarm provider reads the labels of services.
+    # Traefik's providers may be set in a file that we cannot see. Traefik labels on services then show that it uses the
+    # swarm provider, since no other provider reads them.
     if (has_docker or "traefik" in image) and not has_swarm and not any(_has_traefik_labels(s.labels) for s in specs):
         return "Traefik", _traefik_backend
     return None
@@ -92,7 +96,7 @@ def _settings(spec: ServiceSpec) -> str:
 
 
 def _connects(spec: ServiceSpec, socket_proxy: ServiceSpec) -> bool:
-    """Return whether a service's settings have the address of another service."""
+    """Return whether a service's arguments or environment contain the address of `socket_proxy`."""
     names = {socket_proxy.name, *(alias for network in socket_proxy.task.networks for alias in network.aliases)}
     return any(f"//{name.lower()}:" in _settings(spec) for name in names)
 

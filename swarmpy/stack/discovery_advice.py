@@ -1,4 +1,4 @@
-"""The verdict on a proxy that sees only its own node's containers, and the edits that make it work."""
+"""Diagnoses a proxy that sees only its own node's containers, and suggests edits that make it work."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def discovery_problem(
     """Return the problem with a proxy, or None if it will find all its backends.
 
     Args:
-        nodes: those that take tasks.
+        nodes: the nodes that accept tasks.
         placed: by service name, the ids of the nodes that have its tasks.
         together: the names of the services that the managers keep on the observer's node.
     """
@@ -56,7 +56,7 @@ def discovery_problem(
 
 
 def _is_found(observer: ServiceSpec, backend: ServiceSpec, nodes: Sequence[Node]) -> bool:
-    """Return whether the specs put a task of the backend on each node of the observer."""
+    """Return whether the specs guarantee a backend task on each node that runs `observer`, which reads the socket."""
     if not peak_tasks(backend) and not backend.mode.kind.is_global:
         return True
     if backend.mode.kind.is_global and all(can_run_on(backend, node) for node in nodes if can_run_on(observer, node)):
@@ -77,7 +77,7 @@ def _is_found_by_chance(
 
 
 def _pin_fix(proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]) -> Iterator[str]:
-    """Yield the edit that keeps the services on one node: one with their data, or else the observer's."""
+    """Yield advice to pin the proxy and its backends to one node: a node with their data, or else the observer's."""
     specs = [proxy.observer, *(one.spec for one in proxy.backends)]
     suitable = colocation.common_nodes(specs, nodes)
     own = [node for node in suitable if node.id in placed.get(proxy.observer.name, ())]
@@ -87,7 +87,7 @@ def _pin_fix(proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str
 
 
 def _route_fix(proxy: DiscoveringProxy) -> Iterator[str]:
-    """Yield the routes that replace the proxy, if each backend has some."""
+    """Yield advice to replace the proxy with swarm routes, if routes could be derived for every backend."""
     if not all(one.routes for one in proxy.backends):
         return
     has_tls = any(443 in (port.target, port.published) for port in proxy.spec.endpoint.ports)

@@ -1,7 +1,8 @@
-"""The named volumes that release 0.5.0 put into a spec, where a swarm now has image volumes. No I/O.
+"""Legacy volumes: the named volumes that release 0.5.0 added to specs, where a swarm now uses image volumes. No I/O.
 
-A deployed service keeps them, so that an upgrade restarts nothing. A swarm with nodes of that release still gets new
-ones, since those nodes do not report an image's `VOLUME`. Both kinds have the same names, and thus the same data.
+A deployed service keeps its legacy volumes, so that an upgrade restarts nothing. A swarm with nodes of 0.5.0 still gets
+new legacy volumes, since those nodes do not report an image's `VOLUME`. A legacy volume has the same name as the
+corresponding image volume, and thus the same data.
 """
 
 from __future__ import annotations
@@ -27,9 +28,11 @@ from swarmpy.model.swarm_image import is_swarm_image
 
 
 def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decide: bool) -> ServiceSpec:
-    """Return the spec with the deployed service's volumes, except for those that hold no data once its image changes.
+    """Return the spec with the deployed service's legacy volumes. A new image drops the volumes that hold no data.
 
-    Several replicas would share them, and they would count against a dump. The managers then take them over.
+    No legacy volume is kept if the service has several replicas, which would share it. Nor is one kept if the service
+    is backed up by a dump, which allows only one named volume, and the nodes support image volumes. The managers then
+    provide the same volumes as image volumes.
     """
     has_dump = spec.backup is not None and spec.backup.mode is BackupMode.DUMP
     if not is_single_replica(spec) or (has_dump and nodes_decide):
@@ -43,9 +46,9 @@ def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decid
 
 
 def needs_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec | None) -> bool:
-    """Return whether to name a service's volumes now. Those of a running task wait until its image changes anyway.
+    """Return whether to add legacy volumes to a service now. A deployed service gets them only when its image changes.
 
-    An older node would never give them the files of a later build.
+    Built images get no legacy volumes, because an older node would never copy a later build's files into them.
     """
     image = spec.task.container.image
     is_single = (

@@ -15,7 +15,7 @@ _HOST_WITH_PORT: Final = re.compile(r"(?<![\w.-])([\w.-]+):\d+\b")
 
 
 def with_named_hosts(services: Sequence[StackService], names: Collection[str]) -> list[StackService]:
-    """Make the services with these full `names` depend on those that they name as hosts, unless that closes a cycle."""
+    """Make each service in `names` depend on the services that its environment names as hosts, avoiding cycles."""
     after = {service.short: service.after for service in services}
     for service in (one for one in services if one.spec.name in names):
         for host in _named_hosts(service):

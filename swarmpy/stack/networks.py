@@ -139,7 +139,7 @@ def used_networks(
 def span_bridge_networks(networks: Iterable[StackNetwork], specs: Iterable[ServiceSpec]) -> list[StackNetwork]:
     """Return the networks with overlays in place of bridges, which would only connect the tasks of one node.
 
-    Compose files name `bridge` because it is the default on one machine. It is taken literally for a network of
+    Compose files name `bridge` because it is the default on one machine. A bridge is kept only for a network of
     global services, where each task has its peers on its own node.
     """
     spread = {one.target for spec in specs if not spec.mode.kind.is_global for one in spec.task.networks}

@@ -14,7 +14,7 @@ from swarmpy.model.service import SourceRevision
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.stack.pull_policy import PullPolicy
 
-if TYPE_CHECKING:  # the managers order services too, and have no use for a YAML parser
+if TYPE_CHECKING:  # the managers import this module too, and should not load the YAML parser
     from swarmpy.stack.files.tree import YamlNode
 
 T = TypeVar("T")

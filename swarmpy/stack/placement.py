@@ -83,5 +83,5 @@ def _too_few_nodes(spec: ServiceSpec, count: int) -> Problem | None:
     if not per_node or spec.mode.replicas <= per_node * count:
         return None
     cause = "a port in host mode" if has_host_port else "max_replicas_per_node"
-    message = f"because of {cause}, its nodes can run only {per_node * count}: use fewer replicas, or add nodes"
+    message = f"because of {cause}, its nodes can run only {per_node * count} of its replicas: use fewer, or add nodes"
     return Problem("mode.replicas", message)

@@ -31,7 +31,10 @@ from swarmpy.stack.order import StackService, find_cycle, sort_by_dependencies
 STOP_MARGIN_S: Final = 30.0
 """How much longer than its grace period a removed service may take to stop."""
 RESTART_TIMEOUT_S: Final = 120.0
-"""How long an update waits for a dependency without a condition, which may itself need that update."""
+"""How long an update waits for a `depends_on` service that has no condition.
+
+The wait is limited because that service may be unable to start until the update is done.
+"""
 
 
 class DeployAction(enum.Enum):
@@ -47,10 +50,11 @@ class DeployAction(enum.Enum):
 
 @dataclass(frozen=True)
 class DeployStep:
-    """One deploy step. `service` is the current state, `spec` the desired one, and `reason` explains a retry or
-    release, or why a kept service is down. A step that `frees_routes` is best left to the managers, who can do it
-    together with the next service's. A removal that `frees_data` must have stopped the service's tasks before the next
-    step.
+    """One deploy step. `service` is the current state, and `spec` the desired state.
+
+    `reason` explains a retry or a release, or why an unchanged service is down. A step that `frees_routes` is best left
+    to the managers, who can apply it together with the next service's step. A removal that `frees_data` must have
+    stopped the service's tasks before the next step starts.
     """
 
     action: DeployAction
@@ -120,7 +124,7 @@ def must_not_overlap(pruned: Service, spec: ServiceSpec, *, is_new: bool) -> boo
 
 
 def takes_data(spec: ServiceSpec, old: ServiceSpec) -> bool:
-    """Return whether a spec writes to data that a pruned service must have for itself."""
+    """Return whether a spec writes to data to which the pruned service `old` needs exclusive access."""
     return any(is_taken_over(mount, old, spec, is_same_file=True) for mount in contested_mounts(old, spec))
 
 

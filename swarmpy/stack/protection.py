@@ -1,4 +1,4 @@
-"""The backups and the volume affinity `require` of deployed services, which last until a file turns them off."""
+"""Keeps a deployed service's backups and its volume affinity `require` until a stack file explicitly turns them off."""
 
 from __future__ import annotations
 

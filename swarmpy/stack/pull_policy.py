@@ -25,7 +25,7 @@ class PullPolicy(enum.Enum):
 
 
 def parse_pull_policy(word: str) -> PullPolicy:
-    """Parse Compose's `pull_policy`. Only a deploy checks a tag, so a period counts as `always`.
+    """Parse Compose's `pull_policy`. Values such as `daily` count as `always`, since only deploys check tags.
 
     Raises:
         SwarmError: INVALID_ARGUMENT for other values, including `build`.

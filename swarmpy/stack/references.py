@@ -20,7 +20,7 @@ def with_link_aliases(
 ) -> list[StackService]:
     """Return the services with the names that `links` such as `db:database` give them, as network aliases.
 
-    A link names a service for one client, and an alias for the whole network. A name that would then stand for two
+    A link applies to one client, but an alias applies to the whole network. A name that would then refer to two
     services is left out, with a warning.
     """
     links = []
@@ -49,7 +49,7 @@ def with_link_aliases(
 
 
 def _with_aliases(service: StackService, aliases: Sequence[str]) -> StackService:
-    # An attachment without aliases is to a predefined network, such as `host`, which has no DNS.
+    # Skip attachments without aliases: they are to predefined networks, such as `host`, which have no DNS.
     networks = tuple(
         msgspec.structs.replace(one, aliases=tuple(dict.fromkeys((*one.aliases, *aliases)))) if one.aliases else one
         for one in service.spec.task.networks
@@ -59,9 +59,10 @@ def _with_aliases(service: StackService, aliases: Sequence[str]) -> StackService
 
 
 def reject_volumes_from(services: Mapping[str, YamlNode], diagnostics: StackDiagnostics) -> None:
-    """Record an error with the mounts to write instead for each `volumes_from`.
+    """Record an error for each `volumes_from`, with the mounts that the user should write instead.
 
-    Copying them here could lose data unnoticed: the key also shares anonymous volumes, even those of the image.
+    Copying the mounts automatically could lose data unnoticed, because `volumes_from` also shares anonymous volumes,
+    including those that the image declares.
     """
     for short, service in services.items():
         for item, entry in diagnostics.read_each(service.mapping, "volumes_from", f"services.{short}", values.text):

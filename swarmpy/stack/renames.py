@@ -34,7 +34,8 @@ def check_renames(
     """
     declared_names, deployed_names = {one.name for one in declared}, {one.name for one in deployed}
     leftovers = [one for one in deployed if one.name not in declared_names]
-    # Several files can each deploy a part of one stack. Then a service that this one lacks has not been renamed.
+    # Several files can each deploy a part of one stack. In that case, a service that is missing from this file has not
+    # been renamed.
     is_same_file = prune or not declared_names.isdisjoint(deployed_names)
     mounted = {
         mount.source for one in declared for mount in one.task.container.mounts if not renames.is_per_service(mount)
@@ -55,7 +56,7 @@ def check_renames(
 
 
 def _replaced_volumes(old: ServiceSpec, new: ServiceSpec) -> Iterator[Mount]:
-    """Yield the old service's volumes in whose place the same image would get a new volume, named or anonymous."""
+    """Yield the volumes of `old` that `new`, with the same image, would replace with new named or anonymous volumes."""
     for mount in renames.kept_volumes(old) if renames.has_same_image(old, new) and not new.mode.kind.is_job else ():
         there = next((one for one in new.task.container.mounts if renames.is_same_path(one, mount)), None)
         if there is None or not there.source:

@@ -121,7 +121,7 @@ _SERVICE: Final[Keys] = {
     **_field_keys(),
     **dict.fromkeys(("scale", "cpus", "mem_limit", "mem_reservation", "pids_limit", "restart")),
     **dict.fromkeys(("container_name", "label_file", "links", "network_mode", "pull_policy", "tmpfs", "volumes_from")),
-    **dict.fromkeys(("attach", "develop")),  # they control Compose's own commands, and not the containers
+    **dict.fromkeys(("attach", "develop")),  # these keys affect only Compose's own commands
     "build": None,  # see `check_build_schema`
     "gpus": _GPUS,
     **_IGNORED_KEYS,
@@ -149,7 +149,7 @@ _SERVICE: Final[Keys] = {
     "ports": CollectionItemSchema(
         dict.fromkeys(("target", "published", "protocol", "mode", "host_ip", "name", "app_protocol"))
     ),
-    "pre_start": None,  # a step may have any key of a container, so its parser rejects them
+    "pre_start": None,  # a step may have any container key, so its own parser rejects the unsupported keys
     "secrets": CollectionItemSchema(_FILE),
     "volumes": CollectionItemSchema(_MOUNT),
     "x-pre_deploy": _HOOK,

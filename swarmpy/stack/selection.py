@@ -1,4 +1,4 @@
-"""The part of a stack that a deploy of chosen services concerns."""
+"""Selects the part of a stack that is needed to deploy only some of its services."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def select_services(stack: ConvertedStack, chosen: Collection[str]) -> Converted
     """Return the chosen services with the networks, secrets, configs and images that they use.
 
     Args:
-        chosen: names as in the file, or with the stack's prefix. None at all selects the whole stack.
+        chosen: names as in the file, or with the stack's prefix. If empty, the whole stack is selected.
 
     Raises:
         SwarmError: INVALID_ARGUMENT for an unknown name.
@@ -33,7 +33,7 @@ def select_services(stack: ConvertedStack, chosen: Collection[str]) -> Converted
     shorts = {known[name] for name in chosen}
     if len(shorts) in (0, len(stack.services)):
         return stack
-    # A chosen service also comes after those that it depends on through a service that is left out.
+    # Keep indirect dependencies: if A depends on C only through B, and B is not chosen, A still comes after C.
     ancestors = all_dependencies(stack.services)
     services = [
         replace(one, after=tuple(short for short in ancestors[one.short] if short in shorts))

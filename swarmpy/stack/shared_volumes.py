@@ -30,7 +30,7 @@ _CONSEQUENCE: Final = "so they will see different files"
 
 @dataclass(frozen=True)
 class GroupReview:
-    """A group of a stack, checked against the swarm.
+    """A group of a stack's services that share local volumes, checked against the swarm's nodes.
 
     Attributes:
         placed: by service name, the ids of the nodes that have its tasks.
@@ -78,7 +78,8 @@ class GroupReview:
         """Return the labels that tell the managers about the whole group before all its services exist."""
         labels, suitable = {GROUP_LABEL: ",".join(self.group.volumes)}, self._suitable_nodes()
         if 0 < len(suitable) < len(colocation.available_nodes(self.nodes)):
-            # Each group gets another sample of a large swarm.
+            # The label lists a limited number of nodes. Order them by a hash, so that in a large swarm each group gets
+            # different nodes.
             suitable.sort(key=lambda node: sha256(f"{self.group.volumes[0]}/{node.id}".encode()).digest())
             labels[START_NODES_LABEL] = ",".join(sorted(node.id for node in suitable[:MAX_START_NODES]))
         return labels

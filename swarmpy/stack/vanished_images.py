@@ -15,7 +15,7 @@ from swarmpy.parsing.images import without_digest
 
 
 def can_vanish(image: str) -> bool:
-    """Return whether an image is a registry's digest. Images that were built or loaded on nodes get no digest."""
+    """Return whether an image is pinned to a registry's digest. Images built or loaded on nodes have no digest."""
     return "@" in image and not is_swarm_image(image)
 
 
@@ -33,7 +33,7 @@ def vanished_cause(spec: ServiceSpec) -> str:
 
 
 def vanished_fix(spec: ServiceSpec, holder: str, upgrade_command: str = "") -> str:
-    """Return how to keep the very image, and how to leave it.
+    """Return advice with two options: keep exactly this image, or move to the tag's current image.
 
     A node has only its own platform of an index, so pushing to the registry could not bring the digest back. Managers
     may not export a node's images, so the first command runs on the node.

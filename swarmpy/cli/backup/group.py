@@ -154,7 +154,8 @@ async def _find_points(client: Client, name: str, target_name: str) -> dict[str,
     try:
         points = await client.backups.points(name, target=target_name)
     except SwarmError as error:
-        if error.code is not Code.NOT_FOUND or not volumes:  # only admins may look for an unknown volume's backups
+        # For a non-admin, NOT_FOUND only means that `name` is no known volume. It may still be a service.
+        if error.code is not Code.NOT_FOUND or not volumes:
             raise
         points = ()
     if points or not volumes:
@@ -189,7 +190,7 @@ async def _run_all(session: Session, client: Client, services: Sequence[str], wo
 
 
 async def _start(work: BackupWork, client: Client, ref: str) -> Sequence[BackupStatus]:
-    """Request a run for a service, or else for the service of a volume, since the other commands take volumes."""
+    """Start backup work for the service `ref`. If `ref` names a volume, start it for that volume's service."""
     try:
         return await client.backups.start(ref, work)
     except SwarmError as error:

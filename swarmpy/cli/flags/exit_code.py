@@ -1,4 +1,4 @@
-"""`--exit-code`, with which the exit status tells a finding from a failure to check."""
+"""The `--exit-code` flag, which makes the exit status distinguish "found something" from "could not check"."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ EXIT_UNKNOWN: Final = 3
 
 
 def exit_code_option(finding: str) -> Callable[[Command], Command]:
-    """Return a decorator that adds the flag. The command must return 1 for the `finding`; errors then give 3."""
+    """Return a decorator that adds `--exit-code`, with which errors exit with status 3.
+
+    The command itself must return 1 when it detects the condition that `finding` describes.
+    """
 
     def set_error_status(context: click.Context, _option: click.Parameter, is_set: bool) -> bool:
         if is_set:

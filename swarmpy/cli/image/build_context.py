@@ -30,7 +30,7 @@ def build_context(path: str, stdin: Callable[[], TextIO]) -> Iterator[Path]:
         SwarmError: INVALID_ARGUMENT if `path` is not a directory, or stdin is a terminal.
     """
     if path != STDIN_ARGUMENT:
-        # Since Python 3.14, `is_dir` hides why a path cannot be accessed.
+        # Use `stat`, because since Python 3.14 `is_dir` hides why a path cannot be accessed.
         if is_missing(Path(path)) or not stat.S_ISDIR(Path(path).stat().st_mode):
             raise invalid(
                 f"the build context {path} is not a directory: specify the directory with the Dockerfile and its files"

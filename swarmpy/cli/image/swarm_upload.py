@@ -105,7 +105,7 @@ async def _open_builder(session: Session, client: Client, name: str, on_output: 
             version = await program.capture("version")  # it fails if the server does not respond
     except TimeoutError:
         raise precondition(f"its daemon did not respond within {_PROBE_TIMEOUT_S:g} s") from None
-    if name == "podman" or version.split()[:2] == ["Client:", "Podman"]:  # it is often installed as `docker`
+    if name == "podman" or version.split()[:2] == ["Client:", "Podman"]:  # Podman is often installed as `docker`
         return PodmanBuilder(program)
     if on_output is not None:
         try:

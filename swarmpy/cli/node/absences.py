@@ -1,4 +1,4 @@
-"""`swarmpy node replace-tasks` and `confirm-off`, which end the wait of tasks for a node that is down."""
+"""`swarmpy node replace-tasks` and `confirm-off`, which let the swarm replace the tasks of a down node at once."""
 
 from __future__ import annotations
 
@@ -44,7 +44,9 @@ def confirm_off(session: Session, refs: Sequence[str], yes: bool) -> int:
     data on those nodes keep waiting. The confirmation ends when a node connects again.
     """
     found, failed = collect_each(session, refs, lambda client, ref: client.nodes.get(ref))
-    nodes = dict(found)  # as they were before the prompt, so that the managers notice one that has been back since
+    # Keep the nodes as they were read before the prompt, so that the managers can notice if a node has reconnected in
+    # the meantime.
+    nodes = dict(found)
     if names := ", ".join(node.name for node in nodes.values() if node.state is NodeState.DOWN):
         warning = f"Jobs and services with --at-most-one will run twice if any of these is still running: {names}."
         if not confirm_on_terminal(session, warning, yes=yes):

@@ -60,7 +60,10 @@ def drain(session: Session, ref: str, detach: bool, move_volumes: bool, yes: boo
 
 
 async def _after_transfers(session: Session, client: Client, ref: str) -> Node:
-    """Return the node once the transfers of its data have ended, since they change what a drain leaves behind."""
+    """Wait for the node's volume transfers to end, then return the node.
+
+    Transfers change what a drain leaves behind.
+    """
     node = await client.nodes.get((await client.node.info()).node_id if ref == "self" else ref)
 
     def show(latest: VolumeTransfer) -> None:

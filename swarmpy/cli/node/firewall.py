@@ -1,4 +1,4 @@
-"""What commands print about the hosts' firewalls: rules to paste, or the state of those that the swarm manages."""
+"""Output about the hosts' firewalls: rules for the user to apply, or the status of swarm-managed firewalls."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 POLL_INTERVAL_S: Final = 0.25
 REPORT_TIMEOUT_S: Final = 300.0
 RECHECK_TIMEOUT_S: Final = 15.0
-"""A problem that has just been fixed is reported until the node's next check."""
+"""How long to wait before trusting a reported problem. A node reports a fixed problem until its next check."""
 
 
 def print_rules_for_first(session: Session, spec: ClusterSpec, host: ExaminedHost, control_port: int) -> None:
@@ -100,7 +100,7 @@ async def confirm_firewalls(session: Session, client: Client, node_ids: Collecti
     """Wait until ufw is active on the given nodes (default: all), and print the other ports that it keeps open.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION with the problem of each node on which it is not.
+        SwarmError: FAILED_PRECONDITION with the problem of each node on which ufw is not active.
     """
     from swarmpy.clock import SystemClock
 
@@ -121,7 +121,7 @@ async def confirm_firewalls(session: Session, client: Client, node_ids: Collecti
             kept = f" It also keeps open: {', '.join(report.kept_open)}." if report.kept_open else ""
             session.echo(f"{node.name}: ufw is active, and allows the swarm's ports.{kept}")
     if failing:
-        heading = "the firewall is not in force on these nodes, which continue as soon as this is fixed there:"
+        heading = "the firewall is not in force on these nodes; fix each problem, and the node enables it by itself:"
         raise precondition("\n  ".join((heading, *(f"{node.name}: {_problem(node)}" for node in failing))))
     _print_ports(session, cluster.spec, is_converting=cluster.mesh_status.phase is not MeshPhase.ACTIVE)
 

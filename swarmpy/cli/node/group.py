@@ -221,7 +221,8 @@ def rm(session: Session, refs: Sequence[str], force: bool) -> int:
 
     async def remove(client: Client, ref: str) -> str:
         one = await _get_node(client, ref)
-        if one.role is NodeRole.WORKER and (force or one.state is NodeState.DOWN):  # or the managers refuse it
+        # The managers refuse to remove any other node, so there is no impact to warn about.
+        if one.role is NodeRole.WORKER and (force or one.state is NodeState.DOWN):
             _warn(session, await client.nodes.impact(one.id))
         removed = await client.nodes.remove(one.id, force=force)
         if client.remote is not None:
@@ -233,7 +234,8 @@ def rm(session: Session, refs: Sequence[str], force: bool) -> int:
 
 def _set_role(session: Session, refs: Sequence[str], role: NodeRole) -> None:
     async def work(client: Client) -> None:
-        roles = {one.id: one.spec.role for one in await client.nodes.list()}  # first: this node may be demoted
+        # List the roles first, because the node that serves these calls may be demoted below.
+        roles = {one.id: one.spec.role for one in await client.nodes.list()}
         for ref in refs:
             one = await _get_node(client, ref)
             roles[one.id] = role

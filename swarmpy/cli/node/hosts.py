@@ -75,7 +75,8 @@ def add(
                 await _warn_of_broken_pairs(session, client, earlier)
             if manager:
                 warn_of_two_managers(session, [node.spec.role for node in await client.nodes.list()])
-            if not cluster.spec.firewall:  # also after a failure, which a firewall may have caused
+            # Print the rules even if adding a host failed, because a firewall may be the cause.
+            if not cluster.spec.firewall:
                 await print_rules_for_added(session, client, installer, result.hosts, role)
             return result, bool(cluster.spec.firewall)
 
@@ -175,7 +176,7 @@ def warn_of_two_managers(session: Session, roles: Iterable[NodeRole]) -> None:
 
 
 async def _warn_of_broken_pairs(session: Session, client: Client, earlier: Set[str]) -> None:
-    """Warn if a node that is not in `earlier` cannot reach all nodes. Joining the mesh proves only one path."""
+    """Warn if a new node (one not in `earlier`) cannot reach all other nodes. Joining the mesh tests only one path."""
     try:
         new = {node.id for node in await client.nodes.list()} - earlier
         results = await client.ping.nodes(list(new) if len(new) == 1 else ()) if new else []
@@ -188,7 +189,7 @@ async def _warn_of_broken_pairs(session: Session, client: Client, earlier: Set[s
 
 
 def _change_context_hosts(session: Session, *, add: Mapping[SshHost, str] = {}, remove: Sequence[SshHost] = ()) -> None:
-    """Keep an SSH context's hosts in step with the managers, so that it fails over. It always keeps one host.
+    """Add and remove managers in the current SSH context, so that it can fail over. The last host is never removed.
 
     Args:
         add: the new hosts, with the IDs of their nodes.

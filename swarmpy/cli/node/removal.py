@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 async def removal_effects(client: Client, node_id: str, *, with_data: bool) -> list[str]:
-    """Describe which services a node's removal stops, and what becomes of each volume that has their only data."""
+    """Describe which services stop if a node is removed, and what happens to volumes that exist only on that node."""
     try:
         node = await client.nodes.get(node_id)
     except SwarmError as error:

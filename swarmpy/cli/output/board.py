@@ -1,4 +1,4 @@
-"""The status of a long command: rows that are redrawn on a terminal, and a line after each silence in a pipe."""
+"""The status display of a long command: live rows on a terminal, or a status line after a quiet period in a pipe."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ class _Row:
 class StatusBoard:
     """Shows what a command is doing, from entering the context until `close`.
 
-    All other output must go through `session`, which puts it above the rows and notes that the silence has ended. A
-    thread does the drawing, so that it continues while the command's own thread is busy.
+    All other output must go through `session`, which prints it above the rows and restarts the timer for quiet periods.
+    A separate thread draws the rows, so that drawing continues while the command's own thread is busy.
 
     Args:
-        activity: what the command is doing while no row is unfinished. It is shown only after a silence.
-        live: whether to use a terminal's live view, if the output is one.
+        activity: the status to print after a quiet period if no row is in progress.
+        live: whether to redraw the rows in place if the output is a terminal.
         prefix: removed from the labels in the live view, such as `shop_`.
     """
 
@@ -91,12 +91,15 @@ class StatusBoard:
             self._rows.pop(key, None)
 
     def event(self, line: str) -> None:
-        """Print a line that the live view replaces with a row. Scripts may parse it, so `quiet` keeps it."""
+        """Print a line, unless the live view shows rows instead.
+
+        It is printed even with `quiet`, as scripts may parse it.
+        """
         if not self.is_live:
             self.session.echo(line)
 
     def note(self, line: str) -> None:
-        """Print a line that stays on a terminal too, unless `quiet`."""
+        """Print a permanent line, both on a terminal and in a pipe. With `quiet`, print nothing."""
         if not self.is_quiet:
             self.session.echo(line)
 
@@ -113,7 +116,7 @@ class StatusBoard:
                     self._write(self._out, "".join(f"{line}\n" for line in self._format(rows)))
 
     def tick(self) -> None:
-        """Redraw the rows, or break a long silence."""
+        """Redraw the rows, and print a status line if nothing has been printed for `MAX_SILENCE_S`."""
         with self._lock:
             if self._closed.is_set():
                 return
@@ -172,7 +175,7 @@ class StatusBoard:
 
 
 class _LineStream(io.TextIOBase):
-    """Passes on only whole lines, so that the board's own output never starts in the middle of one."""
+    """Forwards only complete lines, so that the board's own output never starts in the middle of a line."""
 
     def __init__(self, target: TextIO, write: Callable[[TextIO, str], None]) -> None:
         self._target, self._write = target, write
@@ -192,7 +195,7 @@ class _LineStream(io.TextIOBase):
 
 
 def _join_rows(rows: Sequence[_Row]) -> str:
-    """Return the first row, and as many of the next as fit on a line."""
+    """Join rows into one line: always the first row, and as many further rows as fit."""
     parts = [f"{row.label}: {row.text}" for row in rows[:_MAX_ROWS_IN_A_LINE]]
     while len(parts) > 1 and len(" | ".join(parts)) > _MAX_JOINED_LENGTH:
         parts.pop()

@@ -101,5 +101,8 @@ def converged_line(progress: Progress) -> str:
 
 
 def _format_slot_state(slot: SlotProgress) -> str:
-    """Format a slot's state. Every server waits for its listener at first, so that is reported only if it lasts."""
+    """Format a slot's state.
+
+    A task that does not listen on its ports yet is shown as starting, since that is normal.
+    """
     return enum_name(TaskState.STARTING) if slot.awaits_listener else state_word(slot)

@@ -104,7 +104,7 @@ class TaskListing:
         return cls(tasks, known, {node.id: node for node in found}, templates, ports)
 
     def node_waits(self, now: float) -> dict[str, TaskWait]:
-        """Return the waits for nodes that are down, by task ID. `now` is the Unix time."""
+        """Return a `TaskWait` for each task that waits for a down node, by task ID. `now` is the Unix time."""
         by_service: defaultdict[str, list[Task]] = defaultdict(list)
         for task in self.tasks:
             by_service[task.service_id].append(task)

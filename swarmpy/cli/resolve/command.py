@@ -51,7 +51,8 @@ def resolve(session: Session, name: str, ref: str | None, as_json: bool) -> int:
     async def work(client: Client) -> int:
         found = await (_resolve_from_task(client, name, ref) if ref else _resolve_from_node(client, name))
         if not as_json:
-            session.echo(summarize_response(found.name, found.answer))  # at once, since the managers may be down
+            # Print the response before asking the managers for an explanation, since they may be down.
+            session.echo(summarize_response(found.name, found.answer))
         explanation = await _explain(session, client, found)
         if as_json:
             show_json(session, _document(found, explanation))
@@ -85,7 +86,7 @@ async def _explain(session: Session, client: Client, found: DnsLookupResult) -> 
     except SwarmError as error:
         session.warn(f"Warning: cannot get the cluster state from the managers: {error.message}")
         return DnsExplanation()
-    # A task that is not ready still has a PTR record.
+    # Ignore differences in a reverse lookup, because a task that is not ready still has a PTR record.
     return explanation._replace(difference="") if is_reverse else explanation
 
 

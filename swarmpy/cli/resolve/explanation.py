@@ -44,7 +44,7 @@ class DnsClusterView(NamedTuple):
 
 
 class DnsBackend(NamedTuple):
-    """A task or container behind a name. `problem` says why it gets no connections, if it does not."""
+    """A task or container behind a DNS name. `problem` is why it receives no connections; empty if it receives them."""
 
     name: str
     node: str

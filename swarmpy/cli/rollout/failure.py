@@ -1,4 +1,4 @@
-"""The explanation of a failed rollout: the task's last lines, whether the service is up, and the next command."""
+"""Explains a failed rollout: the failed task's last log lines, whether the service is up, and what to run next."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def _has_log(task: Task) -> bool:
 
 
 async def recall_cause(client: Client, rollout: Rollout) -> list[str]:
-    """Return a line on why an update was rolled back, if the rollback has ended and its status no longer says why."""
+    """Return a line with the cause of a finished rollback, from the history, if the service's status lacks it."""
     service = rollout.service
     if service.update_status.state is UpdateState.ROLLBACK_STARTED or rollback_message(service, rollout.version):
         return []
@@ -48,7 +48,7 @@ async def recall_cause(client: Client, rollout: Rollout) -> list[str]:
 
 
 async def quote_task(client: Client, service_name: str, task: Task) -> list[str]:
-    """Return a heading and the last lines of a task, or one line on why there are none."""
+    """Return a heading and a task's last log lines, or one line that explains why the log cannot be shown."""
     if not _has_log(task):
         return []
     name = f"{service_name}.{task.place}"
@@ -57,7 +57,8 @@ async def quote_task(client: Client, service_name: str, task: Task) -> list[str]
     except SwarmError as error:
         if error.code is Code.PERMISSION_DENIED:
             return [f"The log of {name} cannot be shown: {error.message}"]
-        return [f"For the log of {name}, run `swarmpy service logs {task.id}`."]  # older managers cannot mask it
+        # Older managers cannot mask secrets in a log, so it is not printed here.
+        return [f"For the log of {name}, run `swarmpy service logs {task.id}`."]
     if not lines:
         return [f"No output of {name} was found."]
     heading = f"Last lines of {name} (all of them: `swarmpy service logs {task.id}`):"

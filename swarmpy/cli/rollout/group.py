@@ -21,7 +21,7 @@ FAILURE_GRACE_S: Final = 1.0
 
 
 class RolloutGroup:
-    """The services that one command has submitted. They are watched only during the calls that wait."""
+    """Watches the rollouts of the services that one command has submitted. Watchers run only while a method waits."""
 
     def __init__(self, board: StatusBoard, client: Client) -> None:
         self._board, self._client = board, client
@@ -39,7 +39,7 @@ class RolloutGroup:
             SwarmError: FAILED_PRECONDITION with each failure, and the names of the services that had not finished.
         """
         await self._watch([name for name in self._watchers if name not in self._finished])
-        if len(self._watchers) > 1:  # one that converged early may have crashed while the others were awaited
+        if len(self._watchers) > 1:  # a service that converged early may have crashed while the others were awaited
             tasks = await self._client.tasks.list(
                 TaskFilter(service_ids=tuple(watcher.state.service.id for watcher in self._watchers.values()))
             )
@@ -47,7 +47,7 @@ class RolloutGroup:
         return list(self._finished.values())
 
     async def _watch(self, awaited: Collection[str], others: Collection[str] = ()) -> None:
-        """Run watchers until the `awaited` ones have ended, or any has failed and explained its failure."""
+        """Run watchers until those of the `awaited` services have ended, or until a watcher has reported a failure."""
         with unwrap_exception_group():
             async with asyncio.TaskGroup() as group:
                 pending = {group.create_task(self._run(name)): name for name in (*awaited, *others)}
@@ -63,7 +63,10 @@ class RolloutGroup:
             raise precondition("\n".join((*sorted(self._failures), *note)))
 
     async def _wait_while(self, pending: dict[asyncio.Task[None], str], is_awaited: Callable[[str], bool]) -> None:
-        """Remove tasks from `pending` as they end, while any is awaited or is explaining a failure."""
+        """Wait for the awaited watchers and for any that is still explaining a failure.
+
+        Remove ended tasks from `pending`.
+        """
         while True:
             for task in [task for task in pending if task.done()]:
                 del pending[task]

@@ -1,9 +1,10 @@
-"""The choice of what to tell the user while a rollout is still in progress. Pure.
+"""Decides which problems to report while a rollout is still in progress. Pure.
 
-Every start passes through states that would be problems if they lasted: nothing listens on a port yet, or a proxy
-responds with 502 until its backends are up. And if one does last, the managers usually end the rollout within a minute,
-with an error that gives the cause. So a terminal's row shows a problem early, but it is printed for good only if no
-such error is in sight: the task cannot start at all, or the problem has outlasted the managers' usual timeouts.
+Every task start passes through states that are problems only if they last: nothing listens on a port yet, or a proxy
+responds with 502 until its backends are up. If such a state does last, the managers usually end the rollout within a
+minute, with an error that gives the cause. So the live row on a terminal shows a problem early, but a permanent line is
+printed only if no such error is expected: the task cannot start at all, or the problem has outlasted the managers'
+usual timeouts.
 """
 
 from __future__ import annotations
@@ -23,13 +24,13 @@ from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
 BLOCKED_AFTER_S: Final = 3.0
-"""The delay for a problem that a good start does not have, or only briefly."""
+"""How long a problem must last before it is shown, if a healthy start has that problem briefly at most."""
 SLOW_AFTER_S: Final = 10.0
-"""When the row shows why a running task is not ready."""
+"""How long a running task must be not ready before the service's row shows the reason."""
 UNDECIDED_AFTER_S: Final = 90.0
-"""When the problem of a task that has started is printed, with its log."""
+"""How long the problem of a started task must last before it is printed, together with the task's log."""
 MAX_NOTICES: Final = 12
-"""Errors that contain a time or an ID are all different."""
+"""The limit on notices per rollout. Errors that contain a time or an ID never repeat, so each would be printed."""
 
 
 @dataclass(frozen=True)
@@ -57,10 +58,11 @@ class _Problem(NamedTuple):
 
     @property
     def key(self) -> _Key:
-        """What the delay applies to.
+        """The identity of this problem across snapshots. Problems with the same key share one delay timer.
 
-        The exits of a crash loop share one delay, since each is soon followed by the next. A task with closed ports
-        gets a new delay when its reason changes, as it does when it starts to listen. A check's output may always vary.
+        All exits of a crash loop share one timer, since each exit is soon followed by the next. For a task with closed
+        ports, the timer restarts when its not-ready reason changes, as when it starts to listen. For other tasks the
+        reason is ignored, because the output of a check may differ every time.
         """
         if self.task is None or self.kind is _Kind.EXITED:
             return self.kind, "", ""
@@ -109,7 +111,7 @@ def _to_notice(rollout: Rollout, problem: _Problem, waited_s: float) -> Notice:
 
 
 def _outlook(rollout: Rollout, task: Task, waited_s: float) -> Iterator[str]:
-    """Yield what serves meanwhile, what happens if the task stays as it is, and how to give up."""
+    """Yield advice on a stuck task: whether the old version serves, what happens next, and how to abort the update."""
     service = rollout.service
     if not is_rolling_out(service) or service.previous_spec is None:
         yield "Still waiting. If this is a mistake, press Ctrl-C, fix it and try again."
@@ -124,7 +126,7 @@ def _outlook(rollout: Rollout, task: Task, waited_s: float) -> Iterator[str]:
 
 
 def _has_lost_a_port(rollout: Rollout, task: Task) -> bool:
-    """Return whether a new task does not listen on a port that the last older one served."""
+    """Return whether a new task fails to listen on a port that the previous version's tasks served."""
     previous = rollout.ready(rollout.old_tasks) or [old for old in rollout.old_tasks if old.ready_since][-1:]
     served = {
         port.target_port for old in previous for port in old.host_ports if port.target_port not in old.closed_ports

@@ -1,4 +1,4 @@
-"""Short statements on a rollout: how far it is, and which version is serving. Pure."""
+"""Short status texts for a rollout: its progress, and which version is serving. Pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _PHASES: Final = (
     (TaskState.PREPARING, "fetching and unpacking the image"),
     (TaskState.RUNNING, "starting"),
 )
-"""The name of each phase of a task's start, by its last state."""
+"""The phases of a task's start, in order: the last task state of each phase, and the phase's label."""
 
 
 def format_count(number: int, noun: str) -> str:
@@ -120,7 +120,7 @@ def _name_version(rollout: Rollout, tasks: Sequence[Task]) -> str:
 
 
 def one_off_hint(rollout: Rollout) -> Iterator[str]:
-    """Yield the edit for a stack's new service that exits, and may not be meant to keep running."""
+    """Yield a hint for a stack file whose new service keeps exiting, since it may be meant to run only once."""
     service = rollout.service
     if not service.stack or service.spec_version > 1 or service.spec.endpoint.ports or service.spec.mode.kind.is_job:
         return

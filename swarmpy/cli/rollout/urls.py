@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from swarmpy.model.service import Service
 
 ROUTES_TIMEOUT_S: Final = 15.0
-"""How long a command waits for new routes and their certificates. Most orders take a few seconds."""
+"""How long a command waits for new routes and their certificates. Issuing usually takes a few seconds."""
 SWITCH_TIMEOUT_S: Final = 90.0
 """How long routes get to take over from a stack's own proxy, which must stop before their certificates are ordered."""
 _POLL_INTERVAL_S: Final = 0.25
@@ -59,7 +59,7 @@ async def route_warnings(session: Session, client: Client, services: Sequence[Se
     while True:
         try:
             failed, pending = known_problems(await client.routes.list(), service_ids)
-        except SwarmError as error:  # the services have been deployed all the same
+        except SwarmError as error:  # only a warning, because the services are already deployed
             return [f"Warning: cannot check the routes: {error.message}"]
         if failed or not pending or clock.monotonic() >= deadline_s:
             return [f"Warning: {problem}" for problem in (*failed, *pending)]
@@ -103,7 +103,8 @@ def _swarm_hosts(session: Session, addresses: Sequence[str]) -> Iterator[str]:
     """Yield hosts of the swarm. The one that this client uses comes first, since a node's address may be private."""
     context = session.remote_context()
     if isinstance(context, RemoteContext):
-        yield from (host.name for host in context.hosts if "." in host.name)  # any other is an alias of SSH's
+        # A name without a dot is taken to be an alias from the SSH configuration.
+        yield from (host.name for host in context.hosts if "." in host.name)
     elif context is not None:
         yield from (address.host for address in context.hosts)
     yield from addresses

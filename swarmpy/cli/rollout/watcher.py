@@ -28,7 +28,7 @@ _ROLLOUT_FAILURES: Final = (Code.FAILED_PRECONDITION, Code.DEADLINE_EXCEEDED)
 
 
 class RolloutWatcher:
-    """Shows the wait for one service. A wait may be cancelled and resumed, unless it `has_failed`.
+    """Waits for one service and shows its progress. A wait may be cancelled and resumed, unless `has_failed` is set.
 
     Args:
         show: called with each change in progress. By default, the stages of a release are printed.
@@ -90,7 +90,7 @@ class RolloutWatcher:
         self._show(progress)
 
     def _show_release(self, progress: Progress) -> None:
-        """Print the stages and the verdict of a release. A before-update command alone is not worth these lines."""
+        """Print the stages and the verdict of a release, but only if it has a canary or error limits."""
         policy = self.state.service.spec.release
         for text in progress.release if policy.has_canary or policy.has_limits else ():
             if text not in self._release_lines:
@@ -121,7 +121,7 @@ class RolloutWatcher:
             self._end_row("scheduled" if self.is_changed else "unchanged")
 
     async def _explain(self) -> list[str]:
-        """Return the lines that follow the error. They are about the state after any automatic rollback."""
+        """Return the lines to print after the rollout's error. They describe the state after any automatic rollback."""
         culprit, is_rolled_back = find_culprit(self.state.rollout()), self.state.is_rolled_back
         lines = await recall_cause(self._client, self.state.rollout()) if is_rolled_back else []
         log = await quote_task(self._client, self.name, culprit) if culprit else []
@@ -158,7 +158,8 @@ class RolloutWatcher:
                 continue
             notices = self._notices.update(rollout, loop.time())
             if not self._has_ended:
-                # A terminal's row is replaced later. A pipe would keep each line, and so repeat a failure's cause.
+                # Show the problem only on a terminal, where the row is overwritten later. A pipe keeps every line, so a
+                # failure's cause would appear twice.
                 problem = self._notices.problem if self._board.is_live else ""
                 self._board.set(self.name, self.name, describe_progress(rollout, self._verb, problem))
             for notice in notices:

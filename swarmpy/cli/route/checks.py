@@ -86,7 +86,7 @@ def foreign_addresses(resolved: Sequence[str], listing: RouteListing) -> list[st
 
 
 def known_problems(listing: RouteListing, service_ids: Collection[str]) -> tuple[list[str], list[str]]:
-    """Return what the managers know against the routes of some services: what has failed, and what is in progress."""
+    """Return the managers' problems with these services' routes, as two lists: failures, and work still in progress."""
     failed = [f"{check.text}: {check.fix}" for check in _check_any_node(listing)]
     for problem in dict.fromkeys(problem for node in listing.nodes for problem in node.problems):
         names = [node.name for node in listing.nodes if problem in node.problems]
@@ -236,7 +236,7 @@ def _check_tasks(route: RouteStatus) -> Check:
 
 
 def _proxy_fault(result: UrlResult, route: RouteStatus, *, has_certificate: bool) -> Check | None:
-    """Return the mismatch between the nodes and a proxy in front of them that a response shows, if any."""
+    """Return a check result if the response shows that the settings of a proxy and of the nodes behind it conflict."""
     text = f"{result.url} responds with {result.status}"
     fix = (
         "get a public certificate with DNS-01, which needs no request through the proxy: "
@@ -273,7 +273,11 @@ def _check_responder(result: UrlResult, listing: RouteListing, probes: Probes) -
 
 
 def _check_url(result: UrlResult, route: RouteStatus) -> Check:
-    """Report a response. Few count as failures: this machine may be unlike the clients, and a task may refuse a GET."""
+    """Return the check result for the response to a route's URL.
+
+    Few responses count as failures, because this machine's network may differ from the clients', and a task may refuse
+    a GET.
+    """
     url, text = result.url, f"{result.url} responds with {result.status}"
     if result.error:
         fix = "if clients get none either, check the firewalls and proxies in front of the nodes"

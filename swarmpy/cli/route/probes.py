@@ -47,7 +47,8 @@ async def _request_route(
         return [await request_url(https)]
     results = [await request_url(https.with_scheme("http").with_port(listing.settings.http_port))]
     if foreign_addresses(addresses, listing):
-        # A proxy may add HTTPS. Without a trusted certificate it does not: that is a node's placeholder, through NAT.
+        # A proxy in front of the nodes may add HTTPS, so try that too. An untrusted certificate is ignored: it is a
+        # node's placeholder certificate, reached through NAT.
         secure = await request_url(https)
         if not secure.error and not secure.tls_error:
             results.append(secure)
@@ -55,7 +56,10 @@ async def _request_route(
 
 
 async def request_url(url: URL) -> UrlResult:
-    """Send a GET directly, never through `HTTPS_PROXY`. It has no credentials, so it goes to untrusted servers too."""
+    """Send a GET directly, never through `HTTPS_PROXY`.
+
+    If the certificate is not trusted, retry without verification. That is safe, because no credentials are sent.
+    """
     try:
         async with asyncio.timeout(REQUEST_TIMEOUT_S):
             try:
@@ -65,7 +69,7 @@ async def request_url(url: URL) -> UrlResult:
                 return (await _follow_redirects(url, verify=False))._replace(tls_error=reason)
     except TimeoutError:
         return UrlResult(str(url), error="timed out")
-    except (aiohttp.ClientResponseError, ValueError):  # their texts quote the server
+    except (aiohttp.ClientResponseError, ValueError):  # these errors' messages contain the server's untrusted output
         return UrlResult(str(url), error="it sends invalid HTTP")
     except aiohttp.ClientError as error:
         return UrlResult(str(url), error=_describe(error))

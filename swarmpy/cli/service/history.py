@@ -50,7 +50,7 @@ def _row(entry: HistoryEntry, now_s: float, *, no_trunc: bool) -> dict[str, Any]
         "User": entry.user,
         "Image": image_or_command(entry.spec.task, no_trunc=no_trunc),
         "Commit": _commit(entry.source, no_trunc=no_trunc),
-        # The first version has no rollout to complete. It has failed if its verdict is bad.
+        # The first version has no rollout that could complete, so it is shown as "created" unless it has failed.
         "Outcome": "created" if is_creation else enum_name(entry.outcome).replace("-", " "),
         "Details": "; ".join(filter(None, (restored, entry.message))),
     }

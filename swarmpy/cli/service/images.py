@@ -99,7 +99,7 @@ class ServiceImageResolver:
         return await self._with_new_image(spec, (await self.resolve(spec)).task.container.image, before)
 
     async def _with_new_image(self, spec: ServiceSpec, image: str, before: ServiceSpec | None) -> ServiceSpec:
-        """Return the spec with `image`, unless that would only restart the tasks on the image that they have."""
+        """Return the spec with `image`. Keep the old digest if both digests are the same image, to avoid a restart."""
         old = before.task.container.image if before else ""
         if "@" in old and "@" in image and not is_swarm_image(image):
             is_same_tag = _previous_if_same_name(without_digest(image), old) is not None
@@ -110,8 +110,8 @@ class ServiceImageResolver:
     async def is_same_image(self, spec: ServiceSpec, old: str, new: str) -> bool:
         """Return whether two digests of a repository are the same image on every node that may run a service.
 
-        An index also changes with other platforms and with attestations. One that cannot be read counts as different,
-        so a service does not stay on an index that has vanished.
+        The digest of an image index also changes when only other platforms or attestations change. An index that cannot
+        be read counts as different, so that a service does not stay on an index that the registry has deleted.
         """
         from swarmpy.shipping.platforms import needed_platforms
         from swarmpy.stack.pull_policy import have_same_manifests
@@ -125,7 +125,10 @@ class ServiceImageResolver:
         return have_same_manifests(before, after, needed_platforms(spec, await self._client.nodes.list()))
 
     async def has_vanished(self, image: str) -> bool:
-        """Return whether a pinned image's registry confirms that it lacks the digest. A node of 0.6.0 never says so."""
+        """Return whether the registry confirms that a pinned digest is gone.
+
+        Always False through a node of release 0.6.0.
+        """
         found = await self._cached_query(image)
         return isinstance(found, SwarmError) and found.reason is Reason.IMAGE_VANISHED
 
@@ -140,8 +143,8 @@ class ServiceImageResolver:
     async def check_login(self, spec: ServiceSpec, before: ServiceSpec | None) -> str:
         """Return an error message if only the user's login can pull the image, and the nodes would have none.
 
-        It only warns if the tasks may start anyway: a node has the image, or the service already uses its repository,
-        perhaps through a mirror that the lookup does not know.
+        If the tasks may start anyway, only print a warning. That is the case if a node has the image, or if the service
+        already uses the same repository, perhaps through a mirror that the lookup does not know.
         """
         image = spec.task.container.image
         if self._with_auth or not image or is_swarm_image(image) or not self._needs_lookup(spec, before):
@@ -200,7 +203,7 @@ class ServiceImageResolver:
         return with_image(spec, await self._lookup_digest(tag) or tag)
 
     async def _index_manifests(self, image: str) -> Mapping[str, str]:
-        """Return the platforms in a pinned image's index by digest; empty if it has none, or it cannot be read."""
+        """Return the platforms in a pinned image's index by digest; empty if there is no readable index."""
         if image not in self._manifests:
             import asyncio
 
@@ -243,12 +246,12 @@ class ServiceImageResolver:
         return found.volumes if isinstance(found, RegisteredImage) else ()
 
     async def predict_volumes(self, image: str) -> tuple[str, ...] | None:
-        """Return the VOLUME paths that a node will find in an image; None if no registry says."""
+        """Return the VOLUME paths that a node will find in an image; None if no registry has that information."""
         found = await self._cached_volumes(image)
         return found.volumes if isinstance(found, RegisteredImage) else None
 
     async def predict_database(self, image: str) -> str:
-        """Return an image's `database_base`; empty if no registry says."""
+        """Return an image's `database_base`, as read from its registry; empty if it cannot be read."""
         found = await self._cached_volumes(image)
         return found.database if isinstance(found, RegisteredImage) else ""
 

@@ -95,7 +95,7 @@ def stack_logs(session: Session, /, stack: str, **options: Any) -> None:
 def purge_logs(session: Session, ref: str, force: bool) -> None:
     """Delete the logs of a service or task on all nodes."""
     if not force and not confirm(session, f"WARNING! This will delete all that {ref} has logged, on all nodes."):
-        raise precondition("no logs were deleted: confirm, or use --yes")
+        raise precondition("no logs were deleted: confirm at the prompt, or use --yes")
     purged = session.run(lambda client: client.purge_logs(ref))
     session.echo(f"Deleted the logs of {purged.tasks} task(s): {units.human_bytes(purged.size_bytes)}")
     if purged.missing:

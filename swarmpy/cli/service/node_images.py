@@ -1,4 +1,4 @@
-"""The search for an image on the nodes, which need no registry for an image that they have."""
+"""Looks for an image on the nodes. A node that already has an image does not need its registry."""
 
 from __future__ import annotations
 
@@ -15,12 +15,18 @@ if TYPE_CHECKING:
 
 NODE_TIMEOUT_S: Final = 2.0
 DIGEST_TIMEOUT_S: Final = 30.0
-"""Longer, because a service whose digest stays unknown gets its tag's current image."""
+"""The timeout for asking a node for a tag's digest.
+
+It is generous, because a service whose digest stays unknown moves to its tag's current image.
+"""
 MAX_ASKED_NODES: Final = 50
 
 
 async def may_be_on_a_node(client: Client, image: str, *, if_forbidden: bool) -> bool:
-    """Return False if every node says that it lacks an image, and `if_forbidden` for a user who may not ask them."""
+    """Return False only if every node reports that it lacks the image.
+
+    Return `if_forbidden` if the user may not query the nodes.
+    """
     if not await _may_query_nodes(client):
         return if_forbidden
     nodes = await _container_nodes(client)

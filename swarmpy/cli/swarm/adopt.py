@@ -81,7 +81,7 @@ async def _fetch_existing(client: Client) -> ExistingObjects:
 
 
 async def _keep_docker_defaults(session: Session, client: Client) -> None:
-    """Give a swarm that starts with Docker's services the defaults that their stack files were written for."""
+    """Switch the swarm to Docker's defaults, because the stack files of the imported services were written for them."""
     cluster = (await client.cluster.get()).cluster
     if cluster.spec.has_safe_defaults:
         await client.cluster.update(cluster, msgspec.structs.replace(cluster.spec, defaults=Defaults.DOCKER))

@@ -72,7 +72,10 @@ DNS_FLAGS: Final = (
     ),
     Flag("acme-dns-zone", "ZONE", "Zone at the DNS provider, such as example.com"),
 )
-"""Only for `swarm update`: a new swarm has no secret yet."""
+"""The flags for DNS-01 challenges.
+
+Only `swarm update` has them, because they need a secret and a new swarm has none.
+"""
 USER_PORT_FLAGS: Final = (
     Flag("user-port", "PORT", "TLS port on which managers serve users, usually 2376; 0 closes it (default: 0)"),
     Flag(

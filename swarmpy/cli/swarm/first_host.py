@@ -54,7 +54,7 @@ class FirstHost:
         ContextStore(self._session.environ).use(self.context.name)
 
     def save_context(self, cluster_id: str, node_id: str) -> None:
-        """Save the context with only this host. It may list the hosts of an earlier swarm."""
+        """Save the context with this host as its only host, replacing any hosts of an earlier swarm."""
         from swarmpy.client.contexts import ContextStore
 
         store, name = ContextStore(self._session.environ), self.context.name

@@ -300,7 +300,7 @@ def update(session: Session, /, detach: bool, force: bool, yes: bool, **values: 
         if spec.logs != cluster.spec.logs and cluster.feature_level < features.KEPT_LOGS:  # an old one would drop them
             raise precondition("a manager of this cluster does not know the log settings: upgrade all managers first")
         if spec.firewall is not None and cluster.feature_level < features.MANAGED_FIREWALLS:
-            raise precondition("a manager of this cluster does not know --firewall: upgrade all managers first")
+            raise precondition("a manager of this cluster does not support --firewall: upgrade all managers first")
         await client.cluster.update(cluster, spec)
         for warning in await log_settings_warnings(client, cluster.spec.logs, spec.logs):
             session.warn(f"Warning: {warning}")

@@ -68,7 +68,7 @@ def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, fo
 
 
 def _is_between_turns(operation: Operation) -> bool:
-    """Return whether this is the conversion and it is blocked between two nodes, which no node's progress shows."""
+    """Return whether the mesh conversion is blocked before its next node starts. No node's progress shows that wait."""
     return operation.kind == OperationKind.CONVERSION and bool(operation.blocked_by) and not operation.node_id
 
 

@@ -78,7 +78,8 @@ def _restore_state(session: Session, destination: RestoreDestination, url: str, 
         )
     key = read_recovery_key(session, flags.text("recovery-key-file") or "-")
     access = TargetAccess(url=url, credentials=credentials, recovery_key=key)
-    # Only a node can read the target, so what the swarm's settings require is known only after the installation.
+    # Only a node can read the backup target, so install the node with default settings first. It is prepared again
+    # below, once the swarm's real settings are known.
     destination.prepare(ClusterSpec())
     chunks = destination.run(lambda client: client.node_backups.fetch_state(access, at))
     with SnapshotFile(Path("the backup"), b"".join(chunks)) as snapshot:
@@ -137,7 +138,10 @@ async def _reopen_target(session: Session, client: Client, access: TargetAccess,
 
 
 async def _take_over(client: Client, name: str) -> tuple[bool, str]:
-    """Return whether it worked, and a message. A failure, as for a stale lock, must not hold up the recovery."""
+    """Take over a backup target, and return whether that succeeded, with a message for the user.
+
+    A failure, such as a stale lock, is not raised, because it must not stop the recovery.
+    """
     try:
         await client.backups.update_target(name, take_over=True)
     except SwarmError as error:

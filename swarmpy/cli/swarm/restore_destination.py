@@ -35,7 +35,7 @@ class RestoreDestination:
     """The node that the context or the state directory selects.
 
     Attributes:
-        is_drill: the original swarm is still running, and the copy must not be taken for it.
+        is_drill: the original swarm is still running, and the restored copy must not be mistaken for it.
         command_prefix: the start of a command line that reaches the restored swarm.
     """
 
@@ -61,7 +61,8 @@ class RestoreDestination:
         self._announce(restored)
         print_recovery_notes(self._session, restored.kept)
         if self.is_drill:
-            for receiver in await client.alerts.list():  # a node of release 0.5.0 or earlier has kept them
+            # A drill must not send alerts, but a node of release 0.5.0 or earlier restores the receivers.
+            for receiver in await client.alerts.list():
                 await client.alerts.remove(receiver.id)
             self._session.echo("- not kept: alert receivers and heartbeat URLs; add them if this copy is to stay")
         return restored
@@ -82,7 +83,10 @@ class RestoreDestination:
 
 
 class _NewHost(RestoreDestination):
-    """A server that gets swarmpy first. Once it is the manager, its context becomes current, except in a drill."""
+    """A server on which swarmpy is installed before the restore.
+
+    Its context then becomes current, except in a drill.
+    """
 
     def __init__(self, session: Session, flags: FlagValues, installer: Installer, *, is_drill: bool) -> None:
         super().__init__(session, flags, is_drill=is_drill)

@@ -22,7 +22,10 @@ DOWN_AFTER_HEARTBEATS: Final = 15
 
 
 async def wait_for_images(session: Session, client: Client) -> list[str]:
-    """Return an error message for each needed image that has come back neither from a backup nor with its holder."""
+    """Wait for the images that services need.
+
+    Return an error for each that neither a backup nor a node has provided.
+    """
     missing, is_copying = await _missing_images(client)
     if not missing:
         return []
@@ -54,7 +57,7 @@ async def _missing_images(client: Client) -> tuple[list[SwarmImageStatus], bool]
 
 
 class _RestoreAttempts:
-    """Recognizes a failed attempt that began during the wait, after the image's holders were marked down.
+    """Detects failed attempts to restore an image that began during this wait, after its holders were marked down.
 
     An earlier `problem` proves nothing: it may be from the snapshot, from the target's outdated credentials, or from a
     copy that did not try the backups yet.

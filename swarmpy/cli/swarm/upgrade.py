@@ -106,7 +106,10 @@ def _assemble(session: Session) -> list[ReleaseArchive]:
 def _start(
     session: Session, releases: Sequence[ReleaseArchive], snapshot: Path | None, *, yes: bool
 ) -> tuple[Upgrade, Path | None]:
-    """Start an upgrade. Also return the snapshot that was saved for it, unless the user has named that file."""
+    """Start an upgrade.
+
+    Return it with the path of its automatic snapshot; the path is None if the user chose the file.
+    """
     archives = {
         UpgradeArchive(one.manifest.version, one.manifest.architecture, one.sha256, one.needed_bytes): one.path
         for one in releases
@@ -133,7 +136,8 @@ def _start(
     try:
         started = session.run(work)
     except SwarmError as error:
-        if error.code is Code.FAILED_PRECONDITION:  # after a timeout, the upgrade may be running
+        # Remove the snapshot only after a clear refusal. After a timeout, the upgrade may be running.
+        if error.code is Code.FAILED_PRECONDITION:
             _remove_snapshot(session, own_snapshot)
         raise
     session.echo(f"The managers are upgrading to {started.release_version}, and continue if you press Ctrl-C.")

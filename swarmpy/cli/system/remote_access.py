@@ -141,7 +141,7 @@ async def _members_status(state_dir: Path) -> MembersStatus:
     try:
         async with Client.connect(state_dir=state_dir, timeout_s=CLUSTER_TIMEOUT_S) as client:
             node_id, nodes = (await client.node.info()).node_id, await client.nodes.list()
-    except SwarmError:  # the client then leaves its context as it is
+    except SwarmError:  # with an empty status, the client leaves its context unchanged
         return MembersStatus()
     managers = frozenset(node.id for node in nodes if node.manager is not None)
     return MembersStatus(node_id, managers, frozenset(node.id for node in nodes) - managers)

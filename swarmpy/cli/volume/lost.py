@@ -105,7 +105,8 @@ class VolumeRecovery:
         for batch in ([one for one in replicas if one not in later], later):
             transfers = []
             for replica in batch:
-                # A restore takes along the volumes of the services that must run on the same node.
+                # Skip volumes whose restore has started: a restore includes the volumes of all services that must run
+                # on the same node.
                 if not (volumes := [one for one in self._volumes[replica] if one not in self._started]):
                     continue
                 try:

@@ -32,13 +32,14 @@ async def remove_volume(client: Client, node: str | None, name: str, *, force: b
             raise
         try:
             await _wait_for_release(client, node, name)
-        except SwarmError as error:  # a worker's socket, for example, does not reach the managers
+        except SwarmError as error:
+            # The wait can fail, for example on a worker, whose socket does not reach the managers.
             raise refusal from error
         await volumes.remove(name, force=force)
 
 
 async def _wait_for_release(client: Client, node: str | None, name: str) -> None:
-    """Return once a volume is unused, has a user that will stay, or has been waited for too long."""
+    """Wait until a volume is unused, a container that is not being removed uses it, or the timeout expires."""
     deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
     while time.monotonic() < deadline_s and (users := (await on_node(client, node).volumes.get(name)).used_by):
         for container_id in users:

@@ -40,7 +40,7 @@ class _Options(TypedDict):
 
 
 class _Preview(NamedTuple):
-    """The effects of a restore, and the options that make it have exactly those."""
+    """A description of a restore's effects, and the pinned options that make the restore match the description."""
 
     text: str
     replaces_data: bool
@@ -118,7 +118,8 @@ async def _preview(session: Session, client: Client, volumes: Sequence[str], opt
         f"the newest backups of {volume} are skipped, since they have shrunk: see --backup" for volume in shrunk
     )
     effects += [*at_stake, *(f"{replica} is stopped briefly" for replica in plan.replicas)]
-    # A backup that is made while the user reads this may have the very data that is to be undone.
+    # Pin the previewed backups and node. A backup made while the user reads the preview may contain the very data that
+    # the user wants to undo.
     points = [backup.point for backup in transfer.backups]
     pinned = options.copy()
     pinned["node"] = transfer.node_id

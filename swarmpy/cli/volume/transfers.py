@@ -93,7 +93,7 @@ def import_(session: Session, name: str, file: str, detach: bool, node: str, yes
     Replicas that use the volume are stopped once the archive is unpacked, and start again on its files. The previous
     data is kept under another name.
     """
-    is_directory = file != STDIN_ARGUMENT and os.path.isdir(file)  # noqa: PTH112  # unlike Path's, it never raises
+    is_directory = file != STDIN_ARGUMENT and os.path.isdir(file)  # noqa: PTH112  # Path.is_dir may raise
     with contextlib.nullcontext() if is_directory else open_archive(file) as archive:
         plan = session.run(lambda client: client.transfers.plan_import(name, node=node))
         if plan.replicas and file == STDIN_ARGUMENT and not yes:

@@ -1,4 +1,4 @@
-"""The action on operations."""
+"""The dashboard action that cancels an operation."""
 
 from __future__ import annotations
 
@@ -7,5 +7,5 @@ from swarmpy.dashboard.actions.base import Form
 
 
 async def cancel(client: Client, _: str, form: Form) -> list[str]:
-    """The id is in the form, because it may have a slash."""
+    """Cancel an operation. Its id comes from the form instead of the URL path, because it may contain a slash."""
     return [f"Canceling {(await client.operations.cancel(form.get('id', ''))).label}"]

@@ -34,7 +34,7 @@ _DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis", "hook")
 
 
 class TimelineEntry(NamedTuple):
-    """`kind` is a key of `KINDS`, or empty. With a `task_id`, the entry's logs are only that task's.
+    """One entry of a timeline. `kind` is a key of `KINDS`, or empty. `task_id` limits the entry's logs to that task.
 
     `hook_task_id` is the task of a before-update command, which runs as a job of its own.
     """
@@ -102,7 +102,7 @@ def _topic(row: EventRow) -> str:
 
 
 def _version_entry(version: HistoryEntry, previous: HistoryEntry | None, steps: Sequence[EventRow]) -> TimelineEntry:
-    """Return the one entry of a deploy. Of its steps, it names the last of its command, analysis and rollout."""
+    """Return a version's timeline entry, with the last event of its before-update command, analysis and rollout."""
     last = {_topic(step): step for step in steps}
     title = f"Version {version.number} was deployed"
     if version.restored_from:

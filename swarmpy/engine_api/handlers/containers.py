@@ -75,7 +75,10 @@ async def inspect(call: ApiCall) -> web.Response:
 
 
 async def _visible_volumes(volumes: Volumes) -> Sequence[LocalVolume]:
-    """Return a node's volumes, or none to a deployer, whose document then lacks only their paths on the node."""
+    """Return a node's volumes, or none if the caller may not list them.
+
+    The response then omits only their host paths.
+    """
     try:
         return await volumes.list()
     except SwarmError as error:

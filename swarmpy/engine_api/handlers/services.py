@@ -167,9 +167,10 @@ async def update(call: ApiCall) -> web.Response:
 
 
 async def _refuse_reference_texts(call: ApiCall, spec: ServiceSpec, before: ServiceSpec) -> None:
-    """Refuse a stack service's new `secret://NAME` that names a secret. The application would get it as text.
+    """Refuse a new `secret://NAME` variable in a stack service if that secret exists. The task would get the raw text.
 
-    Only a stack file shows whether that is a reference, and `docker stack deploy` prints no warnings for new services.
+    Only the stack file shows whether the value is meant as a reference. A warning would not help, because `docker stack
+    deploy` prints no warnings for new services.
     """
     stack, earlier = spec.labels.get(STACK_LABEL), before.task.container
     texts = reference_texts(entry for entry in spec.task.container.env if entry not in earlier.env)

@@ -62,8 +62,8 @@ class LogSelector(Model, frozen=True):
 class LogContext(Model, frozen=True):
     """How many lines of the same task to show before and after each match.
 
-    `since` is where the user's search starts. The `since` of a query is later if it resumes an interrupted search,
-    and the lines in between are then read again, as the context of later ones.
+    `since` is the start time of the user's original search. A query that resumes an interrupted search has a later
+    `since`. The lines between the two times are then read again, because they may be context for later matches.
     """
 
     before: int = 0
@@ -128,7 +128,7 @@ def check_search(query: LogQuery) -> None:
         if not 0 <= count <= MAX_CONTEXT_LINES:
             raise invalid(f"cannot show {count} lines of context: use 0 to {MAX_CONTEXT_LINES}")
     if query.context and not grep:
-        raise invalid("context is shown around the matches of a pattern: give one")
+        raise invalid("context is shown around the matches of a pattern: give a search pattern")
 
 
 def paginate(entries: Iterable[tuple[FoundLine, LoggedTask]]) -> Iterator[LogPage]:

@@ -1,4 +1,4 @@
-"""Validation of `at_most_one`: the service must have no setting that asks for a second task."""
+"""Validation of `at_most_one`: the service must have no setting that would run a second task."""
 
 from __future__ import annotations
 

@@ -121,7 +121,7 @@ def _check_environment(path: str, container: ContainerSpec) -> Iterator[Problem]
         elif name in taken:
             yield Problem(at, f"the variable {name} is set from two secrets: remove one")
         if reference.archive_part:
-            yield Problem(at, f"uploaded files cannot be the variable {name}")
+            yield Problem(at, f"uploaded files cannot set the environment variable {name}: use a plain secret")
         taken.add(name)
 
 
@@ -230,7 +230,7 @@ def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
         for number, reference in enumerate(getattr(container, field)):
             at = f"{path}.{field}[{number}]"
             if field == "configs" and variable_name(reference):
-                yield Problem(at, "a config cannot be an environment variable: use a secret, or give the value")
+                yield Problem(at, "a config cannot be an environment variable: use a secret, or set the value directly")
             yield from _check_file_reference(at, reference)
     mounts = {posixpath.normpath(mount.target) for mount in container.mounts}
     yield from _check_archives(path, container, mounts)

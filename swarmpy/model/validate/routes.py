@@ -36,10 +36,10 @@ _PATH: Final = re.compile(r"/|(?:/[A-Za-z0-9._~-]+)+")
 _EMAIL: Final = re.compile(r"[A-Za-z0-9._+'=-]{1,64}@[A-Za-z0-9.-]{1,253}")
 _DIRECTORY: Final = re.compile(r"https://(?:[A-Za-z0-9.-]{1,253}|\[[0-9A-Fa-f:]+\])(?::[0-9]{1,5})?(?:/[!-~]{0,1000})?")
 _PROVIDER: Final = re.compile(r"(?!auto$)[a-z0-9]{1,40}")
-"""The library's `auto` would send the credentials to whichever provider it guesses."""
+"""A DNS provider's name. dns-lexicon's `auto` is excluded: it would send the credentials to a provider it guesses."""
 _KEY_ID: Final = re.compile(r"[!-~]{1,1000}")
 _IPV4_MAPPED: Final = ip_network("::ffff:0:0/96")
-"""HAProxy matches IPv4 addresses against the IPv6 networks that overlap this one."""
+"""The IPv4-mapped IPv6 range. A source network that overlaps it is refused, since HAProxy matches IPv4 clients too."""
 
 
 def check_routes(spec: ServiceSpec) -> Iterator[Problem]:
@@ -168,7 +168,7 @@ def _check_proxy_protocol(edge: EdgeSpec) -> Iterator[Problem]:
     for field, port in (("http_port", spec.http_port), ("https_port", spec.https_port)):
         yield from _check_port(f"{path}.{field}", port)
         if spec.sources and edge.ports.count(port) > 1:
-            yield Problem(f"{path}.{field}", f"{port} is also another port for routes: use four different ports")
+            yield Problem(f"{path}.{field}", f"port {port} is used twice for routes: use four different ports")
     yield from _check_networks(f"{path}.sources", spec.sources)
     for network in map(ip_network, filter(_is_canonical_network, spec.sources)):
         if network.prefixlen == 0 or network.overlaps(_IPV4_MAPPED):
@@ -202,7 +202,8 @@ def _check_acme_dns(path: str, dns: AcmeDnsSpec) -> Iterator[Problem]:
         return
     if not _PROVIDER.fullmatch(dns.provider):
         yield Problem(f"{path}.provider", f"{dns.provider[:40]!r} is not a DNS provider: use one such as cloudflare")
-    yield from check_host(f"{path}.zone", dns.zone.removeprefix("_acme-challenge."))  # may be a zone of its own
+    # The challenge subdomain may be delegated as a zone of its own.
+    yield from check_host(f"{path}.zone", dns.zone.removeprefix("_acme-challenge."))
     if dns.zone.startswith("*."):
         yield Problem(f"{path}.zone", f"{dns.zone} is not a zone: use its name at the provider, such as example.com")
     yield from check_config_or_secret_name(f"{path}.secret", dns.secret, "secret")

@@ -55,7 +55,7 @@ class Assembler:
             raise SwarmError(
                 Code.NOT_SUPPORTED,
                 f"there is no archive for the architecture {architecture}, only for {' and '.join(self._lock)}: use "
-                "another server or its 64-bit system, or install swarmpy there from source",
+                "another server or a 64-bit OS, or install swarmpy there from source",
             )
         try:
             archive = await self._find_or_assemble(architecture, parts)
@@ -96,8 +96,9 @@ class Assembler:
     def _write(self, name: str, architecture: str, files: Files, key: str) -> None:
         manifest = Manifest(__version__, architecture, contents.needed_glibc(file.data for file in files.values()))
         files = files | {MANIFEST: File(msgspec.json.encode(manifest))}
-        # An upgrade is resumed only with the same archive, so the time cannot be the clock's. It must still change with
-        # the code, since browsers revalidate the dashboard's files by it.
+        # Derive the files' timestamp from the cache key, not from the clock, because an upgrade can be resumed only
+        # with an identical archive. The timestamp must still change with the code, since browsers use it to revalidate
+        # the dashboard's files.
         time_s = _EARLIEST_TIME_S + int(key[:6], 16)
         with self._cache.create(name) as out:
             contents.write_archive(files, f"swarmpy-{__version__}", time_s, out)

@@ -17,7 +17,7 @@ import platformdirs
 
 DIRECTORY_VARIABLE: Final = "XDG_CACHE_HOME"
 MAX_BYTES: Final = 1 << 30
-"""Enough for the parts of both architectures and about ten archives."""
+"""The cache's size limit, which is enough for the downloads of both architectures and about ten archives."""
 
 
 def default_directory(environ: Mapping[str, str]) -> Path:
@@ -26,7 +26,7 @@ def default_directory(environ: Mapping[str, str]) -> Path:
 
 
 class Cache:
-    """A flat directory of at most `max_bytes`, from which the least recently used files go first.
+    """A flat directory of at most `max_bytes`, which evicts the least recently used files first.
 
     Its methods raise OSError.
     """
@@ -44,7 +44,7 @@ class Cache:
 
     @contextlib.contextmanager
     def create(self, name: str) -> Iterator[IO[bytes]]:
-        """Yield a new file, which gets its name if the block succeeds."""
+        """Yield a temporary file, and rename it to `name` if the block succeeds."""
         self.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         descriptor, partial = tempfile.mkstemp(prefix="partial-", dir=self.directory)
         try:

@@ -25,7 +25,7 @@ SITE_PACKAGES: Final = f"{STDLIB}/site-packages"
 INTERPRETER: Final = "python/bin/python3"
 UNIT: Final = "swarmpyd.service"
 UNCOMPILED: Final = ".uncompiled"
-"""The file that makes the first program that starts from a release compile its bytecode."""
+"""A marker file. While it exists in a release, the next program that starts from that release compiles the bytecode."""
 PROGRAMS: Final = {"swarmpy": "swarmpy.cli.start", "swarmpyd": "swarmpy.daemon.main"}
 BUILT_IN_PREFIX: Final = b"/opt/swarmpy/unused"
 """Replaces the build directory in the binaries. OpenSSL loads its configuration and modules from below this path, so it
@@ -125,7 +125,7 @@ def _conda_target(name: str) -> str:
 
 
 def _relocated(data: bytes, placeholder: bytes, *, is_binary: bool) -> bytes:
-    """Replace a package's build directory. In a binary, each C string is padded so that nothing else moves."""
+    """Replace the build prefix embedded in a conda file. In a binary, C strings are padded to keep their length."""
     if not is_binary:
         return data.replace(placeholder, BUILT_IN_PREFIX)
     binary = bytearray(data)
@@ -166,7 +166,8 @@ def write_archive(files: Mapping[str, File], top: str, time_s: int, out: IO[byte
         gzip.GzipFile("", "wb", compresslevel=6, fileobj=out, mtime=0) as stream,
         tarfile.open(fileobj=stream, mode="w") as archive,
     ):
-        # tar restores a directory's attributes when it leaves it, so each is followed by its contents.
+        # Sort so that each directory is directly followed by its contents, because tar sets a directory's attributes as
+        # soon as it moves on to an entry outside it.
         for path in sorted(map(PurePosixPath, {*files, *directories}), key=lambda path: path.parts):
             member, file = tarfile.TarInfo(str(top / path)), files.get(str(path))
             member.uname, member.gname, member.mtime = "root", "root", time_s

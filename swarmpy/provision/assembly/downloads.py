@@ -48,7 +48,7 @@ def conda_forge_url(environ: Mapping[str, str]) -> URL:
 
 
 class Downloader:
-    """Downloads what the cache lacks. `report` receives a line for each download."""
+    """Downloads the packages that are not in the cache. `report` receives a line for each download."""
 
     def __init__(self, environ: Mapping[str, str], cache: Cache, report: Callable[[str], None]) -> None:
         self._environ, self._cache, self._report = environ, cache, report
@@ -113,7 +113,7 @@ def _cache_name(part: Part) -> str:
 async def _download(url: URL, part: Part) -> bytes:
     """Return a file's content. The download stops once it exceeds the pinned size."""
     tls = client_context()
-    tls.load_verify_locations(certifi.where())  # Python has no roots of its own on some Macs
+    tls.load_verify_locations(certifi.where())  # on some Macs, Python has no root certificates
     timeout = aiohttp.ClientTimeout(connect=STALL_TIMEOUT_S, sock_read=STALL_TIMEOUT_S)
     data = bytearray()
     try:
@@ -126,7 +126,7 @@ async def _download(url: URL, part: Part) -> bytes:
     except (aiohttp.ClientError, TimeoutError) as error:
         if data or isinstance(error, aiohttp.ClientPayloadError):
             raise _interrupted(part.file_name) from error
-        # A mirror's URL may hold a password, and these errors quote it.
+        # Do not print the error itself where it quotes the URL, because a mirror's URL may contain a password.
         if isinstance(error, aiohttp.ClientResponseError):
             cause = f"HTTP status {error.status}"
         else:
@@ -136,7 +136,7 @@ async def _download(url: URL, part: Part) -> bytes:
 
 
 def _explain_pip(output: str, wheels: Sequence[Part], directory: Path) -> SwarmError | OSError:
-    """Return the error for a failed pip run. Only its output shows the cause, and not its exit status."""
+    """Return the error for a failed pip run. The cause is read from pip's output, as the exit status lacks it."""
     for number in (errno.ENOSPC, errno.EDQUOT):
         if f"[Errno {number}]" in output:
             return OSError(number, os.strerror(number), str(directory.parent))
@@ -154,8 +154,8 @@ def _explain_pip(output: str, wheels: Sequence[Part], directory: Path) -> SwarmE
 def _unreachable(what: str, cause: str, other_source: str) -> SwarmError:
     return SwarmError(
         Code.UNAVAILABLE,
-        f"cannot download {what} ({cause}): check this machine's network and HTTPS_PROXY, {other_source}, or name "
-        "an archive that you have with --archive",
+        f"cannot download {what} ({cause}): check this machine's network and HTTPS_PROXY, {other_source}, or pass "
+        "an existing archive with --archive",
     )
 
 

@@ -48,7 +48,7 @@ def chain_variables(*layers: Mapping[str, str]) -> Mapping[str, str]:
 
 
 class WatchedVariables(Mapping[str, str]):
-    """Variables that report their warning, if they have one, when they are first read."""
+    """A mapping of variables that records a variable's warning, if it has one, when that variable is first read."""
 
     def __init__(
         self, values: Mapping[str, str], warnings: Mapping[str, StackDiagnostic], found: StackDiagnostics

@@ -35,7 +35,7 @@ class LoadedStack:
     """A merged Compose document, with its base directory and interpolation variables.
 
     `found` holds the errors and warnings from loading. For `compose_volumes`, see `MergedStackFiles`.
-    `variable_warnings` has those about `.env` values that no interpolation has used, by variable.
+    `variable_warnings` holds the warnings about `.env` values that no interpolation has used yet, by variable.
     """
 
     document: YamlNode

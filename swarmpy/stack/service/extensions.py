@@ -53,7 +53,9 @@ def _parse_hook(
     """Parse `x-swarmpy.before_update`, or its equivalents: Uncloud's `x-pre_deploy` and Compose's `pre_start`."""
     own, other = child_mapping(child_mapping(keys, "x-swarmpy"), "before_update"), child_mapping(keys, "x-pre_deploy")
     if own and other:
-        diagnostics.error(keys["x-pre_deploy"], f"{path}.x-pre_deploy", "repeats x-swarmpy.before_update: remove one")
+        diagnostics.error(
+            keys["x-pre_deploy"], f"{path}.x-pre_deploy", "x-swarmpy.before_update is set too: remove one"
+        )
     step = diagnostics.read(keys, "pre_start", path, _only_step)
     if not own and not other:
         return _parse_pre_start(step, path, source_keys, diagnostics) if step else None

@@ -1,7 +1,7 @@
 """`secret://NAME` in a service's `environment`.
 
-It refers to a secret only if it is written in a stack file. Whoever controls a variable of the shell or an env file
-could otherwise have any secret of the stack put where the application shows it.
+Such a value refers to a secret only if it is written literally in a stack file. Otherwise, whoever controls a shell
+variable or an env file could put any of the stack's secrets into a variable that the application displays.
 """
 
 from __future__ import annotations

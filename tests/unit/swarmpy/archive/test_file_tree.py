@@ -64,5 +64,5 @@ def test_damaged_parts_are_refused():
 
 @pytest.mark.parametrize(("size_bytes", "limits"), [(11, (10, 2)), (5_000_000, (10, 2)), (1, (10, 1))])
 def test_an_archive_over_a_limit_is_refused(size_bytes, limits):
-    with pytest.raises(SwarmError, match="at most 10000 such files"):
+    with pytest.raises(SwarmError, match="at most 10000 uploaded files"):
         unpack_tree(pack_tree([ROOT, TreeEntry(b"a", FILE, bytes(size_bytes))], 500_000).values(), *limits)
