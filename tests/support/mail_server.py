@@ -6,6 +6,7 @@ import asyncio
 import email
 import email.policy
 import os
+import re
 import socket
 import subprocess
 import time
@@ -106,9 +107,7 @@ class MailServer:
     def messages(self, subject: str = "") -> list[EmailMessage]:
         """Return what it has accepted with this in its subject. The header `Received` says how a message arrived."""
         paths = sorted(self._directory.glob("spool/input/*-H"), key=lambda path: (path.stat().st_mtime_ns, path))
-        commands = ((*self._command, "-Mvc", path.name.removesuffix("-H")) for path in paths)
-        texts = (subprocess.run(command, capture_output=True, check=True, timeout=60).stdout for command in commands)
-        messages = (email.message_from_bytes(text, policy=email.policy.default) for text in texts)
+        messages = map(_read_spool, paths)
         return [message for message in messages if subject in message["Subject"]]
 
     async def start(self) -> None:
@@ -131,6 +130,16 @@ class MailServer:
     def _replace(self, name: str, text: str) -> None:
         (self._directory / "new").write_bytes(text.encode())
         (self._directory / "new").replace(self._directory / name)
+
+
+def _read_spool(header_file: Path) -> EmailMessage:
+    """Read a queued message from its two files. `exim -Mvc` would fail while the message is still locked."""
+    text, rest = b"", header_file.read_bytes().partition(b"\n\n")[2]
+    while prefix := re.match(rb"(\d+). ", rest):  # each header follows its length and a flag
+        end = prefix.end() + int(prefix[1])
+        text, rest = text + rest[prefix.end() : end], rest[end:]
+    body = header_file.with_name(f"{header_file.name[:-1]}D").read_bytes().partition(b"\n")[2]
+    return email.message_from_bytes(text + b"\n" + body, policy=email.policy.default)
 
 
 @asynccontextmanager
