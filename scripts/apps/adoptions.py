@@ -36,7 +36,7 @@ MAX_DOWNTIME_S: Final = 30.0
 _AT_ONCE: Final = 5
 _START_TIMEOUT_S: Final = 240.0
 _ABANDONED_S: Final = SILENCE_S + 2 * INTERVAL_S + 10
-"""The time within which the leader must have dealt with an abandoned adoption. It is well below five minutes."""
+"""The time within which the leader must have resolved an abandoned adoption. It is well below five minutes."""
 _FULL_DISK_S: Final = 8.0
 _SPARE_BYTES: Final = 200 << 20
 _FIRST_PORT: Final = 6000
@@ -256,7 +256,7 @@ class Move:
 
     async def check(self) -> None:
         for name, probe in self.project.probes.items():
-            for _ in range(10):  # a queue may still have some writes
+            for _ in range(10):  # retry, since a queue may still hold some writes
                 if not (lost := self._stored[name] - keys_in(await probe.read(self._endpoint))):
                     break
                 await asyncio.sleep(1)
@@ -270,7 +270,7 @@ class Move:
 
 async def _adopt_once(move: Move) -> None:
     if move.name == "guestbook":  # its database is among the container's own files
-        with contextlib.suppress(ExitError):  # it is not confirmed
+        with contextlib.suppress(ExitError):  # without --yes, the command stops at its confirmation prompt
             await move.laptop.run(*(word for word in move.command if word != "--yes"))
         if "/app/notes.db among its own files" not in move.laptop.transcript.read_text():
             move.problems.append("the plan does not name the database in the container")
@@ -309,7 +309,7 @@ async def _abandon_at(step: str, move: Move) -> None:
         await asyncio.sleep(_ABANDONED_S)
     if issue := await move.issue():
         move.problems.append(f"it serves, but has an issue: {issue}")
-    await move.laptop.run(*move.command)  # so that the data can be checked as after any other case
+    await move.laptop.run(*move.command)  # finish the adoption, so that the data is checked as usual
 
 
 async def _freeze_at(step: str, move: Move) -> None:

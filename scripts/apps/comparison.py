@@ -1,4 +1,4 @@
-"""A run of both sides, each on machines of its own."""
+"""Runs the projects under both Docker Compose and swarmpy (the two sides), each on its own machines."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def require_machine(*needs: str) -> None:
 
 @dataclass
 class Comparison:
-    """Run it inside `isolated_run`.
+    """A comparison of Compose and swarmpy on the same projects and events. Run it inside `isolated_run`.
 
     Args:
         output: gets a directory of transcripts and logs for each side.
@@ -68,7 +68,7 @@ class Comparison:
         asyncio.run(self._run(References(self._event_names)))
 
     def verdict(self) -> Verdict:
-        """Judge what has run so far. On its own, Compose is compared with itself, which shows what it loses."""
+        """Judge what has run so far. If only Compose ran, it is compared with itself, which shows its failed checks."""
         names = [project.name for project in self.projects]
         ours = self._swarmpy if self._runs_swarmpy else self._compose
         return judge(names, self._event_names, self._compose, ours, self._differences)

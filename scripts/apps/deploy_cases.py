@@ -12,22 +12,22 @@ from scripts.apps.projects import DEPLOY_PROJECTS
 
 _COMPOSE_FILE: Final = "compose.yaml"
 START_MARKER: Final = "/started"
-"""The file that a slow listener creates first. `StartedAt` is no use, since it is when the health check passed."""
+"""The file that a slow listener creates when it starts. `StartedAt` only shows when the health check passed."""
 
 
 class Kind(enum.Enum):
     """What a case deploys, which decides its checks."""
 
     MISTAKE = "mistake"
-    """The command fails, and the old version serves its data again without another one."""
+    """The command fails, and the old version serves its data again without a further command."""
     BLIND = "mistake, blind"
-    """A mistake that was chosen without knowing the rules. It is only listed if it exits with 0 and stops nothing."""
+    """A mistake chosen without knowing swarmpy's rules. If it exits with 0 and breaks nothing, it is only listed."""
     IMAGE_ON_DATA = "image on data"
-    """A mistake in a ready-made image that starts on data. It may stay down until the old files are deployed."""
+    """A mistake in a third-party image that starts on data. It may stay down until the old files are deployed."""
     CERTAIN = "certain failure"
     """A mistake that must also fail the command within a time limit."""
     FIRST_VERSION = "first version"
-    """A certain failure in the project's first deploy, so there is no old version."""
+    """Like CERTAIN, but in the project's first deploy, so there is no old version."""
     GOOD = "good"
     """Nothing is rolled back, and no request on the route fails."""
     DATABASE = "good, database"
@@ -37,7 +37,7 @@ class Kind(enum.Enum):
     SLOW_LISTENER = "good, slow listener"
     """A good deploy of a program that listens after 32 s, and must be served within 35 s of its start."""
     FIRST_DEPLOY = "first deploy"
-    """The project's first deploy, which needs no action, and so prints no warning. Nor does it print a long message."""
+    """The project's first deploy. It must print no warning and no long message, since the user has nothing to do."""
 
     @property
     def is_good(self) -> bool:
@@ -62,7 +62,7 @@ class Case:
 
     Args:
         release: the release of the code that the project then serves, if that changes.
-        before: edits with which a new stack is deployed first. They are taken back with the case.
+        before: edits with which a new stack is deployed first. They are reverted after the case.
         prune: whether to deploy with `--prune`.
         compared_with: an earlier change of the project. The route must be down no longer than it was then.
     """
@@ -108,7 +108,7 @@ def apply_edits(directory: Path, edits: Iterable[Edit]) -> dict[Path, str]:
 
 
 def select_cases(projects: Collection[str], names: Collection[str]) -> list[Case]:
-    """Return these projects' cases, the named ones and those that they are compared with; by default, all."""
+    """Return the cases of `projects`, the cases in `names`, and their reference cases; by default, all cases."""
     references = {f"{case.project}/{case.compared_with}" for case in CASES if case.name in names}
     return [case for case in CASES if case.project in projects or case.name in {*names, *references}] or [*CASES]
 
@@ -138,7 +138,7 @@ _GUNICORN_AFTER_32_S: Final = (
     "import time; end = time.time() + 32; import app, gunicorn.app.wsgiapp as server; "
     "time.sleep(end - time.time()); server.run()"
 )
-"""The imports count towards the 32 s, so that a busy machine does not add to them."""
+"""A program that listens 32 s after it starts. Its imports count towards that, so a busy machine adds no delay."""
 _CRASH: Final = Edit("exec gunicorn", "exec gunicron")
 _RENAME: Final = Edit("\n  app:\n", "\n  web:\n")
 _NEW_BACKEND_PORT: Final = Edit("--bind=:5000", "--bind=:5001")
@@ -199,7 +199,7 @@ CASES: Final = (
     Case("prometheus", "config-typo", Kind.MISTAKE, [Edit("static_configs", "static_config", _PROMETHEUS)]),
     Case("prometheus", "config-path", Kind.MISTAKE, [Edit("prometheus.yml", "prometheus.yaml")]),
     Case("mosquitto", "config-typo", Kind.MISTAKE, [Edit("persistence true", "persist true", "config/mosquitto.conf")]),
-    # A task that lacks the port which its image exposes may only be slow, so it has until the deadline.
+    # A task that has not opened the port that its image exposes may just be slow, so it fails only at the deadline.
     Case(
         "node-red",
         "port-variable",
@@ -214,7 +214,8 @@ CASES: Final = (
     Case("proxied", "worker-exits-0", Kind.MISTAKE, [Edit("sleep infinity & wait", "echo cannot load the tasks")]),
     Case("guestbook", "broken-update", Kind.MISTAKE, [_CRASH]),
     Case("guestbook", "broken-rename", Kind.MISTAKE, [_CRASH, _RENAME], prune=True, compared_with="broken-update"),
-    # A model chose these ten from the projects and public bug reports, before it read the rules. Do not adapt them.
+    # A language model chose the ten BLIND cases from the projects and public bug reports, before it read swarmpy's
+    # rules. Do not adapt them to the rules.
     Case("flask", "loopback", Kind.BLIND, [Edit("--bind :8000", "--bind 127.0.0.1:8000")]),
     Case("express", "redis-localhost", Kind.BLIND, [Edit("redis://redis", "redis://localhost")]),
     Case("express", "hidden-modules", Kind.BLIND, [Edit("      - /app/node_modules\n", "")]),
@@ -331,4 +332,4 @@ CASES: Final = (
     ),
     Case("guestbook", "very-slow-start", Kind.GOOD, [_before_start("sleep 100")]),
 )
-"""A project's cases run in this order. A case is then taken back, unless its kind `is_kept`."""
+"""A project's cases run in this order. Each case's edits are then reverted, unless its kind `is_kept`."""

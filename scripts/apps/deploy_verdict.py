@@ -14,7 +14,7 @@ from scripts.apps.verdict import Verdict
 
 FAILURE_LIMIT_S: Final = 90
 WAIT_LIMIT_S: Final = 60
-"""How long the manual lets a request wait for a new task. Only then may it fail."""
+"""How long a request waits for a new task, according to the manual. A request may fail only after this time."""
 SLOW_LISTENER_LIMIT_S: Final = 35
 DOWNTIME_TOLERANCE_S: Final = 3
 MAX_MESSAGE_CHARS: Final = 160

@@ -1,4 +1,4 @@
-"""A project on an engine, with the keys that it is known to hold."""
+"""A project on an engine, with the test keys that have been stored in it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ class Deployment:
         directory, transcript = site.home / project.name, site.output / f"{project.name}.txt"
         self.shell = replace(engine.shells["laptop"], directory=directory, transcript=transcript)
         self.release = 1
-        """The release of the code that it should serve."""
+        """The release of the code that the project should serve."""
         self._endpoint = Endpoint(self.shell, site.network.address(1), project.port)
         self._keys = map(key_name, itertools.count())
         self._key = next(self._keys)

@@ -39,7 +39,7 @@ _FAILURES: Final = (CommandError, DockerError)
 
 @dataclass
 class DeploySuite:
-    """Run it inside `isolated_run`.
+    """The suite of deploy cases. Run it inside `isolated_run`.
 
     Args:
         output: gets a directory with the transcripts and logs.
@@ -71,7 +71,7 @@ class DeploySuite:
                 }
                 for stack in stacks:
                     await stack.check_out()
-                # No case is timed while the first deploys unpack their images.
+                # Finish all first deploys before any case is timed, since unpacking their images loads the machine.
                 limit = asyncio.Semaphore(_MAX_FIRST_DEPLOYS)
                 async with asyncio.TaskGroup() as group:
                     for stack, cases in stacks.items():
@@ -104,7 +104,7 @@ class DeploySuite:
 
 
 class _Stack:
-    """A project's stack. After a case that leaves it in an unknown state, the next case starts with a new one."""
+    """A project's stack. After a case that leaves it in an unknown state, the next case starts with a new stack."""
 
     def __init__(self, app: Deployment) -> None:
         self._app = app
@@ -159,7 +159,7 @@ class _Stack:
         finally:
             if not case.kind.is_kept:
                 _restore(originals)
-        # The stack can be used again if it runs what the files now say.
+        # The next case can reuse the stack only if the stack matches the project's files.
         matches_files = outcome.status == 0 if case.kind.is_kept else bool(outcome.status) and not case.kind.is_good
         self._is_sound = (
             matches_files and not outcome.problems and not case.before and case.kind is not Kind.FIRST_VERSION
@@ -252,7 +252,7 @@ class _Stack:
             is_over.set()
 
     async def _find_stopped(self, before: Sequence[Container], listening: set[str]) -> list[str]:
-        """Return what has worked before a deploy and does not now. `listening` has the services that listened."""
+        """Return what worked before a deploy and no longer does. `listening` has the services that listened before."""
         first = {container.id for container in await self._app.containers()}
         await asyncio.sleep(_STEADY_S)
         steady = [container for container in await self._app.containers() if container.id in first]
@@ -294,7 +294,7 @@ def _listening(containers: Sequence[Container]) -> set[str]:
     """Return the services that have a TCP listener beyond loopback."""
     services = set()
     for container in containers:
-        with contextlib.suppress(SwarmError):  # it has just exited
+        with contextlib.suppress(SwarmError):  # the container has just exited
             listeners = open_in(Path(f"/proc/{container.pid}/ns/net"), tcp_listeners)
             if not all(ip_address(listener.address).is_loopback for listener in listeners):
                 services.add(container.service)

@@ -82,7 +82,7 @@ class Compose:
         await project.run("docker-compose", "restart")
 
     async def resume(self, project: Shell) -> None:
-        await project.run("docker-compose", "start")  # for services without `restart`
+        await project.run("docker-compose", "start")  # starts the services that have no restart policy
 
     async def reboot(self) -> None:
         await asyncio.to_thread(self._daemon.stop)

@@ -1,4 +1,4 @@
-"""The events. All projects go through an event together."""
+"""The events, such as a deploy or a reboot, that projects go through. All projects go through an event together."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Event:
 
     Args:
         apply: runs for each project.
-        prepare: runs once, before that.
+        prepare: runs once, before `apply`.
         checks: the event's own checks, which compare a project's containers from before and after it.
     """
 

@@ -31,7 +31,7 @@ _PAGE: Final = "docs/guide/whole-server.md"
 _SITES: Final = ("blog", "shop")
 _WRITE_INTERVAL_S: Final = 0.25
 _MIN_GAP_S: Final = 2.0
-"""A longer time between two acknowledged writes counts as downtime, all of it."""
+"""If the gap between two acknowledged writes is longer than this, the whole gap counts as downtime."""
 _ACME_PORT: Final = 14000
 _ROOTS_PORT: Final = 15000
 _DNS: Final = "127.0.0.1:8053"
@@ -120,7 +120,7 @@ class _Site:
 
 
 class _Journey:
-    """The page's server. Behind nginx, the sites are adopted side by side, as the page suggests for many sites."""
+    """The server from the guide. Behind nginx, the sites are adopted side by side, as suggested for many sites."""
 
     def __init__(self, host: Host, proxy: str) -> None:
         self._host, self._proxy, site = host, proxy, host.swarm.site

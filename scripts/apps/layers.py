@@ -28,7 +28,7 @@ _UNUSED_FILES: Final = (
     "opt/conda/include opt/conda/conda-meta opt/conda/share/doc opt/conda/share/man opt/conda/lib/*.a"
 )
 _APT_GET: Final = ("apt-get", "-o", f"Dir::State::status={os.devnull}", "-o", "Dir::Cache::pkgcache=")
-"""apt-get on a system where nothing is installed."""
+"""An apt-get command that acts as if no package were installed."""
 _SET_UP: Final = """
 mount -t overlay overlay -o lowerdir=lower,upperdir=root,workdir=work merged
 PATH=/usr/sbin:/usr/bin:/sbin:/bin chroot merged /bin/bash -ec "$1"

@@ -139,4 +139,4 @@ class Servers(Cluster):
             await node.ready()
 
     def stop(self) -> None:
-        """Leave the servers to `discard`, which cuts their power. Their data is about to be deleted."""
+        """Skip the clean shutdown. `discard` cuts the servers' power, since their data is about to be deleted."""

@@ -63,7 +63,7 @@ class Probe(Protocol):
 
 @dataclass(frozen=True)
 class Http:
-    """The API of the projects' own applications."""
+    """Stores keys through the HTTP API of the projects' own applications."""
 
     add: str = "/notes"
     listing: str = "/notes"
@@ -77,7 +77,7 @@ class Http:
 
 @dataclass(frozen=True)
 class Postgres:
-    """Rows in a table that the project's init script creates."""
+    """Stores keys as rows in a table that the project's init script creates."""
 
     async def write(self, at: Endpoint, key: str) -> None:
         await self._query(at, f"INSERT INTO notes VALUES ('{key}')")
@@ -100,7 +100,7 @@ class Redis:
 
 @dataclass(frozen=True)
 class Mqtt:
-    """Retained messages."""
+    """Stores keys as retained MQTT messages."""
 
     login = ("-u", "sensor", "-P", _PASSWORD)
 
@@ -115,7 +115,7 @@ class Mqtt:
 
 @dataclass(frozen=True)
 class NodeRed:
-    """Flows."""
+    """Stores keys as the labels of Node-RED flows."""
 
     async def write(self, at: Endpoint, key: str) -> None:
         await at.post("/flow", json.dumps({"label": key, "nodes": []}).encode(), "application/json")
@@ -126,7 +126,7 @@ class NodeRed:
 
 @dataclass(frozen=True)
 class Prometheus:
-    """Series, sent by remote write. The request is so short that each length takes one byte."""
+    """Stores keys as series, by remote write. The request is so short that each protobuf length takes one byte."""
 
     async def write(self, at: Endpoint, key: str) -> None:
         def field(number: int, data: bytes) -> bytes:
@@ -145,7 +145,7 @@ class Prometheus:
 
 @dataclass(frozen=True)
 class WordPressPosts:
-    """Posts. It completes the installer whenever WordPress offers that."""
+    """Stores keys as the titles of posts. It completes WordPress's installer whenever that appears."""
 
     async def write(self, at: Endpoint, key: str) -> None:
         if 'id="setup"' in await at.get("/wp-admin/install.php?step=1"):
@@ -159,7 +159,7 @@ class WordPressPosts:
 
 @dataclass(frozen=True)
 class WordPressUploads:
-    """Files in the media library."""
+    """Stores keys as files in the media library."""
 
     async def write(self, at: Endpoint, key: str) -> None:
         await _call_wordpress(at, "wp.uploadFile", {"name": f"{key}.txt", "type": "text/plain", "bits": key.encode()})
@@ -167,7 +167,7 @@ class WordPressUploads:
     async def read(self, at: Endpoint) -> str:
         library = await _call_wordpress(at, "wp.getMediaLibrary", {})
         urls = [f"http://{at.host}:{at.port}{path}" for path in set(re.findall(r"/wp-content/[^<]+\.txt", library))]
-        # A lost file's error page does not contain its key.
+        # Download every file. The error page of a lost file does not contain its key, so the loss is detected.
         return await at.shell.run("curl", "-sS", *urls, quiet=True, timeout_s=_TIMEOUT_S)
 
 

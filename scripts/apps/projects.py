@@ -27,7 +27,7 @@ class Project:
 
     Args:
         port: the published port, which no other project has.
-        probes: by the name of their check.
+        probes: the clients that store and read its data, by the name of their check.
         database: the service with the data, which only its own changes should restart.
         has_version: whether `/version` returns the release of its code.
     """
@@ -146,7 +146,7 @@ PROJECTS: Final = (
     Project("guestbook", "SQLite among the container's own files", 8006, _NOTES, Release("app"), has_version=True),
     Project("flask", "SQLite in the mounted source", 8005, _NOTES, Release("app", "python:3", "python:3.11")),
 )
-"""The slowest come first, since only a few are deployed at a time."""
+"""All projects. The slowest come first, since only a few are deployed at a time."""
 DEPLOY_PROJECTS: Final = (
     *PROJECTS,
     Project(

@@ -22,7 +22,7 @@ _MODULES: Final = ("deployment", "engines", "events", "images", "probes", "regis
 
 
 class References:
-    """Results for one sequence of events. A change of the project, images, checks or Docker voids them."""
+    """Compose's cached results for one sequence of events. A changed project, image, check or Docker voids them."""
 
     def __init__(self, events: Sequence[str]) -> None:
         self._events = events

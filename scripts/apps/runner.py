@@ -25,7 +25,7 @@ _FAILURES: Final = (CommandError, DockerError, TimeoutError)
 
 
 class Runner:
-    """Fills `results` as it goes, so that an interrupted run still has a report.
+    """Takes projects through events. It fills `results` as it goes, so that an interrupted run still has a report.
 
     Args:
         differences: the intended differences that apply to this engine.
@@ -37,7 +37,7 @@ class Runner:
         self._progress_at_s = 0.0
 
     async def run(self, projects: Sequence[Project], events: Sequence[Event]) -> None:
-        """Run the events. A project that one of them leaves down starts over, so that it can take the next one."""
+        """Run the events. A project that an event leaves down is deployed from scratch before the next event."""
         apps = [Deployment(project, self._engine) for project in projects]
         for app in apps:
             await app.check_out()
@@ -46,7 +46,7 @@ class Runner:
         for event in events:
             recovered, still_down = await self._run_event(START_OVER, down)
             abandoned += still_down
-            while abandoned and (serving or recovered):  # their crash loops would slow the others down
+            while abandoned and (serving or recovered):  # remove them, or their crash loops would slow the others
                 with contextlib.suppress(CommandError):  # the transcript has the error
                     await self._engine.remove(abandoned.pop().shell)
             serving, down = await self._run_event(event, serving + recovered)

@@ -77,7 +77,7 @@ class UpdateSuite:
 
 
 class _Wiki:
-    """The page's stack. Each step returns its result in words, or raises CommandError."""
+    """The stack from the guide. Each step returns its result in words, or raises CommandError."""
 
     def __init__(self, engine: Engine) -> None:
         self._site = site = engine.site
@@ -131,7 +131,7 @@ class _Wiki:
         return await self._count(major=18)
 
     async def _change_only_the_tag(self, old: int, new: int) -> None:
-        """Forget the mount. The deploy must print that edit, and leave the server running."""
+        """Change the tag but not the mount. The deploy must name the missing edit, and leave the server running."""
         file, query = self.shell.directory / "compose.yaml", "SELECT pg_postmaster_start_time()"
         earlier, started_at = file.read_text(), await self._sql(query)
         file.write_text(earlier.replace(f"postgres:{old}", f"postgres:{new}"))
@@ -141,7 +141,7 @@ class _Wiki:
         file.write_text(earlier)
 
     async def _upgrade_with_writers(self, edit: Command, restore: Command) -> None:
-        """Try a plain deploy first. Its dump lacks writes, so the restore must refuse it."""
+        """Try a plain deploy first. Its dump lacks the client's later writes, so the restore must refuse it."""
         file = self.shell.directory / "compose.yaml"
         earlier = file.read_text()
         await self._type([edit])

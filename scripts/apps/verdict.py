@@ -14,14 +14,14 @@ MANUAL_PAGE: Final = ROOT / "docs" / "reference" / "compose.md"
 COMMAND: Final = "command"
 SERVES: Final = "serves"
 REPORTED: Final = "reported"
-"""The check for an issue. It is made only where a difference promises one."""
+"""The name of the check that an issue is raised. It runs only where the manual's table of differences promises one."""
 Results = dict[str, dict[str, Checks]]
 """The checks of one side, by project and event."""
 
 
 @dataclass(frozen=True)
 class Difference:
-    """A row of the manual's table."""
+    """An intended difference from Compose: a row of the manual's table."""
 
     raises_issue: bool
     projects: Sequence[str]
@@ -55,7 +55,7 @@ def needs_issue(differences: Sequence[Difference], project: str, event: str, che
 
 
 def is_valid_reference(checks: Checks | None) -> bool:
-    """Return whether Compose can be the referee of an event. If it does not even serve, the project is at fault."""
+    """Return whether Compose's result can be the reference. If Compose fails to serve, the project is at fault."""
     return checks is not None and not checks[COMMAND] and not checks[SERVES]
 
 

@@ -1,1 +1,1 @@
-"""This node's part in moving in from Docker Compose: what other containers use, and the takeover of a project."""
+"""This node's part in adopting a Docker Compose project: finding other containers' data, and taking a project over."""

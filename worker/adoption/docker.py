@@ -33,7 +33,7 @@ _MAX_OWN_ENTRIES: Final = 200_000
 _DELETED: Final = 2
 _IDLE_STATES: Final = ("created", "exited", "dead")
 _OPEN_DRIVERS: Final = ("host", "null", "macvlan", "ipvlan")
-"""The drivers of networks that give a container no peer which a task could not reach too."""
+"""Network drivers that create no private network: a task can reach the same peers as a container on them."""
 
 
 def _project_of(row: Any) -> str:
@@ -43,7 +43,8 @@ def _project_of(row: Any) -> str:
 def _container_project(row: Any) -> str:
     """Return the project for which Compose has created a container.
 
-    A container of `docker run` inherits the project's label from an image that Compose has built, but not these two.
+    A container of `docker run` inherits the project's label from an image that Compose has built, but not the labels
+    `config-hash` and `oneoff`.
     """
     is_from_compose = not {f"{_LABEL}config-hash", f"{_LABEL}oneoff"}.isdisjoint(row.get("Labels") or ())
     return _project_of(row) if is_from_compose else ""
@@ -157,7 +158,7 @@ class DockerState:
         )
 
     def members(self, project: str) -> Iterator[model.NetworkMember]:
-        """Yield a project's containers, and all others that are running, with their places on the networks."""
+        """Yield a project's containers, and all others that are running, with their networks and addresses."""
         rows = [
             row for row in self._containers if row["State"] not in _IDLE_STATES or _container_project(row) == project
         ]
@@ -209,7 +210,10 @@ class DockerState:
         return replace(container, own_data=tuple(summary))
 
     async def _own_databases(self, row: Any) -> list[str]:
-        """Search the container's own layer or, if the storage driver does not reveal it, the names of its changes."""
+        """Return the databases in a container's writable layer.
+
+        If the storage driver does not reveal that layer, only the names of the changed files are examined.
+        """
         if upper := ((row.get("GraphDriver") or {}).get("Data") or {}).get("UpperDir"):
             files = find_data([SearchRoot(Path(upper), "/", since_ns=0)], _MAX_OWN_ENTRIES)
             return await asyncio.to_thread(lambda: [file.path for file in files])

@@ -20,7 +20,7 @@ from swarmpy.model.engines import THUMBNAIL_CACHE
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 
 VOLUME_DIRECTORIES: Final = (Path("/var/lib/docker/volumes"), Path("/var/lib/containers/storage/volumes"))
-"""Where Docker and Podman keep their volumes by default. They are read if no dockerd is running."""
+"""Where Docker and Podman keep their volumes by default. These directories are read if no dockerd is running."""
 
 _MAX_SEARCHED_ENTRIES: Final = 20_000
 _MAX_LISTED_FILES: Final = 50_000
@@ -50,7 +50,7 @@ def has_files(directory: Path) -> bool:
 
 
 def find_databases(path: str) -> list[str]:
-    """Return the relative paths of some databases at or near the top of a directory, or of the file itself."""
+    """Return the relative paths of the first few databases near the top of a directory. `path` may be a file."""
     source = Path(os.path.realpath(path))
     root = SearchRoot(source, f"/{source.name}" if source.is_file() else "/", since_ns=0)
     files = find_data([root], _MAX_SEARCHED_ENTRIES)
@@ -93,7 +93,7 @@ def _text(name: str) -> str:
 
 
 def is_near(mounted: PurePosixPath, path: PurePosixPath) -> bool:
-    """Return whether a container mounts this path or one of its entries.
+    """Return whether a container's mount source `mounted` is `path` itself or an entry directly in it.
 
     A mount of a parent directory does not count: it usually belongs to a tool, such as a backup agent.
     """
@@ -132,7 +132,7 @@ def _read_mounts(pid: int) -> list[_Mount]:
 
 
 def _locate(path: Path, mounts: list[_Mount]) -> tuple[str, PurePosixPath]:
-    """Return a path's file system, and its path within that. Of two mounts at one point, the later one is on top."""
+    """Return the device that a path is on, and the path within that file system. A later mount hides an earlier."""
     covering = [mount for mount in reversed(mounts) if path.is_relative_to(mount.point)]
     top = max(covering, key=lambda mount: len(mount.point.parts))
     return top.device, top.root / path.relative_to(top.point)
@@ -149,10 +149,11 @@ def _containers() -> Iterator[list[int]]:
 
 
 def _has_open_file(pids: list[int], below: PurePosixPath) -> bool:
-    """Return whether a process has a file other than a log open for writing, at a path as its container sees it."""
+    """Return whether a process has a non-log file open for writing under `below`, a path inside its container."""
     for pid in pids:
         with contextlib.suppress(*_PROCESS_GONE):
-            directory = Path(f"/proc/{pid}/root").readlink() / below.relative_to("/")  # a chroot shows in the links
+            # The fd links of a chrooted process include the path of its root.
+            directory = Path(f"/proc/{pid}/root").readlink() / below.relative_to("/")
             for link in Path(f"/proc/{pid}/fd").iterdir():
                 with contextlib.suppress(*_PROCESS_GONE):
                     file = link.readlink()

@@ -84,7 +84,7 @@ class NodeAdoptionsServicer(adoptions_pb2_grpc.NodeAdoptionsServicer):
 
     async def InspectProject(self, request: pb.AdoptionMessage, context: Any) -> pb.AdoptionMessage:
         query: model.ProjectQuery = unpack(request, model.ProjectQuery)
-        await rsync_version()  # raises if it is not installed
+        await rsync_version()  # raises if rsync is not installed
         async with self._lock(query.project), _docker() as engine:
             return pack(await (await DockerState.read(engine)).inspect(query))
 
@@ -126,7 +126,10 @@ class NodeAdoptionsServicer(adoptions_pb2_grpc.NodeAdoptionsServicer):
 def _find_writers(
     query: model.SurveyQuery, mounting: Mapping[str, Mapping[str, model.DockerObject]]
 ) -> dict[str, tuple[model.DockerObject, ...]]:
-    """Return the containers that write to each path. `mounting` has Docker's that can write to each path, by id."""
+    """Return the containers that write to each path.
+
+    `mounting` has, for each path, the Docker containers that mount it for writing, by id.
+    """
     observed, writers = host.find_writers(query.paths), {}
     for path in query.paths:
         known = {key[:12]: container for key, container in mounting.get(path, {}).items()}
@@ -140,7 +143,7 @@ def _find_writers(
 def _find_docker_volumes(
     names: Mapping[str, Sequence[str]], docker: DockerState | None
 ) -> dict[str, model.DockerObject]:
-    """Return Docker's counterpart of each volume: the first of its candidate names that may have data."""
+    """Return the Docker volume that matches each volume: the first of its candidate names that may have data."""
     counterparts = {}
     for name, candidates in names.items():
         for candidate in filter(is_volume_name, reversed(candidates)):
@@ -178,7 +181,7 @@ def _file_errors() -> Iterator[None]:
     try:
         yield
     except TimeoutError as error:
-        raise precondition("a file system of the node does not respond") from error
+        raise precondition("a file system of the node does not respond: check its disks and network mounts") from error
     except OSError as error:
         raise precondition(f"cannot use {error.filename or 'a file of the node'}: {error.strerror}") from error
 

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from swarmpy.adoption.docker_engine import DockerEngine
 
 _STAYS_STOPPED: Final = {"always": "unless-stopped", "on-failure": "no"}
-"""Replacements for the restart policies with which dockerd starts a stopped container at the next boot."""
+"""Safe replacements for the restart policies under which dockerd would start a stopped container at the next boot."""
 _LONG_PASS_S: Final = 10.0
 """If the first copy pass takes longer than this, a second pass catches up before the stop."""
 _CONTAINER_TIMEOUT_S: Final = 3600.0
@@ -83,7 +83,8 @@ class ProjectTakeover:
             await self._check_containers()
             await report(TakeoverProgress(f"Stopping the Compose project {project}"))
             has_stopped = True
-            await run_to_completion(self._stop())  # Docker would finish a stop after the start that undoes it
+            # Finish the stop even if cancelled. Otherwise Docker would complete it after the start that should undo it.
+            await run_to_completion(self._stop())
             for container in await self._killed():
                 killed = f"{container.name} was killed after {container.stop_timeout_s} s"
                 await report(TakeoverProgress(f"Warning: {killed}, so it may not have saved its data"))
@@ -98,12 +99,12 @@ class ProjectTakeover:
             raise
 
     async def hand_back(self) -> list[str]:
-        """Start the containers that were running, and return the names under which used copies are kept.
+        """Restart the project's containers that were running. Return the new names of the copies that replicas used.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, before any start, if a container is running on a copy.
         """
-        kept = await self._withdraw_copies()  # first, since they may have filled the disk
+        kept = await self._withdraw_copies()  # remove the copies first, since they may have filled the disk
         existing = (await DockerState.read(self._engine)).container_ids(self._adoption.project)
         waves = list(_waves([container for container in self._adoption.containers if container.id in existing]))
         for wave in waves:
@@ -137,7 +138,7 @@ class ProjectTakeover:
     async def _check_space(self, copies: Sequence[DataCopy]) -> int:
         """Return the size of the data, or raise RESOURCE_EXHAUSTED if its copies would not fit.
 
-        The largest file needs its space twice, while a pass replaces it.
+        The largest file counts twice, because a copy pass writes a new file before it removes the old file.
         """
         total, largest, splitter = 0, 0, PathSplitter()
 
@@ -157,7 +158,7 @@ class ProjectTakeover:
         return total
 
     async def _copy(self, copy: DataCopy, *, is_final: bool) -> None:
-        """Make one pass. `worker/volume/changes.py` explains how it finds the files that have changed."""
+        """Make one copy pass. `worker/volume/changes.py` explains how it finds the files that have changed."""
         name, source = copy.volume, Path(copy.source)
         async with self._transfers.open_staging(TRANSFER_ID, name, copy.labels) as staging:
             if copy.container_id:
@@ -201,7 +202,8 @@ class ProjectTakeover:
     async def _start(self, container: OldContainer) -> None:
         """Start a container, after waiting for any stop that is in progress.
 
-        Docker finishes a stop whose caller has died, and ignores a start until then. Only its events show such a stop.
+        Docker continues a stop even if its caller has died, and ignores a start until the stop ends. Only Docker's
+        event log shows such a stop.
         """
         state = (await self._inspect(container))["State"]
         if state["Running"]:

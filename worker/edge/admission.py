@@ -1,4 +1,4 @@
-"""The two maps by which the PROXY protocol's ports admit a connection: its source is listed, and is not excluded."""
+"""The two HAProxy maps that control access to the PROXY protocol ports: a source must be listed and not excluded."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ ADMISSION_MAPS: Final = ("excluded", "sources")
 
 
 def desired_admission(state: EdgeState, local: Iterable[IPv4Network | IPv6Network]) -> dict[str, set[str]]:
-    """Return the keys of each map. The leader knows the other nodes, but only this node its own containers."""
+    """Return the keys of each admission map.
+
+    The leader's exclusions cover the other nodes. `local` adds the networks of this node's own containers.
+    """
     sources = [ip_network(cidr) for cidr in state.settings.proxy_protocol.sources]
     listed = (network for network in local if any(map(network.overlaps, sources)))
     excluded = (*map(ip_network, state.excluded_sources), *listed)

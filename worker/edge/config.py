@@ -56,7 +56,7 @@ class Listener(NamedTuple):
 
 
 class Site(NamedTuple):
-    """A value of the `hosts` map. The rules take any text for true, and none for false.
+    """A value of the `hosts` map. HAProxy's rules read an empty field as false, and any other text as true.
 
     `ordinary` lets requests skip the rules for aliases, guarded hosts, hosts without HTTP/2 and the access log.
     """
@@ -163,7 +163,8 @@ def render_config(
         script_checksum=binascii.crc32(render_script(is_jailed=user is not None).encode()),
     )
     if public_https_port:
-        text += _render_relay(listeners, connections // 2, is_jailed=user is not None)  # each client counts twice
+        # Each relayed client takes two of HAProxy's connections.
+        text += _render_relay(listeners, connections // 2, is_jailed=user is not None)
     return text + "".join(
         "\n    ".join((f"backend {name} from tasks", *settings, _USE_PINNED_SERVER)) + "\n"
         for slot in range(MAX_ROUTES)
@@ -174,7 +175,8 @@ def render_config(
 def is_equivalent_old_config(running: str, wanted: str) -> bool:
     """Return whether `running` is a configuration of 0.4.0 to 0.6.0 that can serve requests in place of `wanted`.
 
-    Those add a second X-Forwarded-For line to a trusted proxy's. Earlier releases set no buffer size.
+    The rules of those releases differ by adding a second X-Forwarded-For line after a trusted proxy's line.
+    Configurations from before 0.4.0 never match, because they set no buffer size.
     """
     return "option forwardfor\n" in running and _NODE_SETTING.findall(running) == _NODE_SETTING.findall(wanted)
 

@@ -51,7 +51,7 @@ SLOW_START_S: Final = 30.0
 """How long HAProxy may take to start, as on a busy machine that is booting, before that is reported as a problem."""
 SOCKET_RETRY_S: Final = 60.0
 ROUTE_REMOVAL_GRACE_S: Final = 0.25
-"""How long the requests that have found a removed route get to reach its tasks. Other changes wait meanwhile."""
+"""How long requests that already matched a removed route get to reach its tasks. Other changes wait meanwhile."""
 DELETE_AFTER_S: Final = 60.0
 """How long an unused server is kept. A request between two retries refers to it without being counted."""
 
@@ -72,7 +72,8 @@ class EdgeController:
         saved_endpoints: returns the last endpoints on disk, for a start without managers.
         on_client_waiting: called with the ID of a service that expects a task, every second while requests wait for it.
         source: returns the source address for new servers.
-        read_local_sources: only for the HAProxy with the PROXY protocol, whose ports refuse those networks.
+        read_local_sources: returns this machine's own networks, which the PROXY protocol ports refuse. It is set only
+            for the HAProxy that serves those ports.
     """
 
     def __init__(
@@ -110,8 +111,8 @@ class EdgeController:
         self._idle_since_s: dict[Server, float] = {}
         self._available_s = clock.monotonic()
         self._is_starting = True  # HAProxy has not responded since it was configured
-        self._traffic_reading: _Reading | None = None  # the last one that `take_traffic` made
-        self._route_reading: _Reading | None = None  # the last one that `take_route_sample` used
+        self._traffic_reading: _Reading | None = None  # the last reading of the counters by `take_traffic`
+        self._route_reading: _Reading | None = None  # the last reading that `take_route_sample` used
         self._versions = VersionCounter()
         self._health = RouteHealthCheck(source, clock, self._wake.set)
         self.applied = 0
@@ -251,7 +252,7 @@ class EdgeController:
                 await wait_with_timeout(self._clock, delay_s, self._wake.wait())
 
     async def _follow_local_sources(self) -> None:
-        """Start a pass as soon as a container gets its route, which is before its program starts."""
+        """Reconcile whenever a kernel route changes, so that a new container is excluded before its program starts."""
         async for _ in watch_changes(self._clock, settle_s=0.0):
             self._wake.set()
 
@@ -333,7 +334,7 @@ class EdgeController:
     async def _reconcile(self) -> Contents:
         """Bring HAProxy up to date, and return its contents."""
         current = self._contents
-        if current is None or not has_loaded_routes(await self._api.read_map("settings")):  # it may have restarted
+        if current is None or not has_loaded_routes(await self._api.read_map("settings")):  # HAProxy may have restarted
             current, self._certificates = await self._api.read_contents(), await self._api.read_certificates()
             self._is_stale = True
             if current.is_loaded and not self._has_endpoints:
@@ -380,7 +381,7 @@ class EdgeController:
 
     async def _sync_certificates(self, state: EdgeState) -> None:
         """Add new certificates before removing old ones, so that a renewed host always has one."""
-        # The protocols are a setting of the certificate's entry, so they are in its name.
+        # The ALPN protocols are part of a certificate's entry, so its name must change when they change.
         http1_hosts = state.http1_hosts
         wanted = {
             f"{short_digest(host)}-{short_digest(pem)}{'-http1' if host in http1_hosts else ''}": host

@@ -1,7 +1,7 @@
-"""The verdict behind the health path: whether this node is cut off from all ready tasks of its routes.
+"""Decides the result of the health path: whether this node is cut off from all ready tasks of its routes.
 
-The node probes the ports to which HAProxy connects, so the verdict needs neither requests nor a manager. A refusal
-counts as an answer. It means that the program has ended, which is no better on any other node.
+The node probes the ports to which HAProxy connects, so the verdict needs neither requests nor a manager. A refused
+connection counts as reachable: it means that the program has ended, which affects every node alike.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ log = structlog.get_logger()
 
 CHECK_INTERVAL_S: Final = 2.0
 MAX_PROBES: Final = 128
-"""The limit for one check, which otherwise has a probe for each task."""
+"""The maximum number of probes in one check. Below this limit, every task is probed."""
 
 
 def probe_order(ports: Collection[tuple[str, int]]) -> list[tuple[str, int]]:
-    """Return the addresses and ports in an order that reaches every node before it returns to one."""
+    """Return the addresses and ports round-robin by node, so that each node comes once before any repeats."""
     by_address: dict[str, list[tuple[str, int]]] = {}
     for address, port in sorted(ports):
         by_address.setdefault(address, []).append((address, port))
@@ -44,7 +44,7 @@ class RouteHealthCheck:
         self.is_cut_off: bool | None = None
 
     def set_ports(self, ports: Collection[tuple[str, int]]) -> None:
-        """Set the addresses and ports of the ready tasks. A node that has one of them itself sends no probes."""
+        """Set the addresses and ports of the ready tasks. If a task is on this node, no probes are sent."""
         data_addr = self._source().data_addr
         to_probe = [] if any(address == data_addr for address, _ in ports) else probe_order(ports)
         if to_probe != self._ports:

@@ -112,7 +112,7 @@ class Contents:
         return CUT_OFF in self.maps["settings"]
 
     def with_health(self, *, is_cut_off: bool) -> Contents:
-        """Return these contents, which must be loaded, with a health path that fails or passes."""
+        """Return a copy whose health path fails if `is_cut_off`, and otherwise passes. The routes must be loaded."""
         settings = {key: value for key, value in self.maps["settings"].items() if key not in (READY, CUT_OFF)}
         settings[CUT_OFF if is_cut_off else READY] = PRESENT
         return replace(self, maps=self.maps | {"settings": settings})
@@ -197,11 +197,11 @@ def _assign_slots(table: RouteTable, current: Contents) -> dict[str, int]:
 
 
 def with_removed_routes(current: Contents, desired: Contents) -> Contents | None:
-    """Return the step before `desired` if that removes routes: no new request finds them, but they still work.
+    """If `desired` removes routes, return an intermediate state in which they work but match no new request.
 
-    A request that has just found a host needs its routes a moment later, and then a route's options, slot and servers.
-    A route that moves to another service gets a new ID, so it counts as removed. A route is not kept if its slot is
-    needed at once.
+    A request is matched in steps: its host, the host's routes, and then a route's options, slot and servers. A route
+    that moves to another service gets a new ID, so it counts as removed. A route is not kept if another route needs its
+    slot at once.
     """
     slots_in_use = set(desired.maps["slots"].values())
     removed = {route_id for route_id, slot in current.maps["slots"].items() if slot not in slots_in_use}
@@ -224,7 +224,8 @@ def plan_commands(current: Contents, desired: Contents, source: Source) -> Itera
     """Yield the commands that turn `current` into `desired`, in an order that keeps the remaining routes working."""
     slots_in_use = set(desired.maps["slots"].values())
     for route_id, slot in current.maps["slots"].items():
-        if route_id not in desired.maps["slots"] and slot in slots_in_use:  # or it would reach the new owner's tasks
+        # Delete a removed route's entry first if its slot is reused, or it would reach another route's tasks.
+        if route_id not in desired.maps["slots"] and slot in slots_in_use:
             yield ("del", "map", "slots.map", route_id)
     yield from _put_entries("latency", current.maps["latency"], desired.maps["latency"])
     for server in desired.servers:

@@ -1,4 +1,4 @@
-"""The names of whatever else has the ports for routes, such as the proxy that routes are to replace."""
+"""Identifies the program or container that holds a port needed for routes, such as the user's previous proxy."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class PortHolders:
         self._known: dict[int, tuple[Set[int], str]] = {}
 
     async def describe(self, port: int) -> str:
-        """Return words such as `the program nginx`."""
+        """Describe what listens on a port, in words such as `the program nginx`."""
         inodes = (await asyncio.to_thread(listeners, [port])).get(port, set())
         if port not in self._known or self._known[port][0] != inodes:
             self._known[port] = inodes, await _describe(port, inodes)
@@ -32,7 +32,7 @@ class PortHolders:
 async def _describe(port: int, inodes: Set[int]) -> str:
     name = await asyncio.to_thread(_program_name, inodes)
     if name in _DOCKER_PROGRAMS and (socket := await asyncio.to_thread(dockerd.find_docker_socket)):
-        with contextlib.suppress(SwarmError):  # the program's name still points to Docker
+        with contextlib.suppress(SwarmError):  # on failure, fall back to the program's name, which identifies Docker
             if container := await dockerd.find_publishing_container(socket, port):
                 return f"the Docker container {container}"
     return f"the program {name}" if name else "another program"

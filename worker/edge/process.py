@@ -49,9 +49,10 @@ class ProcessSettings(NamedTuple):
 
 
 class Publisher(NamedTuple):
-    """A service that publishes a port for routes on this node.
+    """A service that publishes, on this node, one of the ports that routes need.
 
-    It `is_diverting` in host mode: the kernel then forwards the connections to its task, even if HAProxy has the port.
+    `is_diverting` is set for host mode: the kernel then forwards the connections to its task, even if HAProxy has the
+    port.
     """
 
     service: str
@@ -86,7 +87,10 @@ def choose_listeners(
 
 
 def describe_bind_error(listener: Listener, error: int, flag_prefix: str, holder: str) -> str:
-    """Return the problem with a port. For one that is in use, it is the same on every address, and names `holder`."""
+    """Return the message for a port that cannot be bound.
+
+    For a port in use, the message names `holder` and omits the address, so it is the same for every address.
+    """
     other = f"choose another port with `swarmpy swarm update {flag_prefix}-{listener.scheme}-port`"
     if error == errno.EADDRINUSE:
         return (
@@ -140,10 +144,10 @@ class HaproxyProcess:
         self._directory = self._config_path.parent
         self._user = _find_user(self._config_path)
         self._listeners = self._read_listeners()
-        self._configured: ProcessSettings | None = None  # what swarmpyd is known to run
+        self._configured: ProcessSettings | None = None  # the settings of the HAProxy that swarmpyd is known to run
         self._has_old_rules = False
         self._holders = PortHolders()
-        self.closed_ports: list[int] = []  # those that the last `configure` could not open
+        self.closed_ports: list[int] = []  # the ports that the last `configure` could not open
         self.admin_socket = self._directory / config.ADMIN_SOCKET
         self.auth_socket = self._directory / config.JAIL_DIRECTORY / config.AUTH_SOCKET
         self.wake_socket = self._directory / config.JAIL_DIRECTORY / config.WAKE_SOCKET
@@ -158,7 +162,7 @@ class HaproxyProcess:
         return self._configured
 
     def outside_addresses(self) -> list[str]:
-        """Return the addresses that routes are served on. Private IPv4 ones are left out: most belong to bridges.
+        """Return the addresses that routes are served on. Private IPv4 addresses, mostly of bridges, are left out.
 
         Raises:
             OSError: the machine's addresses cannot be read.
@@ -224,7 +228,7 @@ class HaproxyProcess:
             raise error
 
     async def _serves_with_old_rules(self, wanted: ProcessSettings) -> bool:
-        """Return whether the last release's HAProxy is serving routes, and may go on doing so."""
+        """Return whether the last release's HAProxy is serving routes, and can continue without a restart."""
         try:
             running = await asyncio.to_thread(self._config_path.read_text)
         except FileNotFoundError:
@@ -270,7 +274,7 @@ class HaproxyProcess:
             large_headers=settings.large_headers,
             public_https_port=settings.public_https_port,
         )
-        # HAProxy's servers keep their source address, so another one must change the configuration, and restart it.
+        # HAProxy's servers keep their source address. So a new address adds a line to the file, which restarts HAProxy.
         first_source = self._directory / _FIRST_SOURCE_FILE
         has_moved = first_source.exists() and first_source.read_text() != self._source
         return f"{text}# source {self._source}\n" if has_moved else text

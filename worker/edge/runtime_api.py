@@ -227,6 +227,6 @@ def _server_stats(*numbers: str) -> ServerStats:
         responses=tuple(row[name] for name in _RESPONSE_COLUMNS),
         latency_s=row["rtime"] / 1000,
         requests=row["stot"],
-        retries=max(row["wretr"], row["wredis"]),  # a retry after an empty response is in both
+        retries=max(row["wretr"], row["wredis"]),  # both counters count a retry after an empty response
         broken_off=row["srv_abrt"],
     )

@@ -54,7 +54,7 @@ def route_counts_between(
 def _changed(
     before: Mapping[Server, ServerStats], now: Mapping[Server, ServerStats]
 ) -> list[tuple[Server, ServerStats]]:
-    """Return the servers that have had requests since the first reading, or still have some. Most have not."""
+    """Return the servers that have had requests since `before`, or have active requests. Most servers are idle."""
     return [(server, stats) for server, stats in now.items() if stats.active or stats != before.get(server)]
 
 

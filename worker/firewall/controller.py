@@ -24,7 +24,9 @@ _log = structlog.get_logger()
 
 
 class FirewallController:
-    """Changes nothing until the leader has sent the settings and all endpoints. It is a `KernelEndpointState`.
+    """Keeps the host's ufw rules up to date. It implements `KernelEndpointState`.
+
+    It changes nothing until the leader has sent the settings and all endpoints.
 
     Args:
         unsupported: why this node cannot manage the host's firewall; empty if it can.
@@ -98,7 +100,7 @@ class FirewallController:
         self._checked.clear()
 
     async def stop(self) -> Set[PortRule]:
-        """Wait for the current pass, change nothing more, and return the argument for `NodeUfwRules.remove`.
+        """Wait for the current pass, and stop changing rules. Return the abandoned ports, for `NodeUfwRules.remove`.
 
         The session must have ended.
         """

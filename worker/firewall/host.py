@@ -1,4 +1,4 @@
-"""The host around ufw: the ports that its programs serve to other machines, and its other nftables rules."""
+"""Inspects the host for the ufw controller: the ports that its programs serve, and its other nftables rules."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _DATA_PLANE: Final = "swarmpy.worker.dataplane"
 
 
 class FirewallHost:
-    """The host of the node with this key. All methods block, and import what few nodes need."""
+    """The host of the node that `key` identifies. All methods block. Modules that few nodes need load lazily."""
 
     def __init__(self, node_env: NodeEnvironment, key: str) -> None:
         self._node_env, self._key = node_env, key
@@ -59,7 +59,8 @@ class FirewallHost:
             if not _is_loopback(one.address) and one.address != mesh_address
         ]
         holders = socket_holders({one.inode for _, one in sockets})
-        still_open = {one.inode for one in (*tcp_listeners(), *udp_listeners())}  # a closed one has no holder either
+        # A socket that has closed since has no holder either, and must not be taken for the kernel's.
+        still_open = {one.inode for one in (*tcp_listeners(), *udp_listeners())}
         listeners = set()
         for protocol, one in sockets:
             pids = holders.get(one.inode, [])
@@ -75,8 +76,11 @@ class FirewallHost:
         return listeners
 
     def _is_own(self, port: int, pids: Sequence[int], processes: Sequence[tuple[str, str]]) -> bool:
-        """See `HostListener`. The node's other ports, such as that for metrics, are kept open like any program's."""
-        if (supervisor := os.getppid()) != 1 and supervisor in pids:  # it holds the data plane's sockets
+        """Return whether a port is the node's own, for DNS, routes, published ports or other nodes.
+
+        The node's remaining ports, such as the metrics port, are kept open like those of any other program.
+        """
+        if (supervisor := os.getppid()) != 1 and supervisor in pids:  # the supervisor holds the data plane's sockets
             return True
         if port in TASK_PORTS and any(_was_assigned(pid, port) for pid in pids):
             return True
@@ -92,7 +96,7 @@ class FirewallHost:
             return other_firewall(sock)
 
     def has_ufw_loaded(self) -> bool:
-        """Return whether ufw's rules are in the kernel. Only a host with iptables-legacy needs a program for that."""
+        """Return whether ufw's rules are in the kernel. Only with iptables-legacy does this run a program."""
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
         from swarmpy.worker.network.nft.firewalls import UFW_FIRST_CHAIN, input_reaches_ufw
         from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
@@ -119,7 +123,10 @@ class FirewallHost:
         return {PortRule.for_port(one.transport, one.port) for one in map(read_publication, elements)}
 
     def accept_task_traffic(self) -> None:
-        """Add the accept rules in iptables' chains before ufw makes them drop. The node's repairs would take 10 s."""
+        """Add the accept rules for task traffic to iptables' chains, before enabling ufw makes those chains drop.
+
+        The node's periodic repair would add them too, but would take 10 s.
+        """
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
         from swarmpy.worker.network.link import names
         from swarmpy.worker.network.nft.forwarding import ForwardChainRules
@@ -166,7 +173,7 @@ def _executable(pid: int) -> str:
 
 
 def _describe(pids: Sequence[int]) -> list[tuple[str, str]]:
-    """Return the name and command line of each process. systemd, which holds sockets for others, comes first."""
+    """Return the name and command line of each process. The order is by PID, so systemd comes first."""
     found = []
     for pid in sorted(pids):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has exited

@@ -1,7 +1,8 @@
 """The life cycle of the ufw rules that keep other programs' ports open. Pure.
 
-A rule's comment is its only record: `kept open for nginx (/usr/sbin/nginx)`. Silence alone does not show that a program
-is gone, since it may be stopped. Nor does a missing executable, since an upgrade may move it. So it takes both:
+A rule's comment is its only record: `kept open for nginx (/usr/sbin/nginx)`. An unused port does not show that a
+program is gone, since it may be stopped. Nor does a missing executable, since an upgrade may move it. So a deletion
+needs both signs:
 
     on the port          its executable   the rule
     another program      any              stays, and names that program
@@ -32,12 +33,12 @@ from swarmpy.worker.machine.ufw import UfwRule
 
 UNUSED_S: Final = 3600.0
 VPN_SERVERS: Final = ("boringtun", "openvpn", "tailscaled", "wireguard")
-"""They listen on UDP ports in the ephemeral range, and the administrator's login may depend on them."""
+"""VPN servers. They listen on UDP ports in the ephemeral range, and the administrator's login may depend on them."""
 _LOGIN_SERVERS: Final = (SSH_SERVER, "dropbear", "kernel", *VPN_SERVERS)
-"""The kernel holds WireGuard's socket."""
+"""The programs that a login may depend on. `kernel` is listed because the kernel holds WireGuard's socket."""
 _SSH: Final = PortRule.for_port("tcp", 22)
 _PATH: Final = r"/[\w/.+@-]{1,150}"
-"""The paths that are safe in a comment, which ufw prints in shell syntax."""
+"""Matches the paths that are safe in a rule's comment, which ufw prints in shell syntax."""
 _COMMENT: Final = re.compile(rf"{KEPT_COMMENT}(\S*)(?: \(({_PATH})\))?", re.ASCII)
 
 
@@ -81,7 +82,7 @@ def changeable_rules(existing: Sequence[UfwRule]) -> dict[PortRule, KeptRule]:
 
 
 def _other_programs(listeners: Iterable[HostListener]) -> dict[PortRule, KeptRule]:
-    """Return the other program on each port. If a port has several, one that serves logins counts."""
+    """Return the non-swarm program on each port. If a port has several, a program that serves logins is preferred."""
     others = sorted(listener for listener in listeners if not listener.is_own)
     others.sort(key=lambda listener: _serves_logins(listener.program))
     return {_port_of(other): KeptRule.for_listener(other) for other in others}
@@ -92,13 +93,13 @@ def _port_of(listener: HostListener) -> PortRule:
 
 
 def swarm_ports(ports: Iterable[PortRule], needed: NeededRules, existing: Sequence[UfwRule]) -> set[PortRule]:
-    """Return those of the kept ports that the node would open itself if they had no kept rule."""
+    """Return the kept ports that the node would open for the swarm if they had no kept rule."""
     others = [rule for rule in existing if not rule.comment.startswith(KEPT_COMMENT)]
     return allowed_rules(needed, others).intersection(ports)
 
 
 def closed_on_leaving(ports: Iterable[PortRule], listeners: Iterable[HostListener]) -> set[PortRule]:
-    """Return those of the ports, whose programs seem gone, on which no other program is listening right now."""
+    """Return the `ports` on which no other program is listening now. The caller passes those of vanished programs."""
     return set(ports) - _other_programs(listeners).keys()
 
 
@@ -110,7 +111,7 @@ class KeptChanges(NamedTuple):
 
 
 class KeptPortTracker:
-    """Records when each kept port was last in use. A new worker starts again, which can only delay a deletion.
+    """Records when each kept port was last in use. A worker restart resets this, which only delays deletions.
 
     Attributes:
         abandoned: the ports on which no other program had listened for `UNUSED_S` at the last step.

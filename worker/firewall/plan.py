@@ -1,4 +1,4 @@
-"""The rules that a node needs in ufw, and the changes that lead there. Pure.
+"""Computes the rules that a node needs in ufw, and the changes to the existing rules. No I/O.
 
 The comment of a ufw rule names its owner. The node adds and deletes those with `OWN_COMMENT`. It adds those that start
 with `KEPT_COMMENT` for other programs, and `kept.py` decides when they end. All others are the user's.
@@ -54,10 +54,10 @@ class NeededRules(NamedTuple):
     Attributes:
         nodes: for the other nodes.
         clients: for clients. The user's rules take their place if they restrict or close the port.
-        published: the same, for the ports of the load balancer and HAProxy. They stay closed while another program has
-            the port, since the rule would expose that program.
+        published: like `clients`, for the ports of the load balancer and HAProxy. A port stays closed while another
+            program listens on it, since the rule would expose that program.
         private: not rules, but the ports of tunnels and tasks, which are never opened to all sources.
-        routes: those of `published` that are HAProxy's.
+        routes: the subset of `published` that HAProxy serves.
     """
 
     nodes: frozenset[PortRule] = frozenset()
@@ -70,13 +70,13 @@ class NeededRules(NamedTuple):
 def node_rules(
     settings: FirewallSettings, control_port: int, mesh: MeshConfig | None, peers: Iterable[NodeAddress]
 ) -> frozenset[PortRule]:
-    """Return the rules for traffic from other nodes. Those that a node needs after it has moved have no source."""
+    """Return the rules for traffic from other nodes. The ports needed after an address change allow any source."""
     rules = {manager_rule(control_port)} if settings.is_manager else set()
     if mesh is not None:
         rules.add(PortRule.for_port("udp", mesh.port))
     if mesh is None or mesh.is_converting:
         if not settings.is_manager:
-            rules.add(PortRule.for_port("udp", ECHO_PORT))  # for the only manager's `MoveNotice`
+            rules.add(PortRule.for_port("udp", ECHO_PORT))  # so that a sole manager can announce its new address
         for peer in peers:
             is_switched = peer.mesh is not None and peer.address == peer.mesh.address
             if address := _public(peer.mesh.former_address if peer.mesh and is_switched else peer.address):
@@ -130,7 +130,7 @@ def as_port_rule(rule: UfwRule) -> PortRule | None:
 
 
 def allowed_rules(needed: NeededRules, existing: Sequence[UfwRule]) -> set[PortRule]:
-    """Return the needed rules that leave the user's rules as they are, in wording and in effect."""
+    """Return the needed rules that would neither overwrite nor override one of the user's rules."""
     others = [rule for rule in existing if rule.comment != OWN_COMMENT]
     for_clients = {rule for rule in needed.clients | needed.published if not _is_decided(others, rule)}
     # ufw would replace a rule that differs only in its action or comment.
@@ -143,14 +143,14 @@ def _names(rule: UfwRule, port: PortRule) -> bool:
 
 
 def _is_decided(rules: Iterable[UfwRule], port: PortRule) -> bool:
-    """Return whether the rules say who may use a port. A rule that blocks some clients does not."""
+    """Return whether the user's rules decide who may use a port. A rule that only blocks some clients does not."""
     return any(_names(rule, port) and (rule.is_for_all_clients or not rule.denies) for rule in rules)
 
 
 def shadowing_rules(existing: Sequence[UfwRule]) -> dict[PortRule, bool]:
-    """Return the node's rules that admit clients whom a later rule blocks, each with whether it can move to the end.
+    """Return the node's rules that override a later deny rule, each with whether it can move to the end of the list.
 
-    It cannot if that would put it behind a catch-all such as `deny in on eth0`, which would close its port.
+    A rule cannot move if that would put it behind a catch-all such as `deny in on eth0`, which would close its port.
     """
     shadowing, before_catch_all = set(), set()
     for position, own in enumerate(existing):
@@ -177,7 +177,7 @@ def _is_closed(port: PortRule, existing: Sequence[UfwRule]) -> bool:
 
 
 def conflicts(needed: NeededRules, container_ports: Iterable[PortRule], existing: Sequence[UfwRule]) -> Iterator[str]:
-    """Yield the conflicts between the user's rules and the swarm's ports that an update leaves, with their fixes."""
+    """Yield a message with a fix for each conflict between the user's rules and the swarm's ports."""
     if closed := dict.fromkeys(f"{port.first}/tcp" for port in sorted(needed.routes) if _is_closed(port, existing)):
         yield (
             f"your ufw rules close {' and '.join(closed)}, so clients cannot reach the routes: delete the rule that "
@@ -231,7 +231,7 @@ def merge_ranges(rules: Iterable[PortRule]) -> set[PortRule]:
 
 
 def exposing_rules(published: Iterable[PortRule], listeners: Iterable[HostListener]) -> set[PortRule]:
-    """Return those of the rules for published ports that would open another program's port."""
+    """Return the rules in `published` that would open a port on which another program listens."""
     taken = {(one.protocol, one.port) for one in listeners if not one.is_own}
     return {rule for rule in published if (rule.protocol, rule.first) in taken}
 
@@ -248,7 +248,7 @@ def ports_to_keep(
         is_swarms = one.is_own or any(_covers(own, rule) for own in swarm_ports)
         if not (is_swarms or (one.protocol, one.port) in _CLIENT_PORTS or _is_decided(others, rule)):
             kept[rule] = one
-    # Even if the user has a rule for the port: that may be for another source than today's login.
+    # Keep SSH open even if the user has a rule for its port, since that rule may not cover the current login.
     unruled = ssh_rules(listeners) - {as_port_rule(rule) for rule in others}
     return kept | {rule: HostListener("tcp", rule.first, SSH_SERVER) for rule in sorted(unruled)}
 

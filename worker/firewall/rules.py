@@ -1,4 +1,4 @@
-"""The one writer of the node's rules in ufw.
+"""Writes the node's rules in ufw. No other module changes them.
 
 ufw stores the rules, so they are in force during a boot and while no manager is reachable. The file `worker/firewall`
 exists while the node may have rules. It says `enabled` once ufw has been active, after which the node does not enable
@@ -62,7 +62,8 @@ class NodeUfwRules:
         settings, existing = await asyncio.to_thread(lambda: (self._ufw.settings(), self._ufw.rules()))
         is_active = settings.get("ENABLED") == "yes" and await asyncio.to_thread(self._host.has_ufw_loaded)
         was_active = await self._was_active()
-        # While ufw is disabled, the rules stay current, so that it is safe to enable. It cannot change unloaded ones.
+        # Keep the rules current while ufw is disabled, so that it is safe to enable. If ufw is enabled but its rules
+        # are not loaded in the kernel, it cannot change them.
         if is_active or settings.get("ENABLED") != "yes":
             await self._update(needed, existing)
         if not is_active and was_active:
@@ -92,16 +93,16 @@ class NodeUfwRules:
             _log.warning("firewall_update_failed", error=error.message)
 
     async def release(self) -> None:
-        """Leave ufw and its rules as they are. The next `apply` may enable it again."""
+        """Stop managing ufw, and leave its rules as they are. A later `apply` may enable ufw again."""
         self._kept_ports = kept.KeptPortTracker()
         if self._marker.exists() and await self._was_active():
             await self._mark(b"")
 
     async def remove(self, abandoned_ports: Set[PortRule] = frozenset()) -> None:
-        """Delete the node's rules, and those for programs that are gone. ufw stays enabled, with all others.
+        """Delete the node's rules, and those for programs that are gone. ufw stays enabled with its other rules.
 
         Args:
-            abandoned_ports: the property of that name of the instance that has maintained the rules.
+            abandoned_ports: the kept ports that had long been unused, from the instance that maintained the rules.
         """
         if not self._marker.exists():
             return
@@ -119,18 +120,23 @@ class NodeUfwRules:
 
     async def _update(self, needed: NeededRules, existing: Sequence[UfwRule]) -> None:
         wanted, present = plan.allowed_rules(needed, existing), plan.own_rules(existing)
-        await self._change(("allow",), (wanted & needed.nodes) - present)  # first, since the cluster depends on them
+        # The rules for other nodes come first, since the cluster depends on them.
+        await self._change(("allow",), (wanted & needed.nodes) - present)
         if new := plan.still_closed(wanted & needed.published, present):
             wanted -= plan.exposing_rules(new, await asyncio.to_thread(self._host.listeners))
         for_clients = plan.merge_ranges(wanted - needed.nodes)
         await self._change(("allow",), for_clients - present)
         await self._change(("delete", "allow"), present - for_clients - (wanted & needed.nodes))
         for rule, can_move in plan.shadowing_rules(existing).items():
-            if can_move and rule in for_clients:  # a block of a wide range must not cut off other nodes
+            # Move only rules for clients, so that a deny rule for a wide range cannot cut off other nodes.
+            if can_move and rule in for_clients:
                 await run_to_completion(self._move_to_end(rule))
 
     async def _move_to_end(self, rule: PortRule) -> None:
-        """ufw holds no rule twice, so the port is closed between the commands. New clients retransmit meanwhile."""
+        """Delete a rule and add it again, so that it comes last.
+
+        ufw rejects duplicates, so the port is closed between the two commands. New clients retransmit meanwhile.
+        """
         await self._change(("delete", "allow"), [rule])
         await self._change(("allow",), [rule])
 

@@ -33,7 +33,7 @@ _log = structlog.get_logger()
 
 
 class _HostFirewall(NamedTuple):
-    """The conflicts with the host's firewall. If ufw's rules are understood, TCP has only those of other firewalls."""
+    """The conflicts with the host's firewall. If `ufw_rules` is set, `tcp` leaves out the conflicts with ufw."""
 
     udp: FirewallConflicts = FirewallConflicts()
     tcp: FirewallConflicts = FirewallConflicts()

@@ -104,7 +104,7 @@ class KernelNetworkSync:
         self._avoid_nodes()
 
     def set_blocked_overlays(self, node_ids: frozenset[str]) -> None:
-        """Set the nodes that overlay networks do not reach. For a VIP, they are as good as unreachable."""
+        """Set the nodes that cannot be reached over overlay networks. VIPs avoid them like unreachable nodes."""
         self._blocked_overlays = node_ids
         self._avoid_nodes()
 

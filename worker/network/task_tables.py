@@ -149,6 +149,6 @@ def _apply_update(task: _TaskVipTableState, update: VipUpdate) -> WithdrawnBacke
     remove = current - {vip.address for vip in update.vips} if update.whole else current & update.remove
     try:
         task.waits.change(update.vips, remove, lambda address: task.table.vips.get(address, ()))
-    except SwarmError as error:  # the backends must change even so
+    except SwarmError as error:  # the VIPs' backends must still be updated
         _log.warning("vip_wait_update_failed", task=update.task_id, error=error.message)
     return task.table.change(update.vips, remove=remove)

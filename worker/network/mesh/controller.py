@@ -256,7 +256,8 @@ class MeshController:
         if state.config is None:
             await self._take_down()
             return
-        if unsupported and not self._node_env.is_on_mesh:  # a running wireguard-go does not need its file
+        # A node that is already on the mesh continues, since a running wireguard-go does not need its binary.
+        if unsupported and not self._node_env.is_on_mesh:
             raise precondition(unsupported)
         tunnel = self._open_tunnel()
         await tunnel.ensure_key(state.peers)

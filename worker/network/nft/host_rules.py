@@ -273,7 +273,7 @@ def _add_postrouting(batch: NftBatch, table: str, links: EgressConfig) -> None:
     batch.add_rule(table, chain, *from_loopback(), *out_interface(links.prefix), Masquerade())
     # A task whose default route is a LAN router would otherwise send its replies there.
     batch.add_rule(table, chain, destination(), NftSetLookup(LAN_ROUTED_SET), Masquerade())
-    # The mark counts only from a node, or any client could hide its address. Outside a swarm, no nodes are listed.
+    # Trust the TOS mark only from a node, or any client could hide its address. Outside a swarm, NODES is empty.
     marked = (*type_of_service(IPV6_CLIENT_TOS), *out_interface(links.prefix))
     for from_node in ((source(), NftSetLookup(NODES)), source_local()):
         batch.add_rule(table, chain, *marked, *from_node, LoadConstant(IPV6_CLIENT_ADDRESS.packed), SourceNat())

@@ -19,7 +19,7 @@ from swarmpy.worker.network.nft.forwarding import TABLE
 
 EVERYONE: Final = IPv4Network("0.0.0.0/0")
 MAX_EXCLUDED: Final = 256
-"""Each excluded network takes a rule, and each allowed address leaves up to 32 of them."""
+"""The limit on excluded networks. Each takes an nftables rule, and allowing one address can add up to 32 networks."""
 _CHAINS: Final = ("INPUT", "FORWARD")
 
 
@@ -51,7 +51,8 @@ def _without(networks: Iterable[IPv4Network], hole: IPv4Network) -> Iterator[IPv
 def accept_translated(sock: Netfilter, key: str) -> None:
     """Make ufw's chains accept connections after DNAT to a task's port on this or another node.
 
-    iptables adds the rules, because it refuses a table with an expression that it would not have written itself.
+    The rules are added with the `iptables` command, because iptables rejects a table that has an expression which it
+    would not have written itself.
 
     Raises:
         SwarmError: iptables failed.

@@ -52,7 +52,7 @@ _IS_REFUSAL: Final = (
     LoadPacketBytes(PacketHeaderLayer.TRANSPORT, 4, 4),
     CompareRegister(bytes(4)),
 )
-"""Matches the reset that responds to a SYN. Unlike that of an open connection, it has the sequence number 0."""
+"""Matches the reset that responds to a SYN. Unlike the reset of an open connection, it has sequence number 0."""
 
 
 class VipWaitTable:
@@ -71,8 +71,8 @@ class VipWaitTable:
         self._sock = sock
         self._service_id = service_id
         self._timeout_s = timeout_s
-        self._old_backends: dict[IPv4Address, frozenset[IPv4Address]] = {}  # by VIP, for those being updated
-        self._waiting: frozenset[IPv4Address] = frozenset()  # their elements may have expired
+        self._old_backends: dict[IPv4Address, frozenset[IPv4Address]] = {}  # by VIP, for services being updated
+        self._waiting: frozenset[IPv4Address] = frozenset()  # VIPs with a wait; their set elements may have expired
 
     def change(
         self,
@@ -109,7 +109,8 @@ class VipWaitTable:
         if self._waiting:
             if not before:
                 self._add_layout(batch)
-            # Only a new element gets a full timeout, and only an existing one can be deleted.
+            # Delete old elements, since only a new element gets a full timeout. Add them first, because deleting an
+            # element that has expired would fail.
             if stale := _elements(before & (started | ended)):
                 batch.add_elements(TABLE, VIPS, stale)
                 batch.delete_elements(TABLE, VIPS, stale)

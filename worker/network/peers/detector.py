@@ -60,8 +60,8 @@ class _Peer:
         sent_at_s: when each attempt of the latest series was sent.
         silent_since_s: when the first unanswered probe of a silent peer was sent.
         is_reported: since the peer's last answer, the managers have reported it as down or rebooted.
-        is_lost_alone: since the peer was dropped, no other has been unreachable without such a report.
-        report_due_s: until when the peer stays dropped for lack of such a report.
+        is_lost_alone: since the peer was dropped, no other peer has been unreachable without being reported.
+        report_due_s: the time until which the peer stays dropped while the managers' report is awaited.
         tolerance_s: the time over which retries are spread, as of `tolerance_at_s`. It decays.
         returns_at_s: when the hold-down of a dropped peer ends or ended; None while the peer is silent.
     """

@@ -35,7 +35,7 @@ _log: Final = structlog.get_logger()
 
 
 class OverlayPath(NamedTuple):
-    """The way to a node that all overlay networks of one kind share."""
+    """The network path to a node. All overlay networks of one kind (plain or encrypted) share it."""
 
     node_id: str
     node_addr: str
@@ -121,7 +121,7 @@ class OverlayProber:
     def _start_probe(self, target: ProbeTarget, turn: int) -> socket.socket | None:
         for offset in range(len(target.sources)):
             task_id, source = target.sources[(turn + offset) % len(target.sources)]
-            # A task has no namespace or address while it starts or ends. Under gVisor, the kernel has no address.
+            # A task has no namespace or address while it starts or ends. Under gVisor, its namespace has no address.
             with contextlib.suppress(SwarmError, OSError):
                 return open_in(self._namespace(task_id), partial(start_probe, source, target.address, CLOSED_TASK_PORT))
         return None

@@ -111,7 +111,8 @@ class _RoundTrips:
         ready, now_s = self._poller.poll(0), self._clock.monotonic()
         for descriptor, _ in ready:
             sock, address, sent_s = self._outstanding.pop(descriptor)
-            self._poller.unregister(sock)  # closing does not, while a child that is being started has a copy
+            # Unregister explicitly: closing is not enough while a child that is being started has a copy of the fd.
+            self._poller.unregister(sock)
             with sock:
                 if was_answered(sock) and now_s - sent_s < PROBE_TIMEOUT_S:
                     self._times_s.setdefault(address, []).append(now_s - sent_s)

@@ -102,5 +102,6 @@ class PeerProber:
         for attempt in attempts:
             if (sock := target.sockets.pop(attempt, None)) is not None:
                 self._outstanding.pop(sock.fileno(), None)
-                self._poller.unregister(sock)  # closing does not, while a child that is being started has a copy
+                # Unregister explicitly: closing is not enough while a starting child has a copy of the fd.
+                self._poller.unregister(sock)
                 sock.close()
