@@ -122,7 +122,7 @@ def check_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> No
 
 
 def may_bind(view: StoreView, caller: Principal, stack: str, path: str) -> bool:
-    """Return whether the caller may bind-mount a path of the nodes in a stack, at least read-only."""
+    """Return whether the caller's services in a stack may bind-mount a host path, at least read-only."""
     return caller.is_admin or _access(view, caller, stack).exceptions.allow(ExceptionKind.BIND_READ_ONLY, path)
 
 

@@ -37,10 +37,12 @@ def authenticate(view: StoreView, credential: str, now_s: float, *, source: str 
 
 
 def deploy_author(view: StoreView, deploy: StackDeploy, method: str) -> Principal:
-    """Return the caller for whom the leader carries out a deploy, with its present grants. Expiry does not end that.
+    """Return the user who started a deploy, with that user's current grants. The leader acts as this caller.
+
+    The deploy continues even if the user's credential has expired since.
 
     Raises:
-        SwarmError: UNAUTHENTICATED if its credential was revoked.
+        SwarmError: UNAUTHENTICATED if the user's credential was revoked.
     """
     assert deploy.run is not None
     if not deploy.run.token_id:

@@ -88,7 +88,11 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
 
 
 def _check_certificate(view: StoreView, caller: Principal, host: str) -> None:
-    """A host's certificate belongs to every stack that has a route for one of its paths, or else to the admins."""
+    """Raise unless the caller may renew a host's certificate.
+
+    The caller must be a deployer of a stack that has a route for the host. If no stack has such a route, only admins
+    may renew the certificate.
+    """
     services = (one for one in view.all(tables.SERVICES) if any(host in route.hosts for route in one.spec.routes))
     stacks = sorted({service.stack for service in services})
     if not any(caller.may(Role.DEPLOYER, stack) for stack in stacks):

@@ -15,8 +15,8 @@ KEEP_EXPIRED_S: Final = 30 * 86400.0
 """An expired token is kept this long, so that `token ls` and error messages can explain why a CI job fails."""
 KEEP_EXPIRED_SESSION_S: Final = 3600.0
 TRUST_CLOCK_AFTER_S: Final = 86400.0
-"""How long the leader's clock must have run without a jump before tokens are deleted. One that is far ahead would
-delete tokens that are valid. Sessions do not wait, since their users can log in again."""
+"""How long the leader's clock must have run without a jump before expired tokens are deleted. A clock that is far ahead
+would delete valid tokens. Expired sessions are deleted without this wait, since their users can log in again."""
 
 
 def is_obsolete(token: Token, now_s: float) -> bool:

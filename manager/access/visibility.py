@@ -135,7 +135,10 @@ def unfiltered(view: StoreView) -> StoreView:
 
 
 def show(view: StoreView, table: Table[T], row: T) -> T | None:
-    """Apply the filter of `view` to one row, so that a scan of `unfiltered(view)` can limit how many rows it reads."""
+    """Return a row as `view` would show it, or None if `view` hides it.
+
+    This lets a caller scan `unfiltered(view)` and filter row by row, so that it can limit how many rows it reads.
+    """
     return view.show(table, row) if isinstance(view, FilteredView) else row
 
 

@@ -1,4 +1,4 @@
-"""An admin's word on a node that is down: that its tasks need not wait for the network, or that it is off."""
+"""An admin's commands for a node that is down: replace its tasks now, or confirm that it is powered off."""
 
 from __future__ import annotations
 
@@ -23,14 +23,14 @@ _OVERRIDDEN: Final = {
     AbsenceCause.SILENT: (AbsenceCause.NETWORK,),
     AbsenceCause.OFF: (AbsenceCause.NETWORK, AbsenceCause.SILENT),
 }
-"""The causes that an admin may set, each with those that it replaces. A node that is known to be off stays so."""
+"""For each absence cause that an admin may set, the causes that it can replace. Nothing replaces OFF."""
 
 
 def set_absence(tx: Transaction, ref: str, requested: NodeAbsence, now_s: float) -> list[str]:
-    """Change the cause of a node's absence, and return what follows for each task that was waiting for the node.
+    """Change the recorded reason why a node is down. Return a message for each task that was waiting for the node.
 
     Args:
-        requested: the new cause, and the start of the absence that the admin has seen.
+        requested: the new cause, and the time since which the admin saw the node as down.
 
     Raises:
         SwarmError: FAILED_PRECONDITION if the node is not down, or has been back since the admin saw it.

@@ -1,4 +1,4 @@
-"""Checks around the DNS provider for ACME: of its setting, of its secret, and of the services that depend on them."""
+"""Validation of the ACME DNS provider's settings, of its secret, and of the services that depend on them."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from swarmpy.model.spec import ServiceSpec
 
 SETTING_TIMEOUT_S: Final = 45.0
 ROTATION_TIMEOUT_S: Final = 7.0
-"""Less than a client waits for the update of a secret."""
+"""The time limit for testing new DNS credentials. It is shorter than the client's timeout for a secret update."""
 
 
 def check_dns_setting(view: StoreView, spec: AcmeDnsSpec) -> None:
@@ -53,7 +53,7 @@ def check_dns_setting(view: StoreView, spec: AcmeDnsSpec) -> None:
 
 
 async def verify_dns_setting(view: StoreView, spec: AcmeDnsSpec, run: DnsRunner) -> None:
-    """Raise FAILED_PRECONDITION unless a new provider, zone or secret can add a record and remove it."""
+    """Test a changed provider, zone or secret by adding and removing a DNS record, or raise FAILED_PRECONDITION."""
     check_dns_setting(view, spec)
     stored = edge_settings(view).acme_dns
     if spec.provider and (spec.provider, spec.zone, spec.secret) != (stored.provider, stored.zone, stored.secret):
@@ -64,7 +64,7 @@ async def verify_dns_setting(view: StoreView, spec: AcmeDnsSpec, run: DnsRunner)
 
 
 async def verify_new_dns_credentials(view: StoreView, object_id: str, data: bytes, run: DnsRunner) -> tuple[str, ...]:
-    """Test a secret's new data if the DNS provider uses it. Return a warning if that could not be done.
+    """Test a secret's new data if the DNS provider uses the secret. Return a warning if the test could not run.
 
     Raises:
         SwarmError: PERMISSION_DENIED; FAILED_PRECONDITION if the data does not work.
@@ -88,7 +88,7 @@ def _test_request(access: DnsAccess, timeout_s: float) -> DnsRequest:
 
 
 def dns_conflicts(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None) -> Iterator[Problem]:
-    """Yield a service's uses of the credentials, and its new wildcard routes that do not fit the setting."""
+    """Yield a problem if a service uses the DNS provider's secret, or adds a wildcard route with the wrong TLS mode."""
     view = unfiltered(view)
     setting, secret = edge_settings(view).acme_dns, find_dns_secret(view)
     names = [one.source for one in spec.task.container.secrets]
@@ -111,7 +111,7 @@ def dns_conflicts(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
 
 
 def _names(view: StoreView, secret: Secret | None, *references: str) -> bool:
-    """Return whether one of the names, ids or id prefixes is that of the secret."""
+    """Return whether any of the `references` is the secret's name, its id, or a prefix of its id."""
     return secret is not None and any(
         find_secret(view, one) == secret or (len(one) >= MIN_SPEC_ID_PREFIX and secret.id.startswith(one))
         for one in references

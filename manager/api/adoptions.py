@@ -1,4 +1,8 @@
-"""The Adoptions gRPC service: the records of adopted Compose projects, and the survey that guards a first deploy."""
+"""The Adoptions gRPC service.
+
+It records which Compose projects were taken over as stacks. Before a stack's first deploy, it also asks the nodes which
+containers already use the stack's data.
+"""
 
 from __future__ import annotations
 
@@ -47,10 +51,11 @@ async def survey_through_tunnel(state_dir: Path, node_id: str, query: SurveyQuer
 
 
 class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
-    """The managers' part in adoptions.
+    """Serves the managers' side of `stack deploy --adopt`, which takes over a running Compose project.
 
     Args:
-        view: returns all rows. A deployer gets its own stack's record, and learns only of what it could mount anyway.
+        view: returns an unfiltered view. The handlers show a deployer only its own stack's record, and only the paths
+            and volumes that it could mount anyway.
         survey: queries a node, given its id.
         reported_copy: takes a node's id, a volume's name and a transfer's id; see `VolumeClaimRecorder`.
     """
@@ -91,7 +96,10 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
         return pack(self._view().get(ADOPTIONS, adoption.id))
 
     def _copies(self, adoption: Adoption) -> dict[str, VolumeCopy]:
-        """Return the adopted volumes as the node has reported them. An older report would void their claims.
+        """Return the node's report on each adopted volume.
+
+        The volumes must be reported before they are claimed, because a report from before the adoption would invalidate
+        the claims.
 
         Raises:
             SwarmError: UNAVAILABLE, which clients retry, until the node has reported all of them.

@@ -17,10 +17,11 @@ from swarmpy.model.update_defaults import has_new_image_for_data
 
 
 def check_backups(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec, deploy_id: str) -> list[str]:
-    """Return the `backup_warnings` of a write.
+    """Check the backup settings of a service that is being created or updated, and return warnings about them.
 
     Raises:
-        SwarmError: NOT_FOUND for a mistyped target. Not in a deploy, whose file may also be meant for other swarms.
+        SwarmError: NOT_FOUND if the spec names an unknown backup target. A stack deploy gets only a warning, since its
+            file may also be meant for other swarms.
     """
     if not deploy_id and all_targets(unfiltered(view)) and (problem := _unknown_target(view, before, spec)):
         raise not_found(problem)
@@ -42,7 +43,7 @@ def backup_warnings(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
 
 
 def unsaved_update_warnings(view: StoreView, service: Service, spec: ServiceSpec) -> list[str]:
-    """Return a warning if a service gets a new ready-made image outside a deploy, and thus without a backup."""
+    """Return a warning if a service gets a new third-party image outside a deploy, so that no backup is made first."""
     if not service.stack or not has_new_image_for_data(service.spec, spec) or cluster_level(view) < UPDATE_BACKUPS:
         return []
     users = DataUsers(view, ())

@@ -214,7 +214,7 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
     async def _owned(
         self, view: StoreView, target: BackupTarget, state: RepositoryAccess, *, take_over: bool = False
     ) -> BackupTarget:
-        """Return the row of a target that this swarm owns or has just claimed. Raises if it is another swarm's."""
+        """Claim a backup target for this swarm if needed, and return its row. Raises if another swarm owns it."""
         if (found := await claim_target(self._calls, view, target, state, take_over=take_over)).is_read_only:
             raise precondition(
                 f"backup target {target.name} belongs to {found.owner_label}: use another target, or end that swarm's "
@@ -281,7 +281,10 @@ def _covered_volume(view: StoreView, volume: str) -> Covered | None:
 
 
 def _check_backups_are_unused(view: StoreView, volume: str, target: BackupTarget) -> None:
-    """A stack that is barred from the backups does not use them, and waits for the name to become free."""
+    """Raise if a service still backs up the volume to this target, or a restore is reading the volume's backups.
+
+    A stack that is denied access to these backups does not count: it is waiting for them to be deleted.
+    """
     if (covered := coverage(view).get(volume)) is not None and covered.target and covered.target.id == target.id:
         fix = f"run `swarmpy service update --backup-schedule none {covered.service_name}` first"
         raise precondition(f"service {covered.service_name} still has volume {volume} backed up: {fix}")

@@ -42,7 +42,10 @@ def replace_unlock_key(cluster: Cluster, unlock_key: str) -> Cluster:
 
 
 def _copy_defaults_to_services(tx: Transaction) -> bool:
-    """Copy the cluster's choice of defaults to as many services as fit, and return whether all have it."""
+    """Copy the cluster's `defaults` setting to as many services as fit in the transaction.
+
+    Return whether all have it.
+    """
     for service in list(tx.all(SERVICES)):
         if (changed := with_cluster_defaults(tx, service)) is not service:
             if tx.is_full:

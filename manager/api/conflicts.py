@@ -1,4 +1,4 @@
-"""The conflicts of a spec with the rest of the swarm, for which a write of it would be refused. Pure."""
+"""Detection of conflicts between a spec and the rest of the swarm, which would make the API refuse the spec. Pure."""
 
 from __future__ import annotations
 
@@ -46,7 +46,10 @@ def find_conflicts(view: StoreView, table: Table[Any], spec: Any, replaced: Coll
 
 
 def _may_take_over(view: StoreView, table: Table[Any], row: Any, spec: Any) -> bool:
-    """Return whether a stack may adopt a secret or config: no other stack has it, or its data stays the same."""
+    """Return whether a stack may take over an existing secret or config of the same name.
+
+    It may if the object belongs to no other stack, or if the object's data stays the same.
+    """
     if table not in (SECRETS, CONFIGS) or not current_caller().may(Role.DEPLOYER, stack_of(row)):
         return False
     return not stack_of(row) or has_same_data(view, row, spec)
@@ -85,7 +88,7 @@ def _service_conflicts(
 
 
 def _raised(path: str, check: Callable[..., None], *arguments: Any) -> Iterator[Problem]:
-    """Yield the error of a check as a problem of the field `path`."""
+    """Run a check. If it raises SwarmError, yield the error as a problem with the field `path`."""
     try:
         check(*arguments)
     except SwarmError as error:

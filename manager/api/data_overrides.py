@@ -72,7 +72,7 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
 
 
 def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transaction) -> list[str]:
-    """Accept the data that a service's tasks have left behind or half initialized, and describe that data.
+    """Record that the user accepts a service's abandoned or half-initialized data, and return descriptions of the data.
 
     This covers as many volumes and directories as fit in the transaction, and the paths of the unsaved files in
     the nodes' `reports`.
@@ -96,7 +96,11 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
 
 
 def _accept_half_initialized(tx: Transaction, service: Service) -> list[str]:
-    """Have the nodes forget the failed first starts. A successor that has yet to start would report them again."""
+    """Mark the tasks with half-initialized volumes as accepted, and return descriptions of those volumes.
+
+    The nodes then forget that the first start failed. The slot's next task is marked too, since it would otherwise
+    report the volumes again when it starts.
+    """
     tasks = tx.find(TASKS, "service_id", service.id)
     found = half_initialized_tasks(tasks)[: MAX_CHANGES // 8]
     for reporter in found:
@@ -113,7 +117,7 @@ def _is_waiting(tx: Transaction, task: Task) -> bool:
 
 
 def override_member_wait(ref: str, now_s: float, tx: Transaction) -> Service:
-    """Let the service's current update, and the operations that have begun, continue without its missing members.
+    """Let a service's current update and its running operations continue without waiting for missing replicas.
 
     Raises:
         SwarmError: NOT_FOUND; FAILED_PRECONDITION if nothing waits for a member.

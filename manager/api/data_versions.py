@@ -130,7 +130,10 @@ class ConfigOrSecretUpdater(Generic[T]):
         return await self._roll_out(row, frozenset(options.excluded), request_id, warnings)
 
     async def _prepare_new_version(self, row: T, data: bytes) -> tuple[str, ...]:
-        """Test the data if it is the DNS provider's, archive the current version, and return warnings."""
+        """Archive the current version before new data replaces it, and return warnings.
+
+        If the row holds the DNS provider's credentials, the new data is tested first.
+        """
         warnings = await verify_new_dns_credentials(self._store.view(), row.id, data, self._run_dns)
         await self._archive_version(row)
         return warnings

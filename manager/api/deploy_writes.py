@@ -1,4 +1,4 @@
-"""The writes of a deploy that the leader carries out. They pass the same checks as its author's own calls."""
+"""The writes that the leader makes for a deploy. They pass the same checks as API calls by the user who deployed."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ from swarmpy.model.verdict import Baseline
 from swarmpy.rpc.policy import PACKAGE
 
 MAX_WARNINGS: Final = 200
-"""A deploy records no more, so that its row stays small."""
+"""The most warnings that a deploy stores, so that its row stays small."""
 _METHODS: Final = {
     DeployEventKind.CREATED: "CreateService",
     DeployEventKind.REMOVED: "RemoveService",
@@ -48,7 +48,8 @@ _METHODS: Final = {
         (DeployEventKind.ROLLED_BACK, DeployEventKind.DISCARDED, DeployEventKind.RECREATED), "RollbackStack"
     ),
 }
-"""The calls that writes count as, for the checks and in the audit log. Any other write of a service is an update."""
+"""The RPC that each kind of write counts as, for permission checks and the audit log. Any other write of a service
+counts as a service update."""
 _SERVICE_KEEPING: Final = (DeployEventKind.KEPT, DeployEventKind.RETRIED, DeployEventKind.PROTECTED)
 
 
@@ -133,13 +134,13 @@ def _keep_for_undo(
     auth: RegistryAuth | None = None,
     baseline: Baseline | None = None,
 ) -> None:
-    """Store what a service was before the deploy's first change of it, and what it is now."""
+    """Store what an undo needs: the service's spec before the deploy first changed it, and its current digest."""
     if (service := new or old) is None:
         return
     row = tx.get(STAGED_SERVICES, staged_id(deploy.id, service.name))
     staged = row or StagedService(staged_id(deploy.id, service.name), deploy.id, deploy.stack, service.name)
     if old is not None and not staged.digest:
-        # Unlike the replaced spec, the rollback target is never one whose update failed.
+        # Prefer `previous_spec` to the spec that was just replaced, because it is never a spec whose update failed.
         before = old.spec if new is None else superseded_spec(tx, deploy, old) or new.previous_spec
         staged = replace(staged, before=before)
     staged = replace(

@@ -46,7 +46,8 @@ MAX_NAMES_LENGTH: Final = 100_000
 """The limit on the names of a deploy's stack, services, secrets and configs, in total."""
 MAX_COMMIT_TEXT_LENGTH: Final = 100
 MAX_WAIT_S: Final = 2.0
-"""How long `WaitDeploy` waits for a change. A result that is derived from the services does not change the row."""
+"""The longest time that `WaitDeploy` waits for a deploy's row to change. It must return without a change too, because a
+result that is computed from the services' state does not change the row."""
 
 
 class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
@@ -58,7 +59,8 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         return pb.GetDeployTicketResponse(ticket=ticket)
 
     async def BeginDeploy(self, request: pb.BeginDeployRequest, context: Any) -> pb.BeginDeployResponse:
-        if not (caller := current_caller()).may(Role.DEPLOYER, request.stack):  # before an error can name a deploy
+        # Checked first, because later errors may reveal the stack's deploys.
+        if not (caller := current_caller()).may(Role.DEPLOYER, request.stack):
             raise caller.denied(f"deploy stack {request.stack}", Role.DEPLOYER, request.stack)
         names = (request.stack, *request.services, *request.data)
         if not all(names) or sum(map(len, names)) > MAX_NAMES_LENGTH:
@@ -86,8 +88,9 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         )
 
         def change(tx: Transaction) -> StackDeploy:
-            if not 0 < deploy.ticket.revision < tx.revision:  # one from the future would block all other deploys
-                raise invalid("the deploy's ticket is not from this swarm, or from before its restore: deploy again")
+            # A ticket from a future revision would block all other deploys.
+            if not 0 < deploy.ticket.revision < tx.revision:
+                raise invalid("the deploy's ticket is not from this swarm, or is older than its restore: deploy again")
             if request.is_staged:
                 require_feature_level(get_cluster(tx), "deploys by the managers", features.LEADER_DEPLOYS)
             return begin_deploy(tx, deploy)
@@ -172,7 +175,7 @@ def shown_deploy(deploy: StackDeploy) -> StackDeploy:
 
 
 def checked_source(source: types.SourceRevision) -> SourceRevision:
-    """Return the commit of a request. Raises INVALID_ARGUMENT if it is none."""
+    """Return the Git revision in a request. Raises INVALID_ARGUMENT unless it has a full commit hash."""
     if not re.fullmatch("[0-9a-f]{40}|[0-9a-f]{64}", source.commit):
         raise invalid("the source's commit is not a Git commit: give all of its 40 or 64 hexadecimal digits")
     return from_proto(source, SourceRevision)

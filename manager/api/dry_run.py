@@ -36,7 +36,7 @@ _SPECS: Final[Mapping[str, tuple[type[Any], Table[Any], Callable[[Any], list[Pro
 
 
 def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecResponse:
-    """Return what the allow-list would refuse if the current caller stored a spec, or else its conflicts.
+    """Return why the current caller could not store a spec: missing permissions or, if there are none, conflicts.
 
     An object of the same name that the caller cannot deploy counts as missing, so that nothing about it is revealed.
     `view` must be unfiltered.
@@ -46,7 +46,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     """
     kind = request.WhichOneof("spec")
     if kind is None:
-        raise invalid("there is no spec to check: give that of a service, network, secret or config")
+        raise invalid("there is no spec to check: send a service, network, secret or config spec")
     spec_type, table, validate = _SPECS[kind]
     spec, caller = from_proto(getattr(request, kind), spec_type), current_caller()
     if problems := validate(spec):
@@ -66,13 +66,16 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
             response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
             response.notes.extend(renamed_stack_notes(visible, spec) if before is None else ())
             response.warnings.extend(backup_warnings(view, None if before is None else before.spec, spec))
-        if not named:  # a deployer cannot read claims, and learns only the digest of a tag in its own stack
+        # A deployer cannot read volume claims. From this field it learns only the digest of an image in its own stack.
+        if not named:
             response.data_image = data_image(view, spec, "" if caller.is_admin else f"{stack}_")
     if not caller.is_admin:
         needs += review(view, caller, spec, before, is_new_data=table in (SECRETS, CONFIGS))
     for need in needs[:MAX_REFUSALS]:
         response.refusals.add(path=need.path, message=describe(need))
-    if not needs:  # as for a write: the conflicts of a forbidden name or port would reveal other stacks' objects
+    # As in a real write, conflicts are checked only if the spec is allowed. The conflicts of a forbidden name or port
+    # would reveal other stacks' objects.
+    if not needs:
         for problem in islice(find_conflicts(view, table, spec, frozenset(request.replaced)), MAX_REFUSALS):
             response.conflicts.add(path=problem.path, message=problem.message)
     return response

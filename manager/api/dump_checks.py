@@ -1,4 +1,4 @@
-"""The check that a dump has all writes before it moves data to a new major version of a database. Pure."""
+"""Checks that a database dump contains all writes before it is loaded into a new major version. Pure."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def _check(view: StoreView, service: Service, backup: RestoredBackup) -> None:
     versions = kept_versions(view, service)
     new = list(takewhile(lambda version: not has_new_image_for_data(version.spec, service.spec), versions))
     good = next((version for version in versions if version.outcome is VersionOutcome.COMPLETED), None)
-    if good is None or not has_new_image_for_data(good.spec, service.spec):  # as after a rollback
+    if good is None or not has_new_image_for_data(good.spec, service.spec):  # for example, after a rollback
         return
     first, stack = new[-1].number, service.stack
     deploys = (deploy for deploy in stack_deploys(view, stack) if _has_written(deploy, service.name, first))
@@ -56,7 +56,8 @@ def _check(view: StoreView, service: Service, backup: RestoredBackup) -> None:
     if was_complete and not (is_old_up and users.has_running_client(service)):
         return
     clients = ", ".join(client.name for client in users.clients(service)[:_MAX_NAMES])
-    # Unlike a rollback, a deploy of the earlier image ends the failed update, so a retry gets a new restore point.
+    # The message advises deploying the earlier image, not a rollback: only a deploy ends the failed update, so that the
+    # next attempt gets a new restore point.
     raise precondition(
         f"backup {backup.point.short_id} may lack the last writes to volume {backup.volume}: it was not made by the "
         f"deploy of the new image of {service.name}, or other services could write meanwhile. To keep all data, deploy "

@@ -98,7 +98,8 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
             caught_up = pb.SearchLogsResponse(caught_up_at=min(searched.values(), default=started_at))
             if follow:
                 yield caught_up
-            if query.context and query.tail == 0:  # a match that was left out must not get context either
+            # With `tail=0` the earlier matches are not shown, so their context lines must not be shown either.
+            if query.context and query.tail == 0:
                 query = replace(query, context=replace(query.context, since=max(query.since, caught_up.caught_up_at)))
             async with aclosing(self._subscribe(tracker, query, searched, follow=follow)) as responses:
                 async for response in responses:
@@ -108,13 +109,13 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
             yield pb.SearchLogsResponse(warnings=[f"no more lines will follow: {subject} {ending}"])
         yield caught_up
 
-    async def QuoteLogs(self, request: pb.QuoteLogsRequest, context: Any) -> pb.QuoteLogsResponse:  # noqa: N802  # the same
+    async def QuoteLogs(self, request: pb.QuoteLogsRequest, context: Any) -> pb.QuoteLogsResponse:  # noqa: N802  # gRPC's name
         task = find_task(self._store.view(), request.ref)
         lines = await read_last_lines(self._store, self._broker, task.id)
         # The caller may read the whole log, and a traceback is of little use without its lines of source code.
         return pb.QuoteLogsResponse(lines=masked_lines(self._store.view(), task, lines, for_log_reader=True))
 
-    async def PurgeLogs(self, request: pb.PurgeLogsRequest, context: Any) -> pb.PurgeLogsResponse:  # noqa: N802  # the same
+    async def PurgeLogs(self, request: pb.PurgeLogsRequest, context: Any) -> pb.PurgeLogsResponse:  # noqa: N802  # gRPC's name
         subject = _resolve(self._store.view(), request.ref, "")
         with ExitStack() as open_requests:
             results = await self._ask_nodes(subject, None, open_requests)
@@ -160,7 +161,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
     async def _subscribe(
         self, tracker: TaskTracker, query: LogQuery, searched: Mapping[str, float], *, follow: bool
     ) -> AsyncGenerator[pb.SearchLogsResponse]:
-        """Yield the lines that the search did not cover. `searched` has the time that it reached on each node.
+        """Yield the lines that the search did not cover. `searched` has the time up to which each node was searched.
 
         Raises:
             SwarmError: UNAVAILABLE if the tracker has lost tasks. The client then resumes with a search, which finds
@@ -283,7 +284,7 @@ def _without_local_copy(view: StoreView, subject: LogSubject) -> list[str]:
 
 
 def _without_context(results: Iterable[NodeResult], query: LogQuery) -> list[str]:
-    """Return a warning for each node that has selected logs, and ignores the search's context or stream."""
+    """Return a warning for each searched node that is too old to show context lines or to search only stderr."""
     if not (query.context or query.stderr_only):
         return []
     ignored = "show the lines around a match" if query.context else "search standard error alone"

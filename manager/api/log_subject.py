@@ -1,4 +1,4 @@
-"""The services and tasks that a request for logs names, and the tasks that they get while it follows them."""
+"""Resolves a log request to its services and tasks, and finds new tasks while the logs are followed."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class LogSubject:
         return f"stack {self.stack}" if self.stack else f"task {self.ref}" if self.task_id else self.ref
 
     def has(self, service: Service) -> bool:
-        """Return whether it includes a service, whose logs the caller may read."""
+        """Return whether the request selects a service, and the caller may read that service's logs."""
         is_named = service.stack == self.stack if self.stack else service.name == self.name
         return (is_named or service.id == self.service_id) and current_caller().may(Role.LOG_READER, service.stack)
 
@@ -45,7 +45,7 @@ class LogSubject:
         return [one for one in (*named, view.get(SERVICES, self.service_id)) if one is not None and self.has(one)]
 
     def tasks(self, view: StoreView) -> list[Task]:
-        """Return its tasks in the store. A service's rejected tasks are left out, since they never ran."""
+        """Return the stored tasks that the request selects. A service's rejected tasks are omitted: they never ran."""
         if self.task_id:
             return [task] if (task := view.get(TASKS, self.task_id)) else []
         tasks = (task for one in self.services(view) for task in view.find(TASKS, "service_id", one.id))
@@ -53,13 +53,13 @@ class LogSubject:
 
 
 class TaskTracker:
-    """Collects the tasks that a subject has on nodes. Use it as a context manager.
+    """Collects the tasks that a log request selects and that are assigned to nodes. Use it as a context manager.
 
-    With `follow`, it reads the store's changes from its start on. It therefore also finds a task that came and went,
-    even with its service, while the reader was busy.
+    With `follow`, it watches every change in the store from the moment it is entered. It therefore also finds a task
+    that was created and removed while the reader was busy, even if the service was removed too.
 
     Attributes:
-        tasks: all that were found so far, by id.
+        tasks: the tasks found so far, by id.
         has_gap: the reader paused for so long that changes were compacted, so removed tasks may be missing.
     """
 

@@ -34,7 +34,11 @@ class LogReader(Protocol):
         """Request task logs from nodes, from the beginning if `whole`; return a message for each unreachable node."""
 
     def resume_reconnected(self, has_log: Callable[[str], bool]) -> None:
-        """Resume the logs of nodes that have reconnected. `has_log` selects the tasks of those that keep no logs."""
+        """Resume the logs of nodes that have reconnected.
+
+        Older nodes do not keep the logs of removed tasks. On such nodes, only the tasks that pass `has_log` are
+        resumed.
+        """
 
     def stop_following(self) -> None:
         """Read each log to its present end, after which `next` returns None."""
@@ -74,9 +78,10 @@ async def read_chunks(
     follow: bool,
     is_wanted: Callable[[LoggedTask], bool] = lambda task: True,
 ) -> AsyncGenerator[tuple[str, dispatcher_pb2.LogChunk], None]:
-    """Yield the chunks of `tasks` and of the tracker's later ones, each with its node's id.
+    """Yield the log chunks of `tasks`, and of the tasks that the tracker finds later, each with its node's id.
 
-    While following, yield an empty chunk now and then. Once the tracker's subject has ended, read the rest and stop.
+    While following, yield an empty chunk periodically. Once the followed services and tasks are gone, read the
+    remaining lines and stop.
     """
     for problem in reader.add(_group_by_node(filter(is_wanted, tasks))):
         yield "", dispatcher_pb2.LogChunk(problem=problem)
@@ -95,14 +100,14 @@ async def read_chunks(
 
 
 async def read_last_lines(store: ApiStore, broker: LogSubscriptionBroker, task_id: str) -> tuple[str, ...]:
-    """Return an excerpt of a task's output as printable text, from as much of it as its node sends in time."""
+    """Return a printable excerpt of a task's output, taken from the lines that its node sends before the timeout."""
     request, lines = pb.LogsRequest(ref=task_id, tail=SEARCHED_LINES), deque[str](maxlen=SEARCHED_LINES)
     if _has_log(store, task_id):
         with suppress(TimeoutError):
             async with asyncio.timeout(LAST_LINES_TIMEOUT_S), aclosing(read_logs(store, broker, request)) as responses:
                 async for response in responses:
                     texts = (line.data[:LAST_LINE_BYTES].decode(errors="replace") for line in response.lines)
-                    lines.extend(sanitize_text(text.removesuffix("\r")) for text in texts)  # a terminal adds it
+                    lines.extend(sanitize_text(text.removesuffix("\r")) for text in texts)  # a TTY adds the \r
     return excerpt(list(lines))
 
 

@@ -57,7 +57,7 @@ class OperationsServicer(operations_pb2_grpc.OperationsServicer):
             if operation.cancel is None:
                 raise precondition(f"cannot cancel {operation.label}: {operation.cancel_problem}")
             _cancel(tx, operation, self._clock.now())
-            return msgspec.to_builtins(operation)  # it is stored for a retry, so it must be plain data
+            return msgspec.to_builtins(operation)  # the result is stored for retries, so it must be plain data
 
         result = await self._store.update(change, request_id=checked_request_id(request))
         response = pb.CancelOperationResponse()
@@ -66,7 +66,11 @@ class OperationsServicer(operations_pb2_grpc.OperationsServicer):
 
 
 def _visible_operations(view: StoreView, now: float) -> list[Operation]:
-    """An operation on a node or the cluster may name any stack's services, so it needs a role on all stacks."""
+    """Return the operations that the caller may see.
+
+    An operation on a node or on the cluster may name any stack's services, so only callers with a role on all stacks
+    see it.
+    """
     caller = current_caller()
     return [one for one in list_operations(unfiltered(view), now) if caller.may(Role.VIEWER, one.stack)]
 

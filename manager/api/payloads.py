@@ -98,7 +98,8 @@ class SecretAndConfigDataProvider:
         view = self._store.view()
         object_id = wanted.rpartition(".")[0]
         row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)
-        # The API refuses such a service, but an automatic rollback can restore one from before the setting.
+        # Never send the DNS provider's secret to a node. The API refuses services that use it, but an automatic
+        # rollback can restore a spec from before the provider was set.
         if row is not None and row is not find_dns_secret(view) and _is_needed(view, node_id, wanted):
             if wanted == row.payload:
                 return read_plaintext(view, row)

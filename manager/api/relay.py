@@ -1,7 +1,7 @@
 """Relay of a node's session, heartbeats and tunnels to a leader that the node cannot reach.
 
-Unlike a write, such a call is relayed only if the node asks for it, because it is cheaper when it is direct. The
-messages are passed on undecoded, and the leader learns the caller in the same way as for a forwarded write.
+Unlike a write, such a call is relayed only if the node asks for that, because a direct call is cheaper. The messages
+are passed on undecoded, and the leader identifies the caller in the same way as for a forwarded write.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
         if RELAY_KEY not in metadata or FORWARDED_KEY in metadata or consensus.is_leader:
             return ""
         if cluster is None or cluster.feature_level < features.RELAYED_SESSIONS:
-            return ""  # a leader of an earlier release would take the call for this manager's own
+            return ""  # an older leader would mistake this manager for the caller
         leader = consensus.leader_addr
         return leader if metadata[RELAY_KEY] in (leader, ANY_LEADER) else ""
 
@@ -63,7 +63,8 @@ class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
         is_deposed = asyncio.Event()
 
         def check_leader() -> None:
-            # The old leader may never end a session. A tunnel needs no leader once it is open.
+            # End a relayed session when the leader changes, since the old leader may never end it. An open tunnel does
+            # not depend on the leader, so it continues.
             if not tunnel and self._forwarder.consensus.leader_addr != leader:
                 is_deposed.set()
 
@@ -84,7 +85,10 @@ async def _pass_responses(call: Any, context: Any) -> None:
 
 
 async def _pass_requests(requests: AsyncIterator[bytes], call: Any) -> None:
-    """Pass on the requests and their end. Runs until cancelled, since the responses continue and carry the status."""
+    """Forward the request stream and close it, then wait until cancelled.
+
+    This must not return, because the responses and the final status are still being relayed.
+    """
     with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):
         async for request in requests:
             await call.write(request)

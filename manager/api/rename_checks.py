@@ -1,6 +1,7 @@
-"""The safe defaults' refusal of a stack's service that a rename would part from its data, or give a second writer.
+"""Checks that refuse a renamed service or volume if data would be left behind or get a second writer.
 
-These checks see one spec, so they also cover `docker stack deploy`. `swarmpy/stack/renames.py` sees the whole file.
+They apply with safe defaults. They look at one spec at a time, so they also cover `docker stack deploy`. The checks in
+`swarmpy/stack/renames.py` look at the whole stack file.
 """
 
 from __future__ import annotations
@@ -24,14 +25,14 @@ from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.volume_claim import VolumeClaim
 
 SAME_DEPLOY_S: Final = 10.0
-"""Docker's CLI sends services one by one. Those that it has created this recently count as part of the same file."""
+"""Docker's CLI sends a stack's services one by one. Services created this recently count as part of the same file."""
 _PATH: Final = "task.container.mounts"
 
 
 def check_renames(view: StoreView, spec: ServiceSpec, before: Service | None, deploy_id: str, now_s: float) -> None:
-    """Raise FAILED_PRECONDITION for the first of a write's `rename_conflicts`."""
+    """Raise FAILED_PRECONDITION if a spec looks like a rename that endangers data; see `rename_conflicts`."""
     if deploy_id:
-        return  # `swarmpy stack deploy` has checked them in its dry run, which knows the file's other services
+        return  # `swarmpy stack deploy` has already checked for renames in its dry run, which sees the whole file
     others = (one for one in view.all(SERVICES) if now_s - one.created_at > SAME_DEPLOY_S)
     for problem in rename_conflicts(view, spec, before, others):
         raise precondition(problem.message)
@@ -53,7 +54,8 @@ def rename_conflicts(
 
 def _second_writers(spec: ServiceSpec, others: Iterable[Service]) -> Iterator[str]:
     caller = current_caller()
-    # Without this role, the error would confirm a guess of another stack's environment.
+    # Compare only with stacks that the caller may deploy. Otherwise the error would let the caller confirm a guess
+    # about another stack's environment variables.
     for other in (one for one in others if one.stack and caller.may(Role.DEPLOYER, one.stack)):
         if volume := renames.twin_volume(other.spec, spec):
             fix = "if the service was renamed, deploy with --prune"
@@ -69,7 +71,7 @@ def _empty_starts(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> It
     mounted = {mount.source for mount in spec.task.container.mounts}
     for old in (mount for mount in renames.kept_volumes(before) if mount.source not in mounted):
         for new in (mount for mount in renames.stack_volumes(spec) if renames.is_same_path(mount, old)):
-            # A volume that the service had at another path does not have the data of this one.
+            # If the service already mounted the new volume at another path, it does not hold the old volume's data.
             is_moved = is_image_volume(old) and any(one.source == new.source for one in before.task.container.mounts)
             is_filled = any(claim.has_data for claim in claims_by(view, "volume", new.source))
             if new not in renames.kept_volumes(spec) or (not is_moved and (is_filled or _data_in(view, spec, new))):

@@ -148,7 +148,10 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         return transfer
 
     async def _select_backups(self, request: pb.RestoreVolumesRequest, named: Sequence[str]) -> list[RestoredBackup]:
-        """Return a backup for each named volume and its lost companions. Those saved together are preferred."""
+        """Choose a backup for each named volume, and for the lost volumes that must be restored with it.
+
+        Backups that were made in the same run are preferred.
+        """
         view = self._store.view()
         volumes = named if request.new_name else restores.with_lost_companions(view, named)
         targets = [target_of_volume(view, one, request.target if one in named else "") for one in volumes]

@@ -107,7 +107,10 @@ def _check_data_for_routes(services: Iterable[Service], name: str, data: bytes, 
 def edge_port_conflicts(
     view: StoreView, spec: ServiceSpec, before: ServiceSpec | None, others: Iterable[Service]
 ) -> Iterator[Problem]:
-    """Yield the new ports that HAProxy holds. They would not be served now, and would displace it after a reboot."""
+    """Yield a problem for each newly published port that HAProxy already uses for routes.
+
+    The service would not receive traffic on the port now, and would take the port from HAProxy after a reboot.
+    """
     if not spec.endpoint.ports:
         return
     edge = get_cluster(view).spec.edge
@@ -122,7 +125,7 @@ def edge_port_conflicts(
 
 
 def check_proxy_protocol(view: StoreView, edge: EdgeSpec) -> None:
-    """Raise FAILED_PRECONDITION if new ports for the PROXY protocol are taken, or new sources are not safe to admit."""
+    """Raise FAILED_PRECONDITION if a new PROXY protocol port is in use, or a new source address is unsafe to trust."""
     before = get_cluster(view).spec.edge.proxy_protocol
     new_ports = set(edge.proxy_protocol.ports) - set(before.ports)
     for service in view.all(SERVICES) if new_ports else ():

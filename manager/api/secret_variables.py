@@ -21,11 +21,15 @@ from swarmpy.model.spec import ServiceSpec
 
 
 def variable_problems(view: StoreView, spec: ServiceSpec) -> Iterator[Problem]:
-    """Yield the references whose stored version a variable cannot hold. Check the caller's access to them first."""
+    """Yield a problem for each secret whose value cannot be put in an environment variable.
+
+    Check the caller's access to the secrets before calling this.
+    """
     view, total_bytes = unfiltered(view), 0
     for number, reference in enumerate(spec.task.container.secrets):
         row = view.get(SECRETS, split_payload_id(reference.payload)[0]) if variable_name(reference) else None
-        # A dry run's version is unchecked, and may be that of a secret which the caller must learn nothing about.
+        # Compare the names, because in a dry run the version id is not validated. It could point to another secret,
+        # which the caller must learn nothing about.
         if row is not None and row.name == reference.source and (data := read_secret(view, reference.payload)):
             try:
                 total_bytes += len(variable_value(reference, data).encode())
@@ -37,7 +41,9 @@ def variable_problems(view: StoreView, spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def check_variables(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec, deploy_id: str) -> list[str]:
-    """Check a spec with pinned versions, and return warnings about the variables that are new in it.
+    """Check a spec's environment variables from secrets, and return warnings about its new variables.
+
+    The spec's secret versions must already be pinned.
 
     Raises:
         InvalidSpecError: a variable cannot hold its secret.
@@ -53,7 +59,7 @@ def check_variables(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
                 f"secret {reference.source} ends with a newline, and so does the variable {name}: if that is not "
                 "meant, write the secret with printf instead of echo"
             )
-    if not deploy_id:  # `stack deploy` warns with the file and line
+    if not deploy_id:  # `stack deploy` gives this warning itself, with the file and line
         warnings += (
             f"the variable {name} is plain text, and does not refer to a secret: use --secret source=NAME,env={name}"
             for name in reference_texts(entry for entry in container.env if entry not in earlier.env)

@@ -57,14 +57,15 @@ from swarmpy.model.verdict import Baseline
 
 
 class WriteOptions(NamedTuple):
-    """What a write of a service takes besides its spec.
+    """The options for creating or updating a service, apart from its spec.
 
     Attributes:
         auth: registry credentials; None keeps the earlier ones for the image's registry. Changing only these does not
             replace running tasks.
         take_routes: remove conflicting routes from the other services of its stack, instead of refusing them.
         source: the Git commit to show in the history.
-        baseline: what to judge the version against, instead of what the service's own tasks show.
+        baseline: the earlier behavior that the new version is compared with; None derives it from the service's current
+            tasks.
     """
 
     auth: RegistryAuth | None = None
@@ -77,7 +78,7 @@ class WriteOptions(NamedTuple):
 def create_service(
     tx: Transaction, service_id: str, spec: ServiceSpec, options: WriteOptions, now_s: float
 ) -> tuple[Service, list[str]]:
-    """Store a new service with a valid spec, and return it with any warnings."""
+    """Create a service from an already validated spec, and return the service with any warnings."""
     auth, deploy_id = options.auth, options.deploy_id
     check_spec(tx, spec, None)
     check_image_exists(tx, spec.task.container.image)
@@ -106,9 +107,9 @@ def create_service(
 def update_service(
     tx: Transaction, service: Service, spec: ServiceSpec, options: WriteOptions, now_s: float
 ) -> tuple[Service, list[str]]:
-    """Give a service a valid spec, and return it with any warnings."""
+    """Update a service to an already validated spec, and return the service with any warnings."""
     auth, deploy_id = options.auth, options.deploy_id
-    # A job may have been left out of a rotation.
+    # A secret rotation may have skipped a job, so unpin a job's secrets and configs to get their latest versions.
     wanted = storable_spec(tx, unpin_payloads(spec) if spec.mode.kind.is_job else spec)
     check_spec(tx, wanted, service)
     check_credentials(tx, wanted, auth)
@@ -131,7 +132,8 @@ def update_service(
 def remove_service(tx: Transaction, service: Service, deploy_id: str, now_s: float) -> None:
     """Delete a service with its helpers and its history, which stops its tasks."""
     tx.delete(SERVICES, service.id)
-    if service.spec.at_most_one:  # a later service of this name must be able to wait for them
+    # Mark the running tasks, so that a later service of the same name waits until they have stopped.
+    if service.spec.at_most_one:
         for task in [task for task in tx.find(TASKS, "service_id", service.id) if task.occupies_node]:
             tx.update(TASKS, msgspec.structs.replace(task, at_most_one=True))
     for helper in [one for one in tx.all(SERVICES) if helped_name(one.name) == service.name]:
@@ -250,7 +252,7 @@ def replace_spec(
         archive_version(tx, service)
         changed = adopt_legacy_volumes(tx, changed, service.spec)
         changed = msgspec.structs.replace(changed, image_volumes=inherited_paths(spec, changed.image_volumes))
-        if lasting_template(spec) != lasting_template(service.spec):  # a restart changes no definition
+        if lasting_template(spec) != lasting_template(service.spec):  # skipped for a mere restart
             changed = keep_engine_data(tx, changed)
         mounted = with_image_volumes(spec, changed.image_volumes)
         tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, pull_auth, now_s))

@@ -125,7 +125,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         spec = from_proto(request.spec, ClusterSpec)
         if not request.spec.HasField("logs"):  # an older client must not shorten the retention, which deletes logs
             spec = msgspec.structs.replace(spec, logs=self._cluster.get().spec.logs)
-        for field in ("acme_dns", "proxy_protocol"):  # nor end the renewal of wildcards, or lock out a load balancer
+        # An older client omits these fields. Clearing them would stop the renewal of wildcard certificates, or lock out
+        # a load balancer.
+        for field in ("acme_dns", "proxy_protocol"):
             if not request.spec.edge.HasField(field):
                 edge = msgspec.structs.replace(spec.edge, **{field: getattr(self._cluster.get().spec.edge, field)})
                 spec = msgspec.structs.replace(spec, edge=edge)

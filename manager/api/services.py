@@ -117,7 +117,7 @@ class ServicesApi:
         Args:
             version: the service version that the change is based on.
             auth, deploy_id, take_routes, source: see `WriteOptions`.
-            keep_at_most_one: the client is too old to send that field back.
+            keep_at_most_one: keep the stored `at_most_one`, because the client is too old to send that field.
             allow_regressions: do not judge the version against what worked before.
 
         Raises:

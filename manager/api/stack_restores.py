@@ -36,7 +36,7 @@ from swarmpy.model.volume_transfer import VolumeTransfer
 
 
 def find_point(view: StoreView, stack: str) -> RestorePoint:
-    """Return the state that a stack can return to. Raises NOT_FOUND or FAILED_PRECONDITION."""
+    """Return a stack's latest restore point. Raises NOT_FOUND or FAILED_PRECONDITION."""
     require_feature_level(get_cluster(view), "rollbacks with data", features.UPDATE_BACKUPS)
     if (point := latest_point(view, stack)) is not None:
         return point
@@ -55,7 +55,7 @@ def by_hand(stack: str, volume: str = "VOLUME") -> str:
 
 
 def _deployed_versions(view: StoreView, stack: str, point: RestorePoint) -> set[tuple[str, int]]:
-    """Return the services and spec versions that all attempts at the update after a restore point have written."""
+    """Return the service name and spec version of every change by the deploys that share a restore point."""
     versions: set[tuple[str, int]] = set()
     for deploy in stack_deploys(view, stack):
         own_point = deploy.run.restore_point if deploy.run else None
@@ -65,10 +65,10 @@ def _deployed_versions(view: StoreView, stack: str, point: RestorePoint) -> set[
 
 
 class StackRestore:
-    """The return of a stack to a restore point, in one view of the store. The constructor raises if it cannot start.
+    """Plans and starts the rollback of a stack to a restore point. The constructor raises if that is not possible.
 
     Args:
-        force: also discard the versions that services got after the update.
+        force: roll back even if services have changed since the deploy that made the restore point.
     """
 
     def __init__(self, view: StoreView, stack: str, point: RestorePoint, *, force: bool) -> None:
@@ -97,7 +97,10 @@ class StackRestore:
         ]
 
     def plan(self, transfers: Sequence[VolumeTransfer]) -> StackRestorePlan:
-        """Return the rollback's effects. Its transfers also stop the services outside the stack that mount a volume."""
+        """Describe what the rollback will do.
+
+        The stopped services include those outside the stack that mount its volumes.
+        """
         users = (user for transfer in transfers for user in affected_users(self._view, transfer))
         running = {user.version.name for user in users if user.task.is_wanted}
         stopped = tuple(sorted(running | {service.name for service in self._held}))
@@ -127,7 +130,9 @@ class StackRestore:
         )
         supersede_running(tx, deploy, now_s)
         if running := next((other for other in stack_deploys(tx, self._stack) if other.is_active), None):
-            raise precondition(f"deploy {running.number} has removed services: cancel it or wait for it, and try again")
+            raise precondition(
+                f"deploy {running.number} is running and has removed services: cancel it or wait for it, then try again"
+            )
         for service in self._held:
             if (spec := specs.get(service.name)) is None:
                 continue
@@ -147,7 +152,7 @@ class StackRestore:
         return service
 
     def _earlier_spec(self, service: Service) -> ServiceSpec | None:
-        """Return the spec that a service had at the restore point; None if it has that version now, or is newer."""
+        """Return a service's spec at the restore point; None if it is unchanged, or the service was created later."""
         if (saved := self._saved.get(service.name)) is None:
             return None
         spec = self._find_spec(service, saved)
@@ -156,7 +161,8 @@ class StackRestore:
     def _find_spec(self, service: Service, saved: SavedService) -> ServiceSpec:
         """Return the spec of a saved version.
 
-        Many retries push a version out of the history. The oldest spec with the same image is then used instead.
+        After many retries, the version may no longer be in the history. The oldest later version with the same image is
+        then used instead.
         """
         entries = reversed(kept_versions(self._view, service))
         specs = [spec_to_restore(self._view, service, entry) for entry in entries if entry.number >= saved.spec_version]
@@ -172,7 +178,9 @@ class StackRestore:
         changed = []
         for service in self._held:
             if service.hook_run is not None and service.hook_run.state is HookState.RUNNING:
-                raise precondition(f"the before-update command of {service.name} is running: try again after it")
+                raise precondition(
+                    f"the before-update command of {service.name} is running: try again when it has finished"
+                )
             if service.name in self._earlier:
                 check_restorable(self._view, self._earlier[service.name], f"service {service.name}")
                 if not self._is_from_update(service):
@@ -192,12 +200,16 @@ class StackRestore:
     def _is_restarted(self, service: Service) -> bool:
         """Return whether the rollback starts a service again.
 
-        Work that runs once is repeated only to replace a newer version, whose retries would migrate the data.
+        A job or another run-once service is started again only if the rollback changes its spec. Otherwise retries of
+        its newer version would migrate the restored data.
         """
         return service.name in self._earlier or not (service.spec.mode.kind.is_job or has_run_once(self._view, service))
 
     def _after(self, spec: ServiceSpec, specs: Mapping[str, ServiceSpec]) -> tuple[str, ...]:
-        """Return the services that must start before a spec. Databases do, even without a declared dependency."""
+        """Return the services that must start before this one.
+
+        Databases start first even without a declared dependency.
+        """
         if is_database(spec):
             return self._saved[spec.name].after if spec.name in self._saved else ()
         databases = (name for name, other in specs.items() if is_database(other))

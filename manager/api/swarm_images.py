@@ -120,7 +120,8 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         if image.is_part:
             return pb.CommitUploadResponse()
         await wait_with_timeout(self._clock, SECOND_COPY_TIMEOUT_S, self._wait_for_copies(image.id))
-        if plan.parts_of(view, image):  # until now, they have kept the second node from deleting its layers
+        # The parts were kept until now, so that the second node would not delete their layers.
+        if plan.parts_of(view, image):
             await self._store.update(partial(_delete_parts, image))
         view = self._store.view()
         image = _find_upload(view, image.id)
@@ -168,7 +169,10 @@ def _parse_upload(view: StoreView, request: pb.BeginUploadRequest) -> SwarmImage
 
 
 def _may_unpack(view: StoreView, image: SwarmImage) -> bool:
-    """Return whether the node that has received a part may unpack it: only if the caller could run a task there."""
+    """Return whether the node that received part of an image may unpack it now.
+
+    It may only if the caller could run a task on that node.
+    """
     node = view.get(NODES, image.upload_node)
     if not image.is_part or node is None or node.spec.availability is not Availability.ACTIVE:
         return False
@@ -181,7 +185,7 @@ def _delete_parts(image: SwarmImage, tx: Transaction) -> None:
 
 
 def _status(view: StoreView, image: SwarmImage, uses: Collection[ImageUse]) -> SwarmImageStatus:
-    if image.is_part:  # users and released clients see an unfinished upload, which they can remove but not deploy
+    if image.is_part:  # Show a part as an unfinished upload, which users and older clients can remove but not deploy.
         return SwarmImageStatus(image=replace(image, pushed_at=0.0, holders=(), new_holder=""))
     return SwarmImageStatus(
         image=image,

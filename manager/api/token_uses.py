@@ -73,5 +73,6 @@ def _store_use(tx: Transaction, use: TokenUse) -> None:
     stored = tx.get(TOKEN_USES, use.id)
     if stored is None and tx.get(TOKENS, use.id) is not None:
         tx.create(TOKEN_USES, use)
-    elif stored is not None and not 0 <= stored.at - use.at < RESOLUTION_S:  # a later time is from a wrong clock
+    # A stored time that is far in the future came from a wrong clock, so it is overwritten too.
+    elif stored is not None and not 0 <= stored.at - use.at < RESOLUTION_S:
         tx.update(TOKEN_USES, TokenUse(use.id, use.at, stored.version))

@@ -44,7 +44,8 @@ MAX_ADOPTED_VOLUMES: Final = 20
 class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
     """
     Args:
-        reported_copy: returns what the node with an id has reported to this leader of the volume with a name.
+        reported_copy: takes a node's id and a volume's name, and returns that node's report on the volume to this
+            leader.
     """
 
     def __init__(

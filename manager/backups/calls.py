@@ -44,7 +44,7 @@ class BackupCalls(Protocol):
         """Return the records of a repository's owners, in order."""
 
     async def save_record(self, repository: RepositoryAccess, record: OwnerRecord) -> None:
-        """Add a record. The repository of a volume is created if there is none."""
+        """Add an owner record to a repository. A volume's repository is created if it does not exist."""
 
     async def delete_backups(self, repository: RepositoryAccess) -> None: ...
 
@@ -197,7 +197,7 @@ class ResticCalls:
 
 
 async def _or_empty(listing: Awaitable[list[_T]]) -> list[_T]:
-    """Return an empty list if the repository does not exist."""
+    """Return the result of a listing, or an empty list if the repository does not exist."""
     try:
         return await listing
     except SwarmError as error:

@@ -32,9 +32,9 @@ class Covered:
     """A volume that is to be backed up, or the swarm's state if it has no `claim`.
 
     Attributes:
-        id: that of its `BackupStatus`.
+        id: the id of its `BackupStatus`.
         problem: why the settings allow no backup, with the fix.
-        stacks: those of all services that have the volume backed up.
+        stacks: the stacks of all services that back up the volume.
     """
 
     id: str
@@ -48,7 +48,7 @@ class Covered:
 
     @property
     def is_confined(self) -> bool:
-        """Whether the service has the volume only by virtue of its name, as a deployer's does."""
+        """Whether the service may use the volume only because its name has the stack's prefix, as for a deployer."""
         return OWNER_LABEL in self.labels
 
     @property
@@ -66,7 +66,7 @@ def coverage(view: StoreView) -> dict[str, Covered]:
     covered = {one.id: one for one in volumes}
     for target in all_targets(view):
         if target.is_read_only and target.ownership in (Ownership.OWN, Ownership.FOREIGN):
-            continue  # an admin has decided that
+            continue  # an admin has chosen to make this target read-only
         own_keep_s = BackupPolicy().keep_s if target.state_keep_s is None else target.state_keep_s
         # The state is kept for as long as any volume's backups, which may need the services of their time.
         keeps = [own_keep_s, *(one.policy.keep_s for one in covered.values() if one.target is target)]
@@ -78,7 +78,7 @@ def coverage(view: StoreView) -> dict[str, Covered]:
 
 
 def is_named_after(volume: str, stack: str) -> bool:
-    """Return whether a volume's name gives a stack the right to it. `app_us_data` does so to `app` and to `app_us`."""
+    """Return whether a volume's name has a stack's prefix. `app_us_data` matches both `app` and `app_us`."""
     return bool(stack) and volume.startswith(f"{stack}_")
 
 
@@ -92,7 +92,10 @@ def foreign_repository_problem(volume: str, owner: str, target: str) -> str:
 
 
 def _barred_if_foreign(view: StoreView, covered: Covered) -> Covered:
-    """Keep a stack away from the status and the backups of another one that has used the volume's name."""
+    """Block a volume's backups if another stack has made backups under the same volume name.
+
+    The volume then gets a separate status with a problem, so the other stack's status and backups stay untouched.
+    """
     status, service, target = view.get(BACKUPS, covered.id), covered.service, covered.target
     if status is None or status.latest is None or service is None or target is None or status.target != target.name:
         return covered
@@ -113,7 +116,7 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
         return {}
     slots = {task.slot for task in view.find(TASKS, "service_id", service.id) if task.desired_state < TaskState.REMOVE}
     places = (place for slot in slots or claimed for place in locate(view, name, slot).values())
-    # The claim of a replica that runs on a file server's volume is void.
+    # A replica whose volume is now on a file server has a void claim. Use that claim, not an older local one.
     claims = filter(None, (place.history[0] if slots and place.history[0].is_void else place.own for place in places))
     newest = {(claim.slot if slots else 0, claim.source): claim for claim in reversed(newest_first(claims))}
     by_slot = sorted(newest.values(), key=lambda claim: (claim.slot, claim.source))
@@ -155,7 +158,8 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[Covered]:
     mounts = data_in_use(view, service)
     by_volume: dict[str, list[VolumeClaim]] = {}
     for claim, mount in mounts.items():
-        is_outside_dump = policy.mode is BackupMode.DUMP and is_image_volume(mount)  # a dump stands for the named one
+        # A dump backs up only the named volume, not the volumes that the image declares.
+        is_outside_dump = policy.mode is BackupMode.DUMP and is_image_volume(mount)
         if not claim.is_directory and not mount.driver_options and not is_outside_dump:
             by_volume.setdefault(claim.source, []).append(claim)
     for name, claims in by_volume.items():
@@ -165,7 +169,10 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[Covered]:
 
 
 def _dump_problem(service: Service, policy: BackupPolicy, dumped: Mount) -> str:
-    """A dump is loaded into the named volume, so it could not restore data that is in an image volume below that."""
+    """Return why a dump could not be restored, or an empty string if it could.
+
+    A dump is loaded into the named volume, so it cannot restore data in an image volume that is mounted inside it.
+    """
     below = f"{normalize_path(dumped.target)}/"
     for mount in filter(is_image_volume, service.effective_spec.task.container.mounts):
         if policy.mode is BackupMode.DUMP and mount.target.startswith(below):

@@ -73,15 +73,16 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
 
 
 def create_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now: float) -> ServiceSpec:
-    """Store the loader of a transfer's dump, with its service's registry credentials. Return the spec that it copies.
+    """Create the helper service that loads a transfer's dump, and return the service spec that it was copied from.
 
-    In a rollback with data that is the earlier spec, since the earlier image must be able to read the files.
+    The helper uses the original service's registry credentials. In a rollback with data it is copied from the earlier
+    spec, since the earlier image must be able to read the loaded files.
     """
     volume, backup = transfer.volumes[0], transfer.backups[0]
     service = tx.get(SERVICES, backup.service_id) if transfer.deploy_id else None
     service = service or service_to_load(tx, volume, backup)
     if service is None:
-        raise precondition("the service or its restore command was removed: deploy it again")
+        raise precondition("cannot load the dump: the service or its restore command was removed: deploy it again")
     original, version = service.spec, tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     assert version is not None, "a service has its current version"
     if (staged := tx.get(STAGED_SERVICES, staged_id(transfer.deploy_id, service.name))) and staged.desired:

@@ -45,7 +45,8 @@ class BackupRunner:
         self._store, self._clock, self._calls = store, clock, calls
         self._owners = OwnerChecks(store, clock, calls)
         self._running: dict[asyncio.Task[None], plan.Job] = {}
-        # Not `Task.cancelling()`: before Python 3.13, a TaskGroup that has handled a failure can leave that above 0.
+        # The tasks that this loop has cancelled. `Task.cancelling()` cannot be used instead: before Python 3.13, a
+        # TaskGroup that has handled a failure can leave it above 0.
         self._stopping: set[asyncio.Task[None]] = set()
         self._job_ended = asyncio.Event()
 
@@ -73,7 +74,10 @@ class BackupRunner:
             await race(watch.wait(), self._wait_for_job_end(), self._clock.sleep(WALL_POLL_INTERVAL_S))
 
     async def _give_way(self, watch: Watch) -> None:
-        """Stop a job as soon as its node is restarted or another member is missing. A poll would be too late."""
+        """Stop a job as soon as its node is restarted or another member of its service is missing.
+
+        This watches the store, because polling would react too late.
+        """
         while True:
             watch.drain()
             if self._running:
@@ -120,7 +124,7 @@ class BackupRunner:
         for work in BackupWork:
             if work not in running and status.work(work).is_canceled:
                 status = plan.canceled(status, work, now)
-            elif work not in running:  # any run was obsolete, or an earlier leader's
+            elif work not in running:  # a run that is still recorded was stopped, or began under an earlier leader
                 status = plan.with_work(status, work, running_since=0.0)
         return status
 
@@ -143,7 +147,8 @@ class BackupRunner:
                 status, now = tx.get(BACKUPS, before.id), self._clock.now()
                 if status is None or not status.work(job.work).running_since:
                     continue  # its settings were changed meanwhile
-                served = max(before.work(job.work).requested, status.work(job.work).canceled)  # too late to cancel
+                # The run has ended, so a request to cancel it also counts as served.
+                served = max(before.work(job.work).requested, status.work(job.work).canceled)
                 status = plan.ended(status, job.work, served, error, now, is_transient=is_transient)
                 if job.work is BackupWork.TRIAL:
                     status = replace(status, trial_part=part)
@@ -161,7 +166,10 @@ class BackupRunner:
         ]
 
     async def _perform(self, job: plan.Job, statuses: list[BackupStatus], part: int) -> dict[str, SavedBackup]:
-        """Do a job's work, and return the new backups by the ids of their statuses. `part` is for a trial."""
+        """Run a job, and return the new backups by status id.
+
+        `part` is the part of the data that a trial restore reads.
+        """
         policy, target = job.covered[0].policy, job.covered[0].target
         if job.obstacle or target is None or not statuses:
             raise precondition(job.obstacle or "the backup settings have changed")

@@ -43,7 +43,7 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
     claims: dict[tuple[str, str], VolumeClaim] = {}
     for service in sorted(view.all(SERVICES), key=lambda service: service.name):
         if service.spec.task.placement.volume_affinity is VolumeAffinity.NONE and service.spec.backup is None:
-            continue  # its replicas start on any node, even if they have not done so yet
+            continue  # its replicas do not wait for their data: they start on any node
         for claim in data_in_use(view, service):
             is_wanted = claim.state not in (DataState.GONE, DataState.RELEASED)
             if is_wanted and active_transfer(view, claim.source) is None and is_lost(view.get(NODES, claim.node_id)):

@@ -1,4 +1,4 @@
-"""The checks that this swarm owns a target, and a stack its volume's repository, before anything is written there.
+"""Ownership checks before a backup: this swarm must own the target, and the stack the volume's repository.
 
 The records are in the target (`swarmpy/model/backup_history.py`), since two swarms share nothing else. Every recovery
 gives a swarm a new identity, so the hosts that it has replaced stop writing if they return:
@@ -36,12 +36,13 @@ from swarmpy.security.recovery_key import repository_access
 async def claim_target(
     calls: BackupCalls, view: StoreView, target: BackupTarget, state: RepositoryAccess, *, take_over: bool = False
 ) -> BackupTarget:
-    """Record this swarm as the owner of a target if it may be, and return the target's row with the outcome.
+    """Record this swarm as a target's owner if that is allowed, and return the target's row with the new ownership.
 
-    Release 0.4.0 recorded no owner. Such a target belongs to the swarm that writes to it, or to any if it is empty.
+    Release 0.4.0 recorded no owner. A target without an owner belongs to the swarm that writes to it. Any swarm may
+    claim such a target if it has no backups.
 
     Args:
-        target: the row as it is stored. A new one counts as read-only.
+        target: the stored row. A target that is being added must be passed as read-only.
     """
     records, identity = await calls.list_records(state), get_cluster(view).identity
     if (owner := current_owner(records)) != identity:
@@ -58,7 +59,10 @@ async def claim_target(
 async def restorable_points(
     calls: BackupCalls, view: StoreView, target: BackupTarget, volume: str, *, is_explicit: bool
 ) -> list[BackupPoint]:
-    """Return the backups of a volume that a restore may choose from: all of them only if the user has named one."""
+    """Return the backups of a volume that a restore may choose from.
+
+    Backups that another swarm made, or that have shrunk, are included only if the user has named a backup.
+    """
     access = unseal_access(view, target)
     repository = repository_access(access, volume)
     points = await calls.list_points(repository)
@@ -66,7 +70,7 @@ async def restorable_points(
         return points
     if points and (owner := await _other_stack(calls, view, target, repository)) is not None:
         problem = foreign_repository_problem(volume, owner, target.name)
-        raise precondition(f"volume {volume}: {problem}. To restore one anyway, name it with --backup")
+        raise precondition(f"volume {volume}: {problem}. To restore a backup anyway, name it with --backup")
     own = without_other_swarms(points, await calls.list_records(repository_access(access)), get_cluster(view).identity)
     trusted = [one for one in own if not one.shrunk_from_bytes]
     if points and not trusted:
@@ -80,7 +84,7 @@ async def restorable_points(
 async def _other_stack(
     calls: BackupCalls, view: StoreView, target: BackupTarget, repository: RepositoryAccess
 ) -> str | None:
-    """Return the stack that a volume's backups belong to, if another one now uses the name."""
+    """Return the stack that owns a volume's backups if a different stack now uses the volume's name; otherwise None."""
     volume, status = repository.volume, view.get(BACKUPS, repository.volume)
     if status is None or status.target != target.name:
         return None
@@ -88,12 +92,15 @@ async def _other_stack(
         return status.stack
     if status.latest is not None or not is_named_after(volume, status.stack):
         return None
-    owner = current_owner(await calls.list_records(repository))  # no backup has checked that yet
+    owner = current_owner(await calls.list_records(repository))  # no backup has verified the owner yet
     return None if owner in ("", status.stack) else owner
 
 
 class OwnerChecks:
-    """The checks before each job of one leader. Both methods raise SwarmError if the job must not run."""
+    """The ownership checks that the leader runs before each job.
+
+    Both methods raise SwarmError if the job must not run.
+    """
 
     def __init__(self, store: Store, clock: Clock, calls: BackupCalls) -> None:
         self._store, self._clock, self._calls = store, clock, calls
@@ -102,7 +109,10 @@ class OwnerChecks:
         self._checked_stacks: dict[str, tuple[BackupTarget, str]] = {}
 
     async def check_target(self, target: BackupTarget, access: TargetAccess) -> None:
-        """Jobs that become due together share a check, since each runs restic."""
+        """Raise unless this swarm owns the target.
+
+        Jobs that are due together share one check, since a check runs restic.
+        """
         due_at_s = self._clock.monotonic()
         async with self._locks[target.id]:
             if self._target_checked_at_s.get(target.id, -1.0) >= due_at_s:
@@ -116,7 +126,11 @@ class OwnerChecks:
             self._target_checked_at_s[target.id] = started_at_s
 
     async def check_stack(self, covered: Covered, status: BackupStatus, repository: RepositoryAccess) -> None:
-        """A stack needs an admin's permission for a volume that is not named after it, and never owns that."""
+        """Raise if another stack owns the volume's repository. Otherwise record this stack as the owner.
+
+        A volume without the stack's name prefix is not checked: an admin has allowed its use, and the stack never owns
+        it.
+        """
         volume, stack, target = status.volume, status.stack, covered.target
         if target is None or not is_named_after(volume, stack):
             return
@@ -127,14 +141,14 @@ class OwnerChecks:
             points = await self._calls.list_points(repository)
             if points and owner:
                 await self._store.update(partial(self._return_status, status, owner, points[-1]))
-            # Without a record or an earlier status, nothing shows whose backups release 0.4.0 has made.
+            # Release 0.4.0 recorded no owner. Without an earlier status either, the backups may be any stack's.
             if points and (owner or (status.latest is None and covered.is_confined)):
                 raise precondition(foreign_repository_problem(volume, owner, target.name))
             await self._calls.save_record(repository, next_record(records, stack))
         self._checked_stacks[volume] = (target, stack)
 
     def _return_status(self, status: BackupStatus, owner: str, latest: BackupPoint, tx: Transaction) -> None:
-        """Give a volume's status back to the stack whose backups these are, as before it expired."""
+        """Give a volume's backup status back to the stack that owns the backups, after its own status has expired."""
         if (stored := tx.get(BACKUPS, status.id)) is not None:
             retired = BackupStatus(id=status.id, volume=status.volume, stack=owner, target=status.target, latest=latest)
             tx.update(BACKUPS, replace(retired, version=stored.version, updated_at=self._clock.now()))

@@ -37,7 +37,7 @@ from swarmpy.model.states import NodeState, TaskState
 MAX_JOBS: Final = {BackupWork.BACKUP: 8, BackupWork.TRIAL: 2}
 MAX_JOBS_PER_NODE: Final = {BackupWork.BACKUP: 2, BackupWork.TRIAL: 1}
 SLOW_DUMP_S: Final = 300.0
-"""A dump that has run for this long no longer counts toward these limits, since its command may hang."""
+"""A dump that has run this long no longer counts toward the limits on concurrent jobs, since its command may hang."""
 TRIAL_INTERVAL_S: Final = 7 * 86400.0
 FIRST_RETRY_S: Final = {BackupWork.BACKUP: 300.0, BackupWork.TRIAL: 3600.0}
 OVERDUE_AFTER_S: Final = 3600.0
@@ -51,12 +51,13 @@ _is_too_far_ahead: Final = lru_cache(256)(is_too_far_ahead)
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One run: a backup of all volumes of a replica or of the swarm's state, or a trial restore of one of those.
+    """One backup of all volumes of a replica or of the swarm's state, or one trial restore of such a backup.
 
     Attributes:
         task_id: the task that runs the dump command.
-        obstacle: why the job cannot run now. Only a job that a user is waiting for starts anyway, in order to fail.
-        may_delete: whether expired backups are deleted. They are not while a restore or a trial restore is reading.
+        obstacle: why the job cannot run now. If a user is waiting for the job, it starts anyway and fails with this
+            message.
+        may_delete: whether expired backups are deleted. It is false while a restore or a trial restore reads them.
     """
 
     work: BackupWork
@@ -155,15 +156,15 @@ def canceled(status: BackupStatus, work: BackupWork, now: float) -> BackupStatus
 
 
 def next_trial_part(status: BackupStatus) -> int:
-    """Return the part of the data that the next trial restore reads, or 0 for all of it. Failed ones are repeated."""
+    """Return which part of the data the next trial restore reads, or 0 for all of it. A failed part is read again."""
     if status.trial.is_requested or not status.trial.ended_at:
         return 0
     return status.trial_part if status.trial.error else status.trial_part % TRIAL_PARTS + 1
 
 
 def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> BackupStatus:
-    """Return a status with the result of a backup, given the status that `ended` has returned."""
-    if saved.is_first:  # any earlier trial restore has read a repository that is gone
+    """Return `status` with the result of a backup added. `status` must be the result of `ended`."""
+    if saved.is_first:  # the repository is new, so earlier trial restores say nothing about it
         status = with_work(status, BackupWork.TRIAL, next_at=0.0, ended_at=0.0, error="", failures=0)
     overdue_at = status.backup.next_at + duration_s + OVERDUE_AFTER_S
     return replace(
@@ -176,7 +177,7 @@ def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> 
 
 
 def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered], now: float) -> bool:
-    """Return whether to stop a running job: it was canceled, its settings have changed or it has to give way."""
+    """Return whether to stop a running job: it was canceled, its settings changed, or another operation goes first."""
 
     def settings(one: Covered | None) -> object:
         target = one and one.target and (one.target.id, one.target.sealed_access)
@@ -185,18 +186,19 @@ def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered], now: 
     if any(status.work(job.work).is_canceled for one in job.ids if (status := view.get(BACKUPS, one))):
         return True
     has_changed = any(settings(one) != settings(covered.get(one.id)) for one in job.covered)
-    could_delete_source = job.may_delete and _is_restored(view, job.ids)  # it starts again without the retention
+    # Such a job could delete the backup that is being restored. It is restarted with deletion turned off.
+    could_delete_source = job.may_delete and _is_restored(view, job.ids)
     return has_changed or could_delete_source or must_wait(view, Operations(view), job, now)
 
 
 def _is_restored(view: StoreView, volumes: Collection[str]) -> bool:
-    """Return whether a restore reads a backup of one of the volumes. It takes no lock that would protect the backup."""
+    """Return whether a restore is reading a backup of one of the volumes. A restore does not lock the backup."""
     sources = (one.volume for each in view.all(VOLUME_TRANSFERS) if not each.has_ended for one in each.backups)
     return any(volume in volumes for volume in sources)
 
 
 def must_wait(view: StoreView, operations: Operations, job: Job, now: float) -> bool:
-    """Return whether a job has to give way to another operation, or would pause a member while another is missing."""
+    """Return whether a job must wait for another operation, or would pause a member while another is missing."""
     statuses = filter(None, (view.get(BACKUPS, one) for one in job.ids))
     return any(operations.wait(holds.of_backup(view, status, job.work), now) for status in statuses)
 
@@ -237,7 +239,7 @@ def _rank(view: StoreView, job: Job) -> tuple[bool, bool, float]:
 
 
 def run_together(view: StoreView, status_id: str, work: BackupWork) -> list[BackupStatus]:
-    """Return the statuses that one job serves: a backup saves all volumes of a replica, and a trial restores one."""
+    """Return the statuses that one job updates. A backup covers all volumes of a replica; a trial restore, only one."""
     covered, ids = coverage(view), [status_id]
     if work is BackupWork.BACKUP and status_id in covered:
         ids = [one.id for one in covered.values() if _group_key(one) == _group_key(covered[status_id])]
@@ -284,7 +286,10 @@ def _follows_volumes(view: StoreView, job: Job, now: float) -> bool:
 
 
 def _follows_repair(view: StoreView, job: Job, now: float) -> bool:
-    """Return whether a volume that had shrunk has got other data since. Until it is saved, a restore stays advised."""
+    """Return whether a backup job covers a volume that had shrunk, and whose data a transfer has replaced since.
+
+    Until the new data is backed up, users would still be advised to restore the volume.
+    """
     shrunk = (status for one in job.covered if (status := _status(view, one)).shrinkage)
     return job.work is BackupWork.BACKUP and any(
         one.is_committed and status.volume in one.volumes and status.backup.ended_at < one.updated_at <= now

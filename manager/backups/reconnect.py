@@ -12,7 +12,8 @@ from swarmpy.errors import SwarmError
 from swarmpy.reasons import Reason
 
 DELAYS_S: Final = (5.0, 10.0, 20.0, 30.0)
-"""They add up to about the outage that restic survives with other targets, and stay below the usual login limits."""
+"""The delays between attempts. Their sum is about the longest outage that restic survives with other kinds of target,
+and the attempts stay below the usual rate limits for SSH logins."""
 
 _T = TypeVar("_T")
 _log: Final = structlog.get_logger()

@@ -27,7 +27,7 @@ from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 
 
 def with_lost_companions(view: StoreView, volumes: Sequence[str]) -> Sequence[str]:
-    """Return some volumes, and the others that belong with them, are lost or missing, and have backups."""
+    """Return `volumes` plus the volumes that must stay on the same node, if those are lost and have backups."""
     node_ids = _backed_up_nodes(view, volumes[0], coverage(view).get(volumes[0]))
     if len(node_ids) != 1:
         return volumes
@@ -75,9 +75,9 @@ def by_node(view: StoreView, backups: Sequence[RestoredBackup]) -> list[list[Res
 
 
 def default_node(view: StoreView, transfer: VolumeTransfer) -> str:
-    """Return the node that has the volumes which were backed up; empty if there is none, or it is lost.
+    """Return the default destination of a restore: the node that has the backed-up volumes, or "" if it is lost.
 
-    A node that has lost the data is no better than any other, and is passed over if it takes no tasks.
+    A node that has lost the data has no advantage over other nodes, so it is skipped if it accepts no tasks.
     """
     volume = transfer.backups[0].volume
     nodes = _backed_up_nodes(view, volume, coverage(view).get(volume))
@@ -89,10 +89,11 @@ def default_node(view: StoreView, transfer: VolumeTransfer) -> str:
 
 
 def crowding(view: StoreView, transfer: VolumeTransfer, node: Node) -> tuple[int, ...]:
-    """Return a node's rank as a destination, lowest first.
+    """Return a sort key for a node as the destination of a restore; the lowest key is best.
 
-    It should suit all services that belong with the volumes, and be the node where some have started without them,
-    since they may have new data there. Replicas of a service should not end up together.
+    The best node can run all services that use the volumes. A node where some of them have already started without the
+    volumes is preferred, since they may have written new data there. Replicas of one service should not end up on the
+    same node.
     """
     specs = [one.service.spec for one in party(view, transfer.volumes, transfer.old_node_id).replicas]
     unsuited = sum(not can_run_on(spec, node) for spec in specs)
@@ -107,7 +108,7 @@ def crowding(view: StoreView, transfer: VolumeTransfer, node: Node) -> tuple[int
 
 
 def check_replicas_stay_whole(view: StoreView, transfer: VolumeTransfer) -> None:
-    """Raise if a restore would take replicas off a working node, without other volumes that must go along."""
+    """Raise if a restore would move replicas off a working node, and leave some of their volumes behind."""
     if transfer.is_in_place or is_lost(view.get(NODES, transfer.old_node_id)):
         return
     for volume in party(view, transfer.volumes, transfer.old_node_id, transfer.node_id).volumes[
@@ -127,9 +128,10 @@ def adopt(tx: Transaction, found: Sequence[LostData]) -> None:
 
 
 def _backed_up_nodes(view: StoreView, volume: str, covered: Covered | None) -> list[str]:
-    """Return the nodes with a volume's data, except where a service without backups has its own under that name.
+    """Return the nodes that have the backed-up data of a volume.
 
-    Nor do the nodes count to which the replicas of a lost node have strayed.
+    Two kinds of node are left out: nodes where a service without backups has its own volume of the same name, and nodes
+    where the replicas of a lost node have restarted without their data.
     """
     nodes = data_nodes(view, volume)
     if covered is not None and covered.claim is not None and not covered.problem and covered.claim.node_id in nodes:
@@ -147,7 +149,7 @@ def _completed(view: StoreView, backup: RestoredBackup, volume: str) -> Restored
     backup = replace(backup, labels={} if status is None else status.labels)
     if not backup.point.is_stream:
         return replace(backup, service_id="")
-    if backup.service_id:  # a rollback with data has chosen it
+    if backup.service_id:  # a rollback with data has already chosen the service
         return backup
     if service := loader.service_to_load(view, volume, backup):
         return replace(backup, service_id=service.id)

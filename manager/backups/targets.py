@@ -31,7 +31,10 @@ def missing_target(name: str) -> str:
 
 
 def with_ownership(view: StoreView, target: BackupTarget, ownership: Ownership, other_owner: str = "") -> BackupTarget:
-    """Return a target that is writable only if it is this swarm's own. That is all that an older manager knows."""
+    """Return a target with its ownership set. It is read-only unless this swarm owns it.
+
+    Managers of older releases know only `is_read_only`, so the other fields are set only after the upgrade.
+    """
     target = replace(target, is_read_only=ownership is not Ownership.OWN)
     if get_cluster(view).feature_level < features.BACKUP_OWNERS:
         return target

@@ -112,7 +112,8 @@ class CertificateAuthority:
         cluster = get_cluster(self._store.view())
         if node is None or holder.cluster_id != cluster.id:
             raise node_removed()
-        # An earlier release would take an earlier start for the time of issue, and renew again and again.
+        # Nodes before 0.5 treat a certificate's start time as its time of issue. If it were backdated further, they
+        # would renew it again and again.
         is_old = bool(node.description.engine_version) and node.description.predates("0.5")
         name = CertificateSubject(cluster.id, node.id, node.role)
         return self._issue(cluster, csr_pem, name, takes_chain, BACKDATE_S if is_old else math.inf)

@@ -293,7 +293,8 @@ class AcmeClient:
         if needs_answer and challenge.url not in self._answered:
             self._answered.add(challenge.url)
             try:
-                empty = challenges.HTTP01Response(key_authorization="")  # the same for every type
+                # The request body is the same for every challenge type.
+                empty = challenges.HTTP01Response(key_authorization="")
                 challenge = self._fetch(challenge.url, Challenge, empty)
             except errors.Error as error:
                 if not challenge.error or self._is_overloaded:

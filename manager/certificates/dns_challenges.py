@@ -1,7 +1,8 @@
 """The TXT records of DNS-01 challenges, and the periodic check of the DNS provider.
 
-A value is stored before it is added, and forgotten after it has been removed. It stays for as long as its order is
-open, so a new leader neither disturbs a validation nor leaves a value behind.
+A TXT value is recorded in the store before it is added to the zone, and deleted from the store after it has been
+removed from the zone. It stays for as long as its ACME order is open, so a new leader neither disturbs a validation nor
+leaves a value behind.
 """
 
 from __future__ import annotations
@@ -30,18 +31,20 @@ from swarmpy.model.certificate import ChallengeRecord, DnsZone
 log = structlog.get_logger()
 
 PROPAGATION_TIMEOUT_S: Final = 150.0
-"""How long one attempt waits for a value. The next attempt continues with the same one."""
+"""How long one attempt waits for a TXT value to reach the name servers. The next attempt waits for the same value."""
 CHECK_TIMEOUT_S: Final = 1800.0
 SETTLE_S: Final = (2.0, 30.0, 90.0, 180.0)
-"""The pause after a value has appeared, by earlier failures. A CA may reach other instances of an anycast server."""
+"""How long to wait after a TXT value has appeared, indexed by the number of earlier failures. The CA may query other
+instances of an anycast server, which may not have the value yet."""
 FIRST_REMOVAL_RETRY_S: Final = 5.0
 MAX_REMOVAL_RETRY_S: Final = 300.0
 MAX_RECORDS: Final = 200
-"""Beyond this many, the oldest values are left in the zone. Only a provider that keeps failing collects them."""
+"""The most TXT values to track. Older values are forgotten and stay in the zone. Values pile up like this only if the
+provider keeps failing to remove them."""
 
 
 class DnsChallenges:
-    """Writes the DNS zone and its row, during one term."""
+    """Adds and removes challenge records in the DNS zone, and tracks them in the store, for one leader term."""
 
     def __init__(self, store: Store, clock: Clock, run: DnsRunner) -> None:
         self._store, self._clock, self._run = store, clock, run
@@ -55,7 +58,8 @@ class DnsChallenges:
     async def locate(self, host: str) -> str:
         """Return the name of a host's challenge record, or "" if it should use HTTP-01. Raises IssuanceError.
 
-        If that record would take the host off the Internet for a while, it is used only after an attempt has failed.
+        Adding the record can stop a wildcard DNS record from matching the host, which takes the host offline for a
+        while. In that case DNS-01 is used only after an attempt has failed.
         """
         access, is_wildcard = dns_access(self._store.view()), host.startswith("*.")
         if access is None:
@@ -76,7 +80,7 @@ class DnsChallenges:
         return name
 
     async def publish(self, record: ChallengeRecord, failures: int) -> None:
-        """Add a value, and wait until a CA would find it: longer after more `failures`. Raises IssuanceError."""
+        """Add a TXT value, and wait until a CA would find it. The wait grows with `failures`. Raises IssuanceError."""
         access = dns_access(self._store.view())
         if access is None:
             raise IssuanceError("the DNS provider was removed during the order", "wait for the next attempt")
@@ -87,7 +91,10 @@ class DnsChallenges:
         await self._clock.sleep(SETTLE_S[min(failures, len(SETTLE_S) - 1)])
 
     def start_due_work(self, group: asyncio.TaskGroup, on_done: Callable[[], None]) -> bool:
-        """Start a check or removals if they are due. Return whether more can become due as time passes."""
+        """Start the provider check and the removal of old records, if due.
+
+        Return whether more work can fall due later.
+        """
         view = self._store.view()
         if (access := dns_access(view)) != self._access:
             self._access, self._former_access = access, self._access
@@ -101,7 +108,10 @@ class DnsChallenges:
         return access is not None or bool(view.all(DNS_ZONES))
 
     async def _check_provider(self, access: DnsAccess, version: str) -> None:
-        """Do what an order does with a value. It is always the same, so the next check removes one that was left."""
+        """Test the provider: add a TXT value, wait for it, remove it, and store the result.
+
+        The value is always the same, so the next check removes it if this check leaves it behind.
+        """
         value = f"swarmpy-check-{get_cluster(self._store.view()).id}"
         request, error = DnsRequest(access, DnsAction.ADD, access.test_name, value), None
         try:
@@ -127,7 +137,7 @@ class DnsChallenges:
             await self._run(request)
 
     async def _remove_obsolete(self) -> None:
-        """Remove values until none is left. After a failure, the others are tried before the pause."""
+        """Remove all obsolete TXT values. If a removal fails, try the other values, and then retry after a delay."""
         delay_s = FIRST_REMOVAL_RETRY_S
         while obsolete := list(_obsolete(self._store.view())):
             if not all([await self._remove(zone, record) for zone, record in obsolete]):
@@ -135,7 +145,10 @@ class DnsChallenges:
                 delay_s = min(2 * delay_s, MAX_REMOVAL_RETRY_S)
 
     async def _remove(self, zone: str, record: ChallengeRecord | None) -> bool:
-        """Remove what `_obsolete` has found, unless an order has taken it up again. Return False to be retried."""
+        """Remove an obsolete TXT value, unless a new order uses it again.
+
+        Return False if the removal must be retried.
+        """
         async with self._writing:
             if (zone, record) not in _obsolete(self._store.view()):
                 return True
@@ -170,7 +183,7 @@ def _is_check_due(view: StoreView, now: float) -> bool:
 
 
 def _obsolete(view: StoreView) -> Iterator[tuple[str, ChallengeRecord | None]]:
-    """Yield the values to remove, with their zones. None stands for the row of a former zone that has no more."""
+    """Yield each TXT value to remove, with its zone. None means that a former zone's empty row is to be deleted."""
     for row in view.all(DNS_ZONES):
         is_current = row.id == edge_settings(view).acme_dns.zone
         yield from ((row.id, record) for record in row.records if not (is_current and _has_open_order(view, record)))
@@ -191,7 +204,10 @@ def _update_zone(tx: Transaction, zone: str, **fields: Any) -> None:
 
 
 def _store_record(tx: Transaction, zone: str, record: ChallengeRecord) -> None:
-    """A CA may reuse a challenge for a new order, which then takes over its value."""
+    """Store a challenge record.
+
+    It replaces any record with the same value: a CA may reuse a challenge for a new order.
+    """
     row = tx.get(DNS_ZONES, zone) or DnsZone(id=zone)
     others = [one for one in row.records if (one.name, one.value) != (record.name, record.value)]
     _update_zone(tx, zone, records=(*others, record)[-MAX_RECORDS:])

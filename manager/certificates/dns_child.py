@@ -18,7 +18,7 @@ from swarmpy.manager.certificates.dns_provider import DnsAction, DnsRequest, Dns
 from swarmpy.manager.certificates.errors import IssuanceError
 
 _LAST_POLL_S: Final = 30.0
-"""The part of a wait that is left for its last queries, so that it can name the servers that are behind."""
+"""The time reserved at the end of a wait for the last queries, so that the error can name the servers that lag."""
 
 
 def serve(request: DnsRequest) -> str:
@@ -49,7 +49,7 @@ def main() -> None:
     signal.alarm(int(sys.argv[1]))
     request = msgspec.msgpack.decode(sys.stdin.buffer.read(), type=DnsRequest)
     try:
-        with contextlib.redirect_stdout(sys.stderr):  # some providers print
+        with contextlib.redirect_stdout(sys.stderr):  # some providers print, which would corrupt the response
             response = DnsResponse(serve(request))
     except IssuanceError as error:
         response = DnsResponse(problem=error.problem, fix=error.fix, is_transient=error.is_transient)

@@ -1,4 +1,4 @@
-"""The format of the secret with a DNS provider's credentials. Pure, and no error quotes the secret."""
+"""Parsing of the secret that holds a DNS provider's credentials. Pure. Error messages never quote the secret."""
 
 from __future__ import annotations
 

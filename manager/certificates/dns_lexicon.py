@@ -47,7 +47,7 @@ class Provider:
                 "a CNAME for a name in that zone"
             )
             raise IssuanceError(problem, fix) from error
-        # The client has replaced the domain with its own guess at the zone.
+        # dns-lexicon's client has replaced the domain with its own guess at the zone, so set the domain again.
         arguments = argparse.Namespace(**self._with_defaults(options) | {"domain": spec.zone})
         config.add_config_source(ArgsConfigSource(arguments), 0)
 
@@ -61,7 +61,7 @@ class Provider:
             raise IssuanceError(f"{self._subject} refused to add the TXT record {name}", self._fix)
 
     def remove(self, name: str, value: str) -> None:
-        """The library's result is ignored, because some providers return False for a value that is already gone."""
+        """Remove a TXT value. The result is ignored, since some providers return False if the value is already gone."""
         with self._translating_errors(), self._client as operations:
             operations.delete_record(rtype="TXT", name=name, content=value)
 
@@ -86,7 +86,7 @@ class Provider:
     def _translating_errors(self) -> Iterator[None]:
         try:
             yield
-        except Exception as error:  # boundary: each provider raises what it likes
+        except Exception as error:  # boundary: each provider raises its own exception types
             raise self._failure(error) from error
 
     def _failure(self, error: BaseException) -> IssuanceError:

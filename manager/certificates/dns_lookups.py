@@ -1,7 +1,7 @@
 """Blocking DNS queries for the DNS-01 challenge, in the child process.
 
 Records in the zone are read from its authoritative servers, because a resolver would cache their absence. The managers
-may not see those as a CA does:
+may not see the same servers as a CA does:
 
     the managers' network                          an order waits
     has a private copy of the zone (split DNS)     for that copy or the public one, whichever gets the record
@@ -42,15 +42,16 @@ Servers: TypeAlias = Mapping[str, Sequence[str]]
 """The addresses of each name server, by name."""
 
 _RECORD_NAME: Final = re.compile(r"[a-z0-9_-]+(\.[a-z0-9_-]+)+")
-"""Whoever controls a host chooses the target of its CNAME, which ends up in the provider's URLs."""
+"""The allowed record names. Whoever controls a host chooses the target of its CNAME, and that name ends up in the URLs
+of the provider's API, so it must be validated."""
 _NAME_SERVERS_HINT: Final = "if the managers see a private copy of the zone, set `name_servers` in the secret"
 
 
 class Zone:
-    """Queries about the zone of a setting. They raise IssuanceError.
+    """DNS queries about the configured ACME zone. The methods raise IssuanceError.
 
     Args:
-        addresses: those of its name servers; if there are none, they are looked up.
+        addresses: the addresses of the zone's name servers; if there are none, they are looked up.
     """
 
     def __init__(self, spec: AcmeDnsSpec, addresses: Sequence[str]) -> None:
@@ -58,7 +59,7 @@ class Zone:
 
     @cached_property
     def _public_servers(self) -> Servers | None:
-        """The servers that a CA asks, if there are any. None if they cannot be reached from here."""
+        """The public name servers that a CA queries; empty if there are none, None if they are unreachable."""
         zone = self._spec.zone
         if not self._addresses:
             delegated = _find_delegation(zone)
@@ -177,7 +178,7 @@ def _servers_without(servers: Servers, name: str, value: str) -> list[str]:
 
 
 def _query_all(servers: Servers, name: str, kind: str) -> dict[str, dns.message.Message]:
-    """Return the response of each server that has one. A CA also ignores the others."""
+    """Query all servers, and return the responses. Servers that do not respond are ignored, as a CA ignores them."""
     with ThreadPoolExecutor(MAX_SERVERS) as pool:
         found = pool.map(lambda addresses: _query_server(addresses, name, kind), servers.values())
         return {server: response for server, response in zip(servers, found, strict=True) if response is not None}
@@ -197,7 +198,10 @@ def _query_server(addresses: Sequence[str], name: str, kind: str) -> dns.message
 
 
 def has_value(address: str, key: dns.tsig.Key, name: str, value: str) -> bool:
-    """Return whether a server has a TXT value. It is asked as for an update: over TCP, and in the view of the key."""
+    """Return whether a server has a TXT value.
+
+    The query is sent like an update, over TCP and signed with the key, so that it reaches the same view of the zone.
+    """
     for is_signed in (True, False):  # a server that forwards updates does not have the key
         query = dns.message.make_query(name, "TXT", flags=0)
         if is_signed:
@@ -211,7 +215,10 @@ def has_value(address: str, key: dns.tsig.Key, name: str, value: str) -> bool:
 
 
 def _explicit_alias(name: str, read: Callable[[str, str], list[str]]) -> str:
-    """Return the target of a name's CNAME, or "". One that any other label has too comes from a wildcard record."""
+    """Return the target of a name's CNAME, or "" if it has none.
+
+    A CNAME that a random sibling name has too comes from a wildcard record, and is ignored.
+    """
     targets = read(name, "CNAME")
     return targets[0] if targets and targets[0] not in read(_sibling(name), "CNAME") else ""
 
@@ -244,7 +251,10 @@ def _is_referral(response: dns.message.Message) -> bool:
 
 
 def _values(response: dns.message.Message, kind: str, name: str = "") -> list[str]:
-    """Return the records of a name, by default the question's, without the quotes of texts and the dot of names."""
+    """Return the values of a name's records, without TXT quotes or trailing dots.
+
+    `name` defaults to the queried name.
+    """
     asked = dns.name.from_text(name) if name else response.question[0].name, dns.rdatatype.from_text(kind)
     rrsets = (*response.answer, *response.authority, *response.additional) if name else response.answer
     texts = [record.to_text() for rrset in rrsets if (rrset.name, rrset.rdtype) == asked for record in rrset]

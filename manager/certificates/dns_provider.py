@@ -1,6 +1,7 @@
 """Requests to the DNS provider and to name servers. Each runs in a child process, `dns_child`.
 
-The provider library has no timeouts, and a process can be killed. It also keeps the libraries out of the manager.
+The provider library has no timeouts, but a process can be killed. A child process also keeps the DNS libraries out of
+the manager's memory.
 """
 
 from __future__ import annotations
@@ -90,7 +91,10 @@ def child_environment() -> dict[str, str]:
 
 
 async def run_in_child(request: DnsRequest) -> str:
-    """The real `DnsRunner`. The request goes through a pipe, and the child's log is dropped: it may quote secrets."""
+    """Run a request in a child process; this implements `DnsRunner`.
+
+    The request goes through a pipe, and the child's log is discarded, because both may contain credentials.
+    """
     command = (*ISOLATED_PYTHON, "-m", "swarmpy.manager.certificates.dns_child", str(math.ceil(request.timeout_s) + 1))
     environment = child_environment()
     encoded, fix = msgspec.msgpack.encode(request), "check the leader's memory and its installation of swarmpy"

@@ -92,7 +92,10 @@ class CertificateLoop:
                 self._changed.set()
 
     async def _reconcile(self, group: asyncio.TaskGroup) -> float | None:
-        """Start or do what is due. Return the Unix time of the next work, or None if there can be none."""
+        """Start the certificate work that is due.
+
+        Return the Unix time at which more is due, or None if none is expected.
+        """
         await self._start_requested_renewals()
         view, now = self._store.view(), self._clock.now()
         needs = HostCertificates(view).needed()
@@ -157,7 +160,7 @@ class CertificateLoop:
         await self._store.update_each(changed, write)
 
     def _create_root(self, tx: Transaction) -> None:
-        """Create the internal root, or sign it again if a wrong clock has dated it."""
+        """Create the internal root certificate, or sign it again if its dates came from a wrong clock."""
         row = tx.get(ISSUER_KEYS, INTERNAL_ROOT)
         key_pem = b"" if row is None else unseal_key(tx, row.id, row.sealed_key)
         root = new_internal_root(get_cluster(tx).id, self._clock.now(), key_pem)

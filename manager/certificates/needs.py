@@ -28,10 +28,10 @@ def acme_directory(settings: EdgeSpec) -> str:
 
 
 class HostCertificates:
-    """The certificates that the hosts of a view need, and the rows that they are served from.
+    """Decides which certificate each routed host needs, and which stored certificate is served for it.
 
     A host with ACME shares the certificate of a wildcard that covers it, if a route or the settings ask for that
-    wildcard. It has its own only while the wildcard cannot be had:
+    wildcard. The host has its own certificate only while the wildcard certificate is unavailable:
 
         the wildcard's certificate                        the host's
         is being ordered for the first time               is kept if it has a row; otherwise the host waits
@@ -55,7 +55,7 @@ class HostCertificates:
         return {host: route for route in routes if route.tls is not TlsMode.OFF for host in route.hosts}
 
     def needed(self) -> dict[str, Need]:
-        """Return the need of every certificate that must be kept valid, by the id of its row."""
+        """Return every certificate that must be kept valid, by the id of its row."""
         return {host: self.need_of(route) for host, route in self._routes.items() if self.owner(route, host) == host}
 
     def need_of(self, route: RouteSpec) -> Need:
@@ -69,7 +69,7 @@ class HostCertificates:
         return Need(route.tls, ACME_PREFIX + acme_directory(self.settings) if can_order else "")
 
     def owner(self, route: RouteSpec, host: str) -> str:
-        """Return the id of the row that is kept valid for one of a route's hosts: its own, or a wildcard's."""
+        """Return the id of the certificate row that covers a route's host: the host's own row, or a wildcard's."""
         if route.tls is not TlsMode.ACME or not self.settings.acme_dns.provider:
             return host
         wildcard = self._routes.get(_wildcard_of(host))
@@ -83,9 +83,9 @@ class HostCertificates:
         return row.id if is_usable else host
 
     def served(self, route: RouteSpec, host: str) -> Certificate:
-        """Return the row whose chain, if it has one, the nodes get for one of a route's hosts.
+        """Return the certificate row that the nodes serve for a route's host. The row may have no chain yet.
 
-        A host that has stopped sharing a wildcard keeps that until it has a certificate of its own.
+        A host that has stopped sharing a wildcard certificate keeps using it until it has a certificate of its own.
         """
         row, wildcard = self.row(self.owner(route, host)), self.row(_wildcard_of(host))
         falls_back = not row.chain_pem and route.tls is TlsMode.ACME and wildcard.source.startswith(ACME_PREFIX)

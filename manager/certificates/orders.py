@@ -161,7 +161,8 @@ class AcmeOrders:
                 await self._store.update(lambda tx: update_row(tx, host, order=None))
             try:
                 return await order()
-            except IssuanceError as http_error:  # expected for a private host, so the user must fix DNS-01
+            # HTTP-01 is expected to fail for a private host, so report the DNS-01 error, which the user must fix.
+            except IssuanceError as http_error:
                 log.info("http_fallback_failed", host=host, reason=http_error.problem)
                 raise http_error.reworded(error.problem, error.fix) from http_error
         try:
@@ -176,9 +177,9 @@ class AcmeOrders:
         return sorted(node.name for node in self._edge.edge_nodes(0) if port in node.closed_ports)
 
     def _raise_for_closed_port(self, error: IssuanceError) -> None:
-        """Raise a more exact error if a node lacks the HTTP port.
+        """Raise a more specific error if a node could not open the HTTP port.
 
-        This is not checked before the order, because the program that has the port may pass the challenge on.
+        This is not checked before the order, because the program that occupies the port may forward the challenge.
         """
         port = edge_settings(self._store.view()).http_port
         if (names := self.nodes_without_port()) and error.is_unreachable:

@@ -45,7 +45,7 @@ class RenewalInfoChecker:
 
     def due_rows(self, needs: Mapping[str, Need], now: float) -> list[Certificate]:
         """Return the certificates to check now, and forget the hosts that have lost their route."""
-        latest = now + DAY_S + HOUR_S  # only a clock that was ahead has set a later time
+        latest = now + DAY_S + HOUR_S  # a later check time can only come from a clock that was ahead
         self._check_at = {host: at for host, at in self._check_at.items() if host in needs and at <= latest}
         rows = self._store.view().all(CERTIFICATES)
         return [
@@ -71,7 +71,7 @@ class RenewalInfoChecker:
     async def _follow(self, row: Certificate, window: RenewalWindow | None) -> None:
         now, start = self._clock.now(), valid_from(row.chain_pem)
         if window is None:
-            # A clock that was ahead has left too little time for retries.
+            # A renewal time that was set by a clock that was ahead may leave too little time for retries. Move it up.
             latest = latest_renewal_time(start, row.expires_at)
             renew_at = latest if now < latest < row.renew_at else row.renew_at
             self._check_at[row.id] = now + DAY_S / 4

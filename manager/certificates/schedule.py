@@ -89,8 +89,8 @@ def is_order_stuck(order: PendingOrder, failure: IssuanceFailure, now: float) ->
 def is_http_fallback_due(last: IssuanceFailure | None, error: IssuanceError, now: float) -> bool:
     """Return whether to try HTTP-01 now that DNS-01 has failed with `error`, after the failure `last`.
 
-    For a private host that is a failed validation, which CAs limit, so only every third attempt does it. It also ends
-    the order, so a value that may still be on its way to the name servers gets an hour.
+    For a private host, HTTP-01 ends in a failed validation, and CAs rate-limit those. So only every third attempt falls
+    back. A fallback also ends the order, so a TXT value that may still be propagating gets an hour first.
     """
     if last is None or error.retry_after_s or (last.count + 1) % 3:
         return False

@@ -8,7 +8,8 @@ Each step is chosen from the store alone, so any leader can continue. Here `web`
     the routes are tested      with `old` out of traffic: see `regressions.py`
     old is removed             only now, unless one of the others needed its port or its data
 
-A bad verdict on a changed service stops the deploy. If that service returns, so do the others: see `undoing.py`.
+A bad verdict on a changed service stops the deploy. If that service is rolled back, so are the other services: see
+`undoing.py`.
 """
 
 from __future__ import annotations
@@ -113,7 +114,7 @@ def _is_open(state: DeployState, name: str, found: ServiceResult) -> bool:
 
 
 def _takes_others_back(state: DeployState, name: str) -> bool:
-    """Return whether a failed service that has no earlier version to return to undoes the deploy."""
+    """Return whether the failure of a job or a new service, which cannot roll back itself, undoes the whole deploy."""
     service = state.service(name)
     if service is None or not any(row.before is not None for row in state.staged.values() if row.name != name):
         return False
@@ -129,7 +130,7 @@ def _failed(state: DeployState, names: Sequence[str], message: str) -> StackDepl
 
 
 def _keep_unchanged(state: DeployState) -> StackDeploy | None:
-    """Pass over the next services at once, as long as they need no write."""
+    """Mark the next pending services as unchanged in a single step, up to the first service that needs a write."""
     kept: dict[str, Service] = {}
     events = []
     for name in state.pending:
@@ -157,7 +158,8 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
     if step.action is DeployAction.KEEP:
         assert step.service is not None
         baseline = regressions.ALLOWED if regressions.is_waived(state, step.service) else None
-        return Write(event, step.service.spec, baseline=baseline)  # only to store that, or the credentials
+        # The spec is unchanged. This write only stores the baseline or the registry credentials.
+        return Write(event, step.service.spec, baseline=baseline)
     if (first := _wait_for_dependencies(state, step) or _make_way(state, step.name, step.spec)) is not None:
         return first
     claims = RouteClaims()
@@ -170,7 +172,7 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
 def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy | None:
     name, service = step.name, step.service
     if service is not None and (migration := state.waiting_for_migration(service, with_own_hook=False)):
-        return migration  # its own hook outlasts an update
+        return migration  # its own hook is not awaited, since an update does not interrupt it
     conditions = state.desired(name).after_healthy
     for dependency in state.dependencies(name):
         event = state.latest.get(dependency.name)
@@ -181,13 +183,14 @@ def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy 
             found = state.judge_current(dependency)
             is_busy = is_rolling_out(dependency) or awaits_hook(dependency) or dependency.spec.mode.kind.is_job
             if service is not None and not (is_changed or is_busy or awaited):
-                continue  # it was down before this deploy, which may be the fix
+                continue  # the dependency was already down, and this deploy may be the fix
             if found.result is DeployResult.FAILED and not _is_open(state, dependency.name, found):
                 return _failed(state, [dependency.name], found.message)
             if awaits_hook(dependency):
                 waiting = f"waits for the before-update command of {dependency.name}, which {name} depends on"
             return state.waiting(waiting, awaited, blocks_detach=awaits_hook(dependency))
-        # A good version that cannot reach its database would exit, and be rolled back.
+        # Wait for a dependency that this deploy has restarted. Otherwise a good version might fail to reach its
+        # database, exit, and be rolled back.
         is_protected = service is not None and service.has_safe_defaults and not state.has_waited(RESTART_TIMEOUT_S)
         if is_protected and not awaited and _is_restarted(dependency, event) and not is_ready(state, dependency):
             return state.waiting(waiting)
@@ -244,7 +247,10 @@ def _make_way(state: DeployState, name: str, spec: ServiceSpec) -> Step | None:
 
 
 def _refuse_second_copy(state: DeployState, holder: Service, spec: ServiceSpec) -> StackDeploy | None:
-    """Undo a deploy that renames a service whose only copy is on a silent node. A removal would forget that task."""
+    """Undo a deploy that renames an at-most-one service while the service's task is on an unreachable node.
+
+    Removing the old service would drop the record of that task, so a second copy could start.
+    """
     wait = find_unconfirmed(waits_of(state.view, holder, state.now_s))
     if wait is None or not may_be_second_copy(holder.spec, spec):
         return None

@@ -1,7 +1,7 @@
-"""The first step of a deploy: the backups of the data that a new ready-made image may migrate. Pure.
+"""The first step of a deploy: backing up the data that a new third-party image may migrate. Pure.
 
-The deploy requests them as `backup run` does, and stores them as its `RestorePoint`. An update that has not succeeded
-may have damaged the data already, so the deploys that follow it keep its point:
+The deploy requests the backups as `backup run` does, and stores them as its `RestorePoint`. An update that has not
+succeeded may have damaged the data already, so the deploys that follow it keep its restore point:
 
     deploy                              backup    `stack rollback --with-data` returns to
     wiki:2 migrates, and fails          a         a
@@ -64,7 +64,7 @@ def next_step(state: DeployState) -> Step | None:
 
 
 def _gets_new_image(state: DeployState, name: str) -> bool:
-    """Return whether a service's data gets a new image. A new service counts if it takes a pruned service's data."""
+    """Return whether a new image will run on a service's data, including data taken over from a pruned service."""
     spec = state.desired(name).spec
     if (service := state.service(name)) is not None:
         return has_new_image_for_data(service.spec, spec)
@@ -85,7 +85,7 @@ def _saved(state: DeployState, service: Service) -> SavedService:
 
 
 def _turn_on_backups(state: DeployState, owners: Sequence[Service]) -> Write | None:
-    """Apply backup settings that come with the new image ahead of it. That restarts no task."""
+    """If the new spec turns on backups, apply only those settings before the new image. This restarts no task."""
     done = {event.name for event in state.run.events if event.kind is DeployEventKind.PROTECTED}
     for service in owners:
         if service.name not in state.pending or service.name in done:
@@ -150,7 +150,7 @@ def _failed(state: DeployState, volume: str, service: Service, error: str) -> St
 
 
 def _has_writers(state: DeployState, point: RestorePoint, covered: Covered) -> bool:
-    """Return whether a dump may miss writes, from services that run or that this deploy starts."""
+    """Return whether a dump may miss writes by other services, which are running or which this deploy will start."""
     owner, users = covered.service, DataUsers(state.view, point.services)
     assert owner is not None
     if covered.policy.mode is not BackupMode.DUMP or owner.name not in point.updated:
@@ -189,7 +189,7 @@ def _blocks_repair(state: DeployState, covered: Covered, *, is_stuck: bool) -> b
         return False
     ready = {task.slot for task in state.view.find(TASKS, "service_id", service.id) if task.is_endpoint}
     if claim.slot not in ready and covered.policy.mode is BackupMode.DUMP:
-        return True  # its command could hang
+        return True  # the dump command could hang on a replica that is not ready
     is_failing = state.judge_current(service).result is DeployResult.FAILED  # it may be ready between two crashes
     return is_stuck and (is_failing or len(ready) < max(service.spec.mode.replicas, 1))
 
@@ -217,9 +217,10 @@ def _omitted(state: DeployState, owners: Sequence[Service], backups: Sequence[Re
 
 
 def _exposed_data(state: DeployState, point: RestorePoint) -> list[str]:
-    """Return the data without a backup that the new images are likely to migrate: their own, and their databases'.
+    """Return the volumes without a backup that belong to the updated services, or to the databases that they depend on.
 
-    Far more is within their reach, and is backed up if it can be. But a new proxy is no reason for a warning.
+    The new images are likely to migrate these volumes. They can reach far more data, which is backed up where possible
+    but causes no warning: a new proxy image, for example, is unlikely to migrate anything.
     """
     needed = {name for saved in point.services if saved.name in point.updated for name in saved.after}
     owners, others = list[Service](), list[Service]()
@@ -253,7 +254,7 @@ def _with_point(
 
 
 def _merged(first: RestorePoint, later: RestorePoint) -> RestorePoint:
-    """Return the first point, with the data that only the later attempt concerns."""
+    """Return the first attempt's restore point, plus the services and volumes that only the later attempt covers."""
     known = {*(backup.volume for backup in first.backups), *first.omitted}
     return replace(
         first,

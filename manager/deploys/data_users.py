@@ -1,6 +1,7 @@
 """The services of a stack that may use another service's data. Pure.
 
-An application may have its database's address in a file that the managers cannot read, so a common network is enough.
+An application may have its database's address in a file that the managers cannot read. Sharing a network therefore
+counts as possible use.
 """
 
 from __future__ import annotations

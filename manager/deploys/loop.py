@@ -32,7 +32,10 @@ from swarmpy.model.deploys import DeployResult, StackDeploy
 INTERVAL_S: Final = 1.0
 """Results depend on tasks and on time, so deploys are polled while one has not ended."""
 ACTIVE_INTERVAL_S: Final = 0.25
-"""The interval while a deploy waits for a service. Each dependency can add it to the deploy's time."""
+"""The polling interval while a deploy waits for a service.
+
+Each level of dependencies can delay the deploy this much.
+"""
 KEEP_WITHOUT_STACK_S: Final = 60.0
 """How long the client has to read the result of a deploy that created nothing."""
 PROBE_INTERVAL_S: Final = 1.0
@@ -50,12 +53,13 @@ class DeployWrites(Protocol):
 
 
 class DeployTracker:
-    """Keeps no state but its requests in flight, so any leader can continue a deploy."""
+    """Runs deploys. All progress is in the store, apart from HTTP probes in flight, so any leader can continue."""
 
     def __init__(self, store: Store, clock: Clock, writes: DeployWrites, send: SendRequest) -> None:
         self._store, self._clock, self._writes, self._send = store, clock, writes, send
         self._probing: set[str] = set()
-        self._probes_from_s = clock.monotonic() + REPORT_WAIT_S  # until then, nodes may have outdated endpoints
+        # Probes wait until this time, because nodes may have outdated endpoints right after an election.
+        self._probes_from_s = clock.monotonic() + REPORT_WAIT_S
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as probes:
@@ -80,7 +84,7 @@ class DeployTracker:
 
     @asynccontextmanager
     async def _failing_only(self, deploy_id: str) -> AsyncIterator[None]:
-        """Fail one deploy for an exception in its work, so that those of other stacks continue."""
+        """If the block raises, fail only this deploy, so that the deploys of other stacks continue."""
         try:
             yield
         except Exception as error:
@@ -135,7 +139,8 @@ class DeployTracker:
         is_unread = deploy.ended_at and now_s < deploy.ended_at + KEEP_WITHOUT_STACK_S
         is_abandoned = deploy.ended_at or judged.result is DeployResult.INTERRUPTED
         if is_abandoned and not is_unread and is_stack_empty(tx, deploy.stack):
-            tx.delete(STACK_DEPLOYS, deploy.id)  # there is no stack whose removal would delete it
+            # The stack does not exist, so no `stack rm` would ever delete this row.
+            tx.delete(STACK_DEPLOYS, deploy.id)
         elif judged.ended_at and not deploy.ended_at:
             tx.update(STACK_DEPLOYS, judged)
 
@@ -162,7 +167,10 @@ def _store_exception(deploy_id: str, now_s: float, tx: Transaction) -> None:
 
 
 def _misrouted_service_ids(view: StoreView) -> list[str]:
-    """Return the services to take out of traffic or to bring back, however the deploy that took them out has ended."""
+    """Return the services whose `is_out_of_traffic` flag differs from what the running deploys require.
+
+    This also puts services back into traffic after a deploy has ended, whatever its result.
+    """
     names = {(deploy.stack, name) for deploy in view.all(STACK_DEPLOYS) for name in out_of_traffic(deploy)}
     services = (service for service in view.all(SERVICES) if names or service.is_out_of_traffic)
     return [service.id for service in services if service.is_out_of_traffic != ((service.stack, service.name) in names)]

@@ -42,7 +42,7 @@ _STACK_TABLES: Final = tuple(table for table in TABLES if table.scope is Scope.S
 
 
 def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
-    """Store a new deploy, whose `services` have only their names, and end those that it takes over from.
+    """Store a new deploy, and end the earlier deploys that it supersedes. Its `services` have only names so far.
 
     Raises:
         SwarmError: OUT_OF_SEQUENCE if a deploy that started later has begun.
@@ -71,8 +71,9 @@ def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
 def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None:
     """Stop the leader's work on the deploys that `later` overlaps.
 
-    One that has made all its changes, and has no routes to test, can still succeed if `later` leaves those changes as
-    they are. One that has removed a service for its successor is undone first, since only it has the removed spec.
+    An earlier deploy that has made all its changes, and has no routes to test, can still succeed if `later` keeps those
+    changes. An earlier deploy that has removed a service to make way for a successor is undone first, since no other
+    deploy has the removed service's spec.
     """
     _check_no_restore(tx, later.stack)
     for earlier in stack_deploys(tx, later.stack):
@@ -94,7 +95,7 @@ def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None
 
 
 def _check_no_restore(view: StoreView, stack: str) -> None:
-    """Refuse to take over from a rollback with data before the images match the data again."""
+    """Refuse a deploy while a rollback with data has not yet restored the images that match the restored data."""
     for deploy in stack_deploys(view, stack):
         if deploy.restore is not None and deploy.is_active and not all(entry.is_changed for entry in deploy.services):
             raise precondition(
@@ -129,7 +130,9 @@ def find_deploy(view: StoreView, caller: Principal, deploy_id: str) -> StackDepl
 
 
 def track_deploys(clock: Clock, tx: Transaction, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
-    """Refuse the write of a deploy that has lost, and otherwise update the history. With a clock, a `WriteHook`.
+    """Refuse a write by a superseded deploy, and record any other write in the deploy history.
+
+    With `clock` bound, this function is a `WriteHook`.
 
     Raises:
         SwarmError: OUT_OF_SEQUENCE.
@@ -164,7 +167,7 @@ def check_no_later(view: StoreView, deploy: StackDeploy, changed_data: Collectio
     check_not_given_up(view, deploy)
     later = [one for one in stack_deploys(view, deploy.stack) if one.ticket > deploy.ticket]
     for other in later:
-        # If all of a full history is later, the deploy that overlaps may have left it.
+        # If the history is full of later deploys, an overlapping deploy may already have been dropped from it.
         if other.overlaps(deploy) or any(name in other.data for name in changed_data) or len(later) >= MAX_DEPLOYS:
             raise SwarmError(Code.OUT_OF_SEQUENCE, superseded_message(other))
 
@@ -177,7 +180,7 @@ def _record_changes(tx: Transaction, deploy: StackDeploy, changes: Sequence[RowC
         raise SwarmError(Code.OUT_OF_SEQUENCE, f"this deploy has been stopped: {deploy.message}")
     written = {one.after.name: one.after for one in changes if one.table is SERVICES and one.after is not None}
     if deploy.run is not None and deploy.run.events and deploy.run.events[-1].kind is DeployEventKind.PROTECTED:
-        written = {}  # backup settings alone are no change that a rollback would take back
+        written = {}  # a change of only the backup settings is never rolled back
     if written or (data and deploy.is_staging):
         services = (
             _entry(written[one.name], is_changed=True) if one.name in written else one for one in deploy.services
@@ -186,7 +189,7 @@ def _record_changes(tx: Transaction, deploy: StackDeploy, changes: Sequence[RowC
 
 
 def _record_removal(tx: Transaction, service: Service, now_s: float) -> None:
-    """Stop the running deploys of a service that a user removes, since the whole stack may be next.
+    """Stop the running deploys of a service that a user removes, since the user may be removing the whole stack.
 
     A job that the deploy may be waiting for is the exception, since removing it is the way to end that wait.
     """
@@ -215,7 +218,7 @@ def _record_rollback(tx: Transaction, caller: Principal, before: Service, after:
             message = f"{caller.user} rolled back {after.name}"
             if deploy.run is not None and deploy.is_active:
                 undone = undoing(deploy, message, now_s) if deploy.run.phase is DeployPhase.APPLYING else deploy
-            else:  # it may have ended long ago, and the history then shows what has become of it
+            else:  # even a deploy that ended long ago is shown as rolled back
                 ended = finished(with_result(tx, deploy, now_s), DeployResult.ROLLED_BACK, message, now_s)
                 undone = replace(ended, result=DeployResult.ROLLED_BACK, message=message)
             tx.update(STACK_DEPLOYS, replace(undone, is_undone=True))

@@ -1,4 +1,7 @@
-"""The HTTP requests with which the leader tests a stack. They take the load balancer's path to a task."""
+"""The HTTP requests with which the leader tests a stack.
+
+They go to the same task address that the load balancer uses.
+"""
 
 from __future__ import annotations
 
@@ -35,13 +38,13 @@ async def send_to_task(request: SmokeTest, timeout_s: float) -> int:
             with closing(writer):
                 writer.write("\r\n".join(lines).encode("latin-1", "replace"))
                 status = _STATUS_LINE.match(await reader.readline())
-    except (OSError, ValueError) as error:  # a timeout too, and a line over the limit
+    except (OSError, ValueError) as error:  # includes a timeout, and a line that is too long
         return NO_RESPONSE if is_connected or isinstance(error, ConnectionError) else 0
     return int(status[1]) if status else NO_RESPONSE
 
 
 async def find_statuses(probe: Probe, send: SendRequest) -> dict[str, int]:
-    """Send a probe's requests at once, and return each entry point's status: a good one, if any task has that."""
+    """Send a probe's requests concurrently, and return the best HTTP status among each entry point's tasks."""
     async with asyncio.TaskGroup() as group:
         sent = {
             name: [group.create_task(send(request, probe.timeout_s)) for request in requests]

@@ -17,7 +17,10 @@ INTERNAL_ERROR: Final = "an internal error stopped it: find `deploy_failed` in t
 
 
 def after_exception(deploy: StackDeploy, now_s: float) -> StackDeploy:
-    """Return a deploy whose step has raised. It is undone, since only it has the specs of the services it removed."""
+    """Return the deploy's new state after a step has raised an exception.
+
+    A deploy that was applying changes is undone, since only its row has the specs of the services that it removed.
+    """
     if deploy.run is not None and deploy.run.phase is DeployPhase.APPLYING:
         return undoing(deploy, INTERNAL_ERROR, now_s)
     return finished(deploy, DeployResult.FAILED, INTERNAL_ERROR, now_s)
@@ -32,7 +35,7 @@ def after_refusal(state: DeployState, write: Write, error: SwarmError) -> Step:
     if event.kind is DeployEventKind.PRUNED:  # another service may still use it
         warnings = [] if error.code is Code.NOT_FOUND else [DeployEvent(DeployEventKind.WARNING, "", note=detail)]
         return with_events(deploy, now_s, event, *warnings)
-    if state.run.phase is DeployPhase.RESTORING:  # it is tried once more, after the other services
+    if state.run.phase is DeployPhase.RESTORING:  # the write is retried once, after the other services
         if any(earlier.kind is refused.kind and earlier.name == event.name for earlier in state.run.events):
             return restoring.failed(state, f"{event.name} could not be restored: {cause}", has_swapped=True)
         return with_events(deploy, now_s, refused)
@@ -43,6 +46,6 @@ def after_refusal(state: DeployState, write: Write, error: SwarmError) -> Step:
         return with_events(deploy, now_s, refused, DeployEvent(DeployEventKind.STAYED, event.name, note=note))
     if error.reason == Reason.QUOTA_EXCEEDED and state.pending and (pruned := remaining_removals(state)):
         return removal(state, pruned[0], successor=event.name)
-    if not state.pending:  # a removal, after all new versions have proved good
+    if not state.pending:  # the refused write was a removal, after all new versions proved good
         return state.ended(DeployResult.FAILED, f"{event.name} could not be removed: {cause}", refused)
     return undoing(with_events(deploy, now_s, refused), f"{event.name}: {cause}", now_s)

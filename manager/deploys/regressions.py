@@ -57,7 +57,8 @@ FAILING_S: Final = 30.0
 ALLOWED: Final = Baseline(allows_regressions=True)
 
 _RECORD_TIMEOUT_S: Final = 2.0
-"""The first change waits for the record, so an entry point that hangs may cost only this much. It is not tested."""
+"""The timeout for probing entry points before a deploy. It is short because the first change waits for it. An entry
+point that times out is not tested afterwards."""
 _TEST_TIMEOUT_S: Final = 15.0
 _PROPAGATION_S: Final = 1.0
 """How long the nodes get to stop sending connections to the replaced tasks, and to the services to be pruned."""
@@ -67,7 +68,7 @@ _CHANGES: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED, DeployEvent
 
 
 def record(state: DeployState) -> Step | None:
-    """Return the step that records what works, if the deploy has yet to make its first change."""
+    """Return the step that records which entry points work, if the deploy has yet to make its first change."""
     run, view = state.run, state.view
     if state.latest or run.regression_test is not RegressionTest.NOT_STARTED or run.allows_regressions:
         return None
@@ -87,7 +88,10 @@ def record(state: DeployState) -> Step | None:
 
 
 def _statuses_before_failure(state: DeployState) -> dict[str, int]:
-    """Return what worked before the previous deploy, if that failed. Repeating it must not turn it into a success."""
+    """Return the HTTP statuses from before the previous deploy, if that deploy failed and this one repeats it.
+
+    Otherwise the repeated deploy would be compared with the broken state, and would succeed.
+    """
     earlier = (other for other in stack_deploys(state.view, state.deploy.stack) if other.number < state.deploy.number)
     if (previous := next(earlier, None)) is None or previous.run is None or previous.result is not DeployResult.FAILED:
         return {}
@@ -96,7 +100,11 @@ def _statuses_before_failure(state: DeployState) -> dict[str, int]:
 
 
 def _with_record(listening: Collection[str], state: DeployState, statuses: Mapping[str, int]) -> StackDeploy:
-    """Return the deploy with what works. It answers for the unfinished deploys that it follows, as its undo does."""
+    """Return the deploy with a record of the entry points that work now.
+
+    The record includes those that worked before any unfinished earlier deploys, since this deploy takes over their
+    changes.
+    """
     runs = (other.run for other in unfinished_predecessors(state.view, state.deploy) if other.run is not None)
     working = {entry.name: entry.http_status for run in runs for entry in run.working}
     working |= dict.fromkeys(listening, 0) | {
@@ -107,13 +115,13 @@ def _with_record(listening: Collection[str], state: DeployState, statuses: Mappi
 
 
 def is_waived(state: DeployState, service: Service) -> bool:
-    """Return whether `--allow-regressions` is news to an unchanged service, whose version may be waiting for it."""
+    """Return whether to apply `--allow-regressions` to an unchanged service whose version is still being judged."""
     is_judged = not (service.was_proven or service.allows_regressions or service.spec.mode.kind.is_job)
     return state.run.allows_regressions and is_judged
 
 
 def baseline_for(state: DeployState, step: DeployStep) -> Baseline | None:
-    """Return what a deploy has a service judged against; None to leave that to the service's own tasks."""
+    """Return the baseline to judge a service's new version against; None to derive it from the service's own tasks."""
     spec = step.spec
     if spec is None or spec.mode.kind.is_job:
         return None
@@ -126,7 +134,8 @@ def baseline_for(state: DeployState, step: DeployStep) -> Baseline | None:
     replaced = [state.staged[event.name] for event in state.run.events if event.successor == spec.name]
     if not taken and not replaced:
         return None
-    # With another command it may be a migration that uses the old service's data, and is meant to finish.
+    # Inherit a replaced service's baseline only if the command is the same. With another command, the new service may
+    # be a migration that uses the old service's data and is meant to exit.
     renamed = (row.baseline for row in replaced if row.baseline and row.before and has_same_command(row.before, spec))
     baseline = next(renamed, Baseline())
     ports = sorted({*baseline.ports, *(request.port for request, _ in taken)})
@@ -168,7 +177,7 @@ def next_step(state: DeployState) -> Step | None:
 
 
 def _is_leaving_traffic(state: DeployState) -> bool:
-    """Return whether a task that the stack is to do without may still get connections."""
+    """Return whether a replaced task, or a service that will be pruned, may still be getting connections."""
     tasks = (task for event in state.latest.values() for task in state.view.find(TASKS, "service_id", event.service_id))
     return bool(state.run.pruned) or any(task.occupies_node and not task.is_wanted for task in tasks)
 
@@ -198,7 +207,8 @@ def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDep
     change = f"responds with {statuses[name]} instead of {before}" if statuses[name] > 0 else "no longer responds"
     if pruned := state.run.pruned:
         change += f" without {pruned[0] if len(pruned) == 1 else 'the pruned services'}"
-    # A single change is the cause. Among several, a new image that may have migrated data is not presumed to be.
+    # If only one service was updated, blame it. If there are several, blame none, so that a new image that may have
+    # migrated data is not presumed to be the cause.
     changed = [event for event in state.latest.values() if event.kind in _CHANGES]
     failed = (changed[0].name,) if len(changed) == 1 and changed[0].kind is not DeployEventKind.CREATED else ()
     return undoing(state.deploy, f"{name} {change}; {REGRESSION_HINT}", state.now_s, failed)
@@ -207,17 +217,21 @@ def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDep
 def _passed(state: DeployState, *remarks: DeployEvent) -> StackDeploy:
     """Return the deploy after its test, with a warning for each service that no longer listens on any port."""
     note = "it listens on no TCP port, unlike the previous version; unless that is intended, see its logs"
-    is_late = bool(state.run.waits_for) and state.run.regression_test is RegressionTest.RUNNING  # a slow start is over
+    # Skip the warning if the test had to wait for a response: any slow start is over by now.
+    is_late = bool(state.run.waits_for) and state.run.regression_test is RegressionTest.RUNNING
     updated = (state.service(event.name) for event in state.latest.values() if event.kind is DeployEventKind.UPDATED)
     silent = [service for service in filter(None, updated) if not is_late and _has_stopped_listening(state, service)]
     warnings = (DeployEvent(DeployEventKind.WARNING, service.name, note=note) for service in silent)
-    # These events are no changes, so the wait for an unchanged service does not start again.
+    # Do not use `with_events`: these events change no service, so they must not restart the deploy's wait timer.
     events = (*state.run.events, *remarks, *warnings)
     return with_run(state.deploy, events=events, regression_test=RegressionTest.PASSED, failing_since=0.0)
 
 
 def _has_stopped_listening(state: DeployState, service: Service) -> bool:
-    """A service with ports gets a warning for each that is closed instead."""
+    """Return whether a service without ports listened before its update, and no longer does.
+
+    A service with ports is left out, because it gets a separate warning for each closed port.
+    """
     if service.baseline is None or not service.baseline.has_listened:
         return False
     ready = [task for task in state.view.find(TASKS, "service_id", service.id) if task.is_endpoint]
@@ -232,7 +246,10 @@ def _is_tested(state: DeployState, service: Service) -> bool:
 
 
 def _is_starting(state: DeployState, service: Service) -> bool:
-    """Return whether a service's slow start, or the loss of its node, may explain a failure. That has a deadline."""
+    """Return whether a service's slow start or lost node may explain a failed probe.
+
+    This holds only until a deadline.
+    """
     if service.name in state.run.pruned or state.now_s >= state.run.testing_since + DEFAULT_DEADLINE_S:
         return False
     view = state.view
@@ -244,7 +261,10 @@ def _is_starting(state: DeployState, service: Service) -> bool:
 
 
 def _may_be_new_server(state: DeployState, service: Service) -> bool:
-    """Nothing tells a new server without ports from a worker, except that it is depended on, or may be a rename."""
+    """Return whether a newly created service may be a server, although it has no ports.
+
+    The only signs are that another service depends on it, or that it may be a pruned service under a new name.
+    """
     event = state.latest.get(service.name)
     if event is None or event.kind is not DeployEventKind.CREATED:
         return False
@@ -269,7 +289,7 @@ def _addressed(view: StoreView, service: Service, request: SmokeTest) -> list[Sm
     target, requests = TargetPort(request.port), []
     for task, aliases in serving_tasks(view, service):
         own, node = aliases.get(target, target), view.get(NODES, task.node_id)
-        # A port that is bound to an address of its own may be on its node's loopback.
+        # Skip ports that are bound to a specific address, since that may be the node's loopback address.
         ports = (port for port in task.host_ports if port.target_port == own and port.address in ("", WILDCARD_ADDRESS))
         if task.ready and own not in task.closed_ports and node is not None and (port := next(ports, None)):
             requests.append(replace(request, reference_address=node.data_addr, reference_port=port.port))

@@ -70,7 +70,7 @@ def unfinished_predecessors(view: StoreView, deploy: StackDeploy) -> Iterator[St
 
 
 def superseded_spec(view: StoreView, deploy: StackDeploy, service: Service) -> ServiceSpec | None:
-    """Return what a service had before the unfinished deploys that `deploy` follows; None if they did not change it.
+    """Return a service's spec from before the unfinished deploys that precede `deploy`; None if they did not change it.
 
     A deploy takes over their changes, so that its undo returns every service to the same release.
     """
@@ -97,7 +97,7 @@ def with_result(view: StoreView, deploy: StackDeploy, now_s: float) -> StackDepl
     verdicts = []
     for entry, service in found:
         verdict = judge_service(view, deploy, entry, service, now_s)
-        # The state of a service that the client has yet to change is not this deploy's doing.
+        # Ignore the result of a service that the client has not changed yet, since this deploy did not cause it.
         if deploy.is_submitted or entry.is_changed or verdict.result is DeployResult.IN_PROGRESS:
             verdicts.append(verdict)
     verdict = min(verdicts, key=lambda one: _PRECEDENCE.index(one.result), default=_SUCCEEDED)
@@ -135,7 +135,7 @@ def judge_service(
     versions = [one for one in kept if one.number >= entry.spec_version]
     if not versions or versions[0].number != entry.spec_version:
         return _replaced(view, deploy, service, current)
-    # Restarts and rotations of secrets create versions that carry the deploy's update forward.
+    # Restarts and secret rotations create new versions of the same template. They still count as this deploy's update.
     template = lasting_template(versions[0].spec)
     own = list(takewhile(lambda one: lasting_template(one.spec) == template, versions))
     if undone := next((one for one in own if one.outcome is VersionOutcome.ROLLED_BACK), None):
@@ -145,7 +145,8 @@ def judge_service(
         return _judge_current(view, deploy, service, current, now_s)
     if last.outcome in (VersionOutcome.FAILED, VersionOutcome.PAUSED):
         return ServiceResult(DeployResult.FAILED, f"{service.name}: {_cause(last)}")
-    is_first = service.created_at >= deploy.created_at and last.number == 1  # its outcome proves nothing
+    # A first version counts as completed even if it never worked, so its outcome proves nothing.
+    is_first = service.created_at >= deploy.created_at and last.number == 1
     is_good = not is_first if last.verdict is None else last.verdict.state is VerdictState.GOOD
     if last.outcome is VersionOutcome.COMPLETED and is_good:
         return _SUCCEEDED
@@ -153,7 +154,10 @@ def judge_service(
 
 
 def _cause(entry: HistoryEntry) -> str:
-    """Return why a version has failed. The deploy's result says what has followed, and its client what to do next."""
+    """Return only why a version has failed.
+
+    The deploy's result reports any rollback, and the client adds the advice.
+    """
     return (entry.verdict.cause if entry.verdict else "") or entry.message
 
 

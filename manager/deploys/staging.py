@@ -73,7 +73,7 @@ def commit_deploy(
     skips_backup: bool = False,
     allows_regressions: bool = False,
 ) -> StackDeploy:
-    """Hand a deploy to the leader, and take over from those that it overlaps.
+    """Hand a deploy to the leader to carry out, and supersede the earlier deploys that it overlaps.
 
     Raises:
         SwarmError: OUT_OF_SEQUENCE if a later deploy has begun; PERMISSION_DENIED if another caller began this one.
@@ -99,9 +99,9 @@ def commit_deploy(
 
 
 def _returning_services(tx: Transaction, deploy: StackDeploy, *, prune: bool) -> Iterator[str]:
-    """Yield the removed services that another deploy's undo may bring back, unseen by this deploy's checks.
+    """Yield the removed services that another deploy's undo may recreate after this deploy's checks have run.
 
-    This deploy must remove them again if it has their successors, which would otherwise be second writers.
+    If this deploy includes their successors, it must remove them again. Otherwise both would write to the same data.
     """
     names = {entry.name for entry in deploy.services}
     for other in stack_deploys(tx, deploy.stack):

@@ -26,17 +26,17 @@ from swarmpy.model.verdict import Baseline
 from swarmpy.stack.plan import DeployAction, DeployStep, plan_service
 
 MAX_WAIT_S: Final = 86_400.0
-"""How long a deploy waits for anything but the user."""
+"""How long a deploy waits before it fails. A wait for a user's decision has no limit."""
 
 
 @dataclass(frozen=True)
 class Write:
-    """A change of the stack, which the leader makes with the author's rights. The kind of `event` says which.
+    """A change to the stack, which the leader makes with the deploying user's rights. `event.kind` says which change.
 
     Attributes:
         spec: the spec to store, except for a removal.
         route_holders: the services that give up their routes in the same transaction.
-        baseline: as in `WriteOptions`.
+        baseline: what to judge the new version against; see `WriteOptions`.
     """
 
     event: DeployEvent
@@ -58,10 +58,9 @@ class Probe:
 
 
 Step = Write | Probe | StackDeploy | Callable[[Transaction], StackDeploy]
-"""A write, a probe, or else the deploy's row as it should be. That is the stored row while there is nothing to do.
+"""A deploy's next step: a write, a probe, or the deploy's new row. With nothing to do, it is the unchanged row.
 
-A callable step makes the leader's own writes to other rows, and returns the deploy's row.
-"""
+A callable step makes the leader's own writes to other rows, and returns the deploy's row."""
 
 
 class DeployState:
@@ -79,7 +78,7 @@ class DeployState:
 
     @cached_property
     def pending(self) -> list[str]:
-        """The names of the services whose turn has not come, in order."""
+        """The names of the services that the deploy has not applied yet, in order."""
         latest = self.latest
         return [name for name in self._entries if name not in latest or latest[name].kind is DeployEventKind.RELEASED]
 
@@ -135,9 +134,10 @@ class DeployState:
         return any(task.occupies_node and spec_version in (None, task.spec_version) for task in tasks)
 
     def waiting_for_migration(self, service: Service, *, with_own_hook: bool) -> StackDeploy | None:
-        """Return the deploy as it waits, if a change of a service would cut a job or a before-update command short.
+        """Return the deploy in a waiting state if changing a service would interrupt a job or a before-update command.
 
-        Those of its dependents count while it works. If it does not, they may be waiting for this very change.
+        The jobs and commands of its dependents count only while the service is up. If it is down, they may be waiting
+        for this very change.
         """
         is_up = any(task.is_endpoint for task in self.view.find(TASKS, "service_id", service.id))
         migrating = [other for other in self._migrating if is_up and service in self.dependencies(other.name)]
@@ -165,7 +165,7 @@ class DeployState:
         return self.now_s >= self.deploy.updated_at + duration_s
 
     def waiting(self, waits_for: str, awaited: tuple[str, ...] = (), *, blocks_detach: bool = False) -> StackDeploy:
-        """Return the deploy as it waits, or as it gives up."""
+        """Return the deploy in a waiting state, or as failed if it has waited for more than `MAX_WAIT_S`."""
         if not awaited and not self.run.awaited and self.has_waited(MAX_WAIT_S):
             return self.ended(DeployResult.FAILED, f"it was given up after a day: it still {waits_for}")
         since = self.now_s if self.run.awaited and not awaited else self.deploy.updated_at
@@ -173,7 +173,10 @@ class DeployState:
         return replace(deploy, updated_at=since)
 
     def ended(self, result: DeployResult, message: str, *events: DeployEvent) -> StackDeploy:
-        """Return the deploy with its final result. The message gains the services that a failure leaves changed."""
+        """Return the deploy with its final result.
+
+        After a failure, the message also lists the services left changed.
+        """
         changes = (name for name in self.pending if self.plan(name).action is not DeployAction.KEEP)
         skipped = [DeployEvent(DeployEventKind.SKIPPED, name) for name in changes if name not in self.latest]
         deploy = with_events(self.deploy, self.now_s, *events, *skipped)
@@ -195,6 +198,6 @@ def with_events(deploy: StackDeploy, now_s: float, *events: DeployEvent) -> Stac
 
 
 def undoing(deploy: StackDeploy, message: str, now_s: float, failed: tuple[str, ...] = ()) -> StackDeploy:
-    """Return a deploy that makes no more of its changes, and takes back those that it has made."""
+    """Return the deploy in its undo phase, in which it stops applying changes and reverts those that it has made."""
     deploy = with_run(with_events(deploy, now_s), phase=DeployPhase.UNDOING, failed=failed)
     return replace(deploy, message=message[:MAX_MESSAGE_LENGTH])

@@ -40,7 +40,8 @@ from swarmpy.stack.plan import STOP_MARGIN_S, takes_data
 
 _RETURNED: Final = (DeployEventKind.ROLLED_BACK, DeployEventKind.RECREATED)
 _UNMOVED: Final = (DeployEventKind.KEPT, DeployEventKind.RETRIED, DeployEventKind.RELEASED)
-"""After these, a service still has the tasks that ran beside any removed one."""
+"""Events that replace no tasks. Such a service already ran beside any removed service, so it does not prevent that
+service from being recreated."""
 _SETTLED: Final = (*_RETURNED, DeployEventKind.DISCARDED, DeployEventKind.STAYED, DeployEventKind.REAPPLIED)
 
 
@@ -71,7 +72,7 @@ def _await_restored_versions(state: DeployState) -> Step:
             return Write(reapplied, replace(state.desired_spec(event.name), mode=service.spec.mode))
         failing += [event.name] if result is DeployResult.FAILED else []
     if not failing and any(event.kind is DeployEventKind.RECREATED for event in returned):
-        # The service has a new virtual IP, and a proxy may have cached the old one.
+        # Test the entry points: a recreated service has a new virtual IP, and a proxy may have cached the old address.
         return probe_working(state, lambda later, statuses: _ended(later, returned, failing_entry_points(statuses)))
     return _ended(state, returned, failing)
 
@@ -112,7 +113,8 @@ def _undo(state: DeployState, event: DeployEvent) -> Step | None:
     has_released = any(one.kind is DeployEventKind.RELEASED and one.name == event.name for one in state.run.events)
     rolled_back = DeployEvent(DeployEventKind.ROLLED_BACK, event.name, service.id)
     if event.kind is not DeployEventKind.RELEASED and state.judge(event.name).result is DeployResult.ROLLED_BACK:
-        # Its own rollback knows neither of the ports that it gave up, nor of a deploy that this one has superseded.
+        # The service has rolled itself back. That may not be enough: its rollback neither restores the ports that it
+        # gave up to another service, nor reverts a deploy that this one has superseded.
         is_halfway = before is not None and lasting_template(before) != lasting_template(service.spec)
         if has_released or (is_halfway and not reason_to_stay(state, service)):
             return Write(rolled_back, before)
@@ -159,7 +161,7 @@ def _recreate(state: DeployState, event: DeployEvent) -> Step:
             running.append(successor.name)
             grace_s = max(grace_s, _grace_s(state.desired(successor.name).spec))
     if not running:
-        # Its before-update command is an old migration. The next deploy restores the setting.
+        # Drop the before-update command, which would rerun an old migration. The next deploy restores the setting.
         spec = replace(before, release=replace(before.release, before_update=None))
         return Write(DeployEvent(DeployEventKind.RECREATED, event.name), spec)
     if state.has_waited(grace_s + STOP_MARGIN_S):
@@ -193,7 +195,7 @@ def _stays(state: DeployState, event: DeployEvent, reason: str, how: str = "as d
 def _replaced_spec(state: DeployState, service: Service) -> ServiceSpec | None:
     """Return the spec that a service had before the deploy or, for a new one, that of the service which it replaced."""
     if service.spec_version == 1 and (predecessors := _predecessors(state, service.name)):
-        # The one with the data decides whether the new image may have migrated it.
+        # Prefer the predecessor whose data it took, since that spec shows whether the new image may have migrated it.
         return max(predecessors.values(), key=lambda before: takes_data(service.spec, before))
     return state.staged[service.name].before or superseded_spec(state.view, state.deploy, service)
 
@@ -209,7 +211,7 @@ def _may_go_forward(state: DeployState, service: Service) -> bool:
 
 
 def _has_spec(service: Service, spec: ServiceSpec) -> bool:
-    """Return whether a service has returned to a spec. A rollback keeps the failed update's safeguards."""
+    """Return whether a service is back at a spec. `release` is ignored, since a rollback keeps those settings."""
     return spec_digest(service.spec) == spec_digest(replace(spec, release=service.spec.release))
 
 
@@ -221,7 +223,7 @@ def _has_started(state: DeployState, service: Service) -> bool:
 
 
 def _may_have_run(task: Task) -> bool:
-    """Return whether a task has started, or may have without its node's report having arrived."""
+    """Return whether a task has started, or may have started although its node has not reported that yet."""
     is_held = task.desired_state is TaskState.READY and task.state < TaskState.STARTING
     is_failing_to_prepare = task.state is TaskState.PREPARING and bool(task.not_ready_reason)
     return bool(task.node_id) and not (is_held or is_failing_to_prepare or task.state is TaskState.REJECTED)

@@ -108,7 +108,7 @@ class AssignmentTracker:
         self._dirty[task_id] = None
 
     def defer_stops(self) -> None:
-        """Send the tasks that `may_keep_serving` as desired until `resume_stops`, even if they are to stop."""
+        """Until `resume_stops`, tell the node to keep running each replaced task that passes `may_keep_serving`."""
         self._deferred_stops = set()
 
     def resume_stops(self) -> None:
@@ -241,11 +241,13 @@ class AssignmentTracker:
             for name, copy in required_copies(view, task, version).items():
                 fill(assigned.required_copies[name], copy)
         assigned.reports_image_volumes = version is not None and gets_image_volumes(view, version)
-        if task.hostname and version is not None and not is_hook_job(version.name):  # a hook runs beside its replica
+        # A hook's task runs at the same time as its replica, so it must not get the replica's hostname.
+        if task.hostname and version is not None and not is_hook_job(version.name):
             assigned.hostname = task.hostname
         if version is not None and version.task.runtime is Runtime.CONTAINER:
             assigned.keeps_files = (cluster := find_cluster(view)) is not None and cluster.spec.has_safe_defaults
-            assigned.first_start_s = _first_start_s(view, task)  # its image's volumes may not be mounts yet
+            # Set this even for a task without mounts, since the volumes that its image declares may not be known yet.
+            assigned.first_start_s = _first_start_s(view, task)
         service = view.get(SERVICES, task.service_id)
         if service is not None and (restart := local_restart_policy(service, task)) is not None:
             assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, to_proto(restart)))
@@ -273,7 +275,7 @@ class AssignmentTracker:
 
 
 def tasks_with_new_restart_policy(view: StoreView, commit: Commit) -> Iterator[Task]:
-    """Yield the tasks whose policy a commit has changed. It applies at once, even to those of an earlier version."""
+    """Yield the tasks whose restart policy a commit has changed. A new policy applies to older versions' tasks too."""
     for change in commit.changes_to(SERVICES):
         policies = {(row.spec.restart, may_run_once(row)) for row in (change.before, change.after) if row is not None}
         if len(policies) > 1:
@@ -306,7 +308,7 @@ def _for_worker(view: StoreView, version: ServiceVersion) -> ServiceVersion:
 
 
 def _first_start_s(view: StoreView, task: Task) -> float:
-    """Return how long a task's first start on new data may take; 0 if it is to be a start like any other."""
+    """Return the time limit for a task's first start on empty volumes; 0 if that start gets no special treatment."""
     service = view.get(SERVICES, task.service_id)
     if service is None or not service.has_safe_defaults or service.spec.mode.kind.is_job:
         return 0.0

@@ -134,7 +134,7 @@ class Dispatcher:
         return self._period_for_all_nodes(self.spec.heartbeat_period_s)
 
     def _period_for_all_nodes(self, at_least_s: float) -> float:
-        """Return the heartbeat period that the nodes need together, including those that are about to return."""
+        """Return the heartbeat period for the current number of nodes, including nodes expected to reconnect."""
         nodes = max(len(self._heartbeats), len(self._sessions) + self.reconnects.missing_count)
         return heartbeat_period(nodes, at_least_s)
 
@@ -201,8 +201,8 @@ class Dispatcher:
     def record_backup_heartbeat(self, node_id: str, boot_id: str) -> None:
         """Record a heartbeat that did not come over a session.
 
-        One without a boot id stands for a session whose worker is busy. One with a boot id only keeps the node up, if
-        it comes from the machine that runs the node's tasks.
+        A heartbeat without a boot id counts for the node's session, whose worker is too busy to send it there. A
+        heartbeat with a boot id only keeps the node from being marked down, and only if the id matches the stored one.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, the heartbeat does not count.
@@ -543,8 +543,8 @@ class Dispatcher:
     async def _has_quorum(self) -> bool:
         """Return whether this manager still leads.
 
-        A leader that is cut off hears no nodes. If it proposed to mark them down and was elected again after the cut,
-        that entry would be committed.
+        A leader that is cut off gets no heartbeats. If it proposed to mark the nodes down, and was elected again after
+        the partition, that log entry would be committed.
         """
         try:
             await self._read_barrier()
@@ -562,7 +562,10 @@ class Dispatcher:
             log.warning("nodes_down", nodes=list(causes))
 
     async def _record_silences(self) -> None:
-        """Store the silences once per period. A failed write only makes the next leader wait longer."""
+        """Once per period, store how long each node has been silent.
+
+        A failed write only makes the next leader wait longer.
+        """
         while True:
             await self._clock.sleep(self.heartbeat_period_s)
             try:

@@ -63,7 +63,8 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
         scales_to_zero=service.scales_to_zero,
         volumes=_volume_patterns(service),
         first_hostname=first_hostname(service),
-        is_updating=is_rolling_out(service),  # in either order, because start-first can fall back to stop-first
+        # Set for start-first updates too, because they can fall back to stop-first.
+        is_updating=is_rolling_out(service),
     )
 
 

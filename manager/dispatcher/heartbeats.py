@@ -28,7 +28,8 @@ from swarmpy.model.node import AbsenceCause
 OVERDUE_AFTER_PERIODS: Final = 1.25
 MAX_MISSED_AFTER_FAILOVER: Final = 6
 MIN_MISSED_AFTER_FAILOVER: Final = 2
-"""Applies however long earlier leaders have waited. A node without a session sends every manager one per period."""
+"""The fewest periods that a new leader waits for a node, however long earlier leaders have waited. Two are enough
+because a node without a session sends every manager a heartbeat in each period."""
 MAX_TIMEOUT_FACTOR: Final = 8
 TIMEOUT_FACTOR_RESET_S: Final = 600.0
 """A node's timeout extension is reset after this long without a timeout."""
@@ -50,7 +51,10 @@ def heartbeat_period(nodes: int, configured_s: float) -> float:
 
 
 class _Expectation(NamedTuple):
-    """A node's next heartbeat. From `due_s` on, its silence is a sign of a partition; a planned silence never is."""
+    """The times that apply to a node's next heartbeat.
+
+    Silence after `due_s` counts as a sign of a partition. For a planned restart, `due_s` is infinite.
+    """
 
     heard_s: float
     period_s: float
@@ -72,8 +76,8 @@ class HeartbeatTracker:
     therefore doubles each time, up to eight times the normal one.
 
     Attributes:
-        partitioned: the nodes that fell silent together with most workers and have not returned. Those that are down
-            stay in the set until the last of them is.
+        partitioned: the nodes that fell silent together with most workers and have not returned. Nodes that are marked
+            down stay in the set until all of its nodes are down.
     """
 
     def __init__(self, partitioned: Iterable[str] = ()) -> None:
@@ -135,7 +139,7 @@ class HeartbeatTracker:
         return node_id in self._expected and self._expected[node_id].is_restarting
 
     def silences(self, now_s: float) -> dict[str, float]:
-        """Return the length of each silence that a new leader should take into account."""
+        """Return how many seconds each overdue node has been silent, so that a new leader can continue the count."""
         return {
             node_id: now_s - expected.heard_s
             for node_id, expected in self._expected.items()
@@ -143,10 +147,10 @@ class HeartbeatTracker:
         }
 
     def check(self, now_s: float, managers: Container[str] = ()) -> dict[str, AbsenceCause]:
-        """Update `partitioned`, and return the nodes whose time is up. Call it several times per period.
+        """Update `partitioned`, and return the nodes that are past their deadline. Call it several times per period.
 
-        Heartbeats are out of step by up to a period. While most workers have only just missed one, nothing is decided:
-        either they are late, or the next calls find a partition.
+        The nodes' heartbeats are out of step by up to a period. While most workers have only just missed a heartbeat,
+        no node is returned: either the heartbeats are late, or the next calls will find a partition.
         """
         self._just_down = {node_id: until_s for node_id, until_s in self._just_down.items() if now_s <= until_s}
         if self.partitioned.isdisjoint(self._expected):
@@ -180,7 +184,10 @@ class HeartbeatTracker:
         return expired
 
     def _are_most_workers(self, silent: Set[str], managers: Container[str]) -> bool:
-        """Return whether enough workers are silent. Those that are restarting or were down before are not counted."""
+        """Return whether most workers are silent.
+
+        Workers that are restarting, or were already down, are not counted.
+        """
         count = sum(node_id not in managers for node_id in silent)
         return count >= MIN_PARTITIONED_WORKERS and count > sum(
             node_id not in silent and node_id not in managers and not expected.is_restarting

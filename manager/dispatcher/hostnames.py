@@ -18,7 +18,7 @@ MAX_FORMER_HOSTNAMES: Final = 8
 def record_hostname(tx: Transaction, node: Node, hostname: str) -> tuple[str, ...]:
     """Return the former hostnames of a node that reports `hostname`, and take that name from other nodes' lists.
 
-    A name that another node has now is that node's alone, so a replacement server inherits its predecessor's tasks.
+    A hostname belongs only to the node that has it now, so a replacement server inherits its predecessor's tasks.
     """
     before = node.description.hostname
     if cluster_level(tx) < features.FORMER_HOSTNAMES or (hostname == before and node.boot_id):

@@ -101,8 +101,8 @@ class ClientLogSubscription:
     def stop_following(self) -> None:
         """Ask every node once more, for the lines up to the present end of each log.
 
-        A node's `done` would not do instead: it may precede a task that was added, and never comes for a task that was
-        removed before it could start.
+        Waiting for each node's `done` message is not enough. That message may predate a task that was added later, and
+        it never comes for a task that was removed before it could start.
         """
         self._follow = False
         self.cancel()

@@ -22,12 +22,16 @@ from swarmpy.security.identity import Identity
 
 INTERVAL_S: Final = 2.0
 DURATION_S: Final = 900.0
-"""Notices end, so that a copy of the manager's machine does not lie in wait for the original's next outage."""
+"""How long notices are sent. Without a limit, a clone of the manager's machine could take over the nodes whenever the
+original manager is next unreachable."""
 _log: Final = structlog.get_logger()
 
 
 class MoveAnnouncer:
-    """A control loop for one term. A manager that has never moved, such as a restored one, sends nothing."""
+    """Tells disconnected nodes the leader's new address. A manager that has never moved sends nothing.
+
+    A restored manager does not count as moved. An instance runs for one leader term.
+    """
 
     def __init__(
         self, store: Store, clock: Clock, identity: Identity, connected_nodes: Callable[[], Collection[str]]

@@ -1,4 +1,4 @@
-"""The stored side of failure detection: the write that marks a node down, and the record of silent nodes."""
+"""The store writes of failure detection: marking a node down, and recording how long nodes have been silent."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def mark_silent(causes: Mapping[str, AbsenceCause], now: float, tx: Transaction,
     message = f"missed {MAX_MISSED_HEARTBEATS} consecutive heartbeats"
     if node.is_restarting and not node.is_unconfirmed:
         message = "swarmpyd was stopped and has not returned"
-    # The nodes of a restored swarm have not fallen silent together: these managers have never heard them.
+    # In a restored swarm, many silent nodes are no sign of a partition: these managers have never heard from them.
     mark_down(tx, node_id, message, AbsenceCause.SILENT if node.is_unconfirmed else causes[node_id], now)
 
 

@@ -20,7 +20,7 @@ _POLL_INTERVAL_S: Final = 0.1
 
 
 class ReconnectTracker:
-    """Tracks the nodes that have yet to reconnect: they were up when this manager became leader, or are cut off."""
+    """Tracks the nodes that are expected to reconnect, after a leader election or a network partition."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

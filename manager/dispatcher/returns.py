@@ -1,9 +1,9 @@
 """The return of nodes that went down together. Pure: the time is an argument.
 
-Nodes that have lost the managers still send traffic to each other's tasks, by the endpoints that they last received.
-When the link is back, they reconnect a few seconds apart. If the first one stopped its replaced tasks at once, the
-others would lose their backends before they hear of the replacements. Draining does not cover this: it leaves out nodes
-that are down, and its timeout is shorter than a reconnection.
+Nodes that have lost the managers still send traffic to each other's tasks, using the endpoints that they last received.
+When the link is back, they reconnect a few seconds apart. If the first node stopped its replaced tasks at once, the
+other nodes would lose their backends before they hear of the replacements. Connection draining does not cover this: it
+ignores nodes that are down, and its timeout is shorter than a reconnection.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class ReturnTracker:
         self._until_s = -math.inf
 
     def record_return(self, node: Node, nodes: Iterable[Node], now_s: float) -> None:
-        """Record a session of a node, given its row from before. It has no effect unless the node was down."""
+        """Record that a node has opened a session. `node` is its row from before that; only a down node matters."""
         if (absence := node_absence(node)) is None:
             return
         if node.id not in self._awaited:

@@ -157,7 +157,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             self._record_applied(session, hello)
             reports = _parse_reports(hello.reports)
             if row is not None and row.state is NodeState.DOWN:
-                # Whether its tasks stay or are replaced is decided as soon as the node is up, by their stored statuses.
+                # Store the reports first. As soon as the node is up, the stored statuses decide which tasks are
+                # replaced.
                 await self._dispatcher.statuses.write([(row.id, report) for report in reports])
                 reports = ()
             await self._store.update(_register_node(name.node_id, hello, description, source, self._clock.now()))
@@ -221,7 +222,10 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             session.end(invalid(f"invalid message from the worker: {error}"))
 
     async def _store_addresses(self, session: WorkerSession) -> None:
-        """Store the addresses from the hello once an upgrade is finalized, since that opens no new session."""
+        """Store the addresses that a node sent in its hello, once the feature level allows that.
+
+        Finalizing an upgrade opens no new session, so the node would not send them again.
+        """
         view = self._store.view()
         if cluster_level(view) >= features.PROXY_PROTOCOL and (node := view.get(NODES, session.node_id)) is not None:
             description = msgspec.structs.replace(node.description, addresses=session.unstored_addresses)

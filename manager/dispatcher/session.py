@@ -76,7 +76,8 @@ class WorkerSession:
         self.last_heartbeat_s = 0.0
         self.ended: SwarmError | None = None
         self.edge = EdgeSubscription()
-        self.unstored_addresses: tuple[str, ...] = ()  # the node's, while the feature level is too low for them
+        # The node's addresses, kept here while the feature level is too low to store them.
+        self.unstored_addresses: tuple[str, ...] = ()
         self._assignments = AssignmentTracker(node_id, templates or TaskTemplateCache())
         self._holds_tasks = False
         self._endpoints_sent = endpoints_revision
@@ -132,7 +133,10 @@ class WorkerSession:
         self._wake.set()
 
     def acknowledge_heartbeat(self, period_s: float) -> None:
-        """Acknowledge a heartbeat, given the period that a session would get now. The worker adopts a longer one."""
+        """Acknowledge a heartbeat.
+
+        If `period_s` is longer than the session's heartbeat period, the worker adopts it.
+        """
         self.heartbeat_period_s = max(period_s, self.heartbeat_period_s)
         self._heartbeat_ack = pb.Heartbeat(period_s=self.heartbeat_period_s)
         self._wake.set()

@@ -87,7 +87,10 @@ def start_hook(tx: Transaction, service: Service, job_id: str, now_s: float) -> 
 
 
 def awaits_repair(view: StoreView, service: Service) -> bool:
-    """Return whether a node's program keeps a running hook from starting, including the delay after a rejection."""
+    """Return whether a hook's task cannot start because a program on its node is missing or broken.
+
+    This stays true during the restart delay after the node has rejected the task.
+    """
     run = service.hook_run
     tasks = view.find(TASKS, "service_id", run.job_id) if run is not None and is_running(service) else ()
     latest = sorted(tasks, key=lambda task: task.created_at)[-2:]

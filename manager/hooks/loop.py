@@ -50,7 +50,7 @@ class HookRunner:
         self._read_last_lines = read_last_lines
         self._grace_ends_s = clock.monotonic() + TAKEOVER_GRACE_S
         self._leader_since = clock.now()
-        self._awaiting_repair: set[str] = set()  # the services whose hooks wait for a node's program
+        self._awaiting_repair: set[str] = set()  # the services whose hooks wait until a node's program is repaired
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""

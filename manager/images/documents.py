@@ -63,7 +63,7 @@ def parse_image(
 
 
 def parse_part(stack: str, name: str, layers: Sequence[ImageBlob]) -> SwarmImage:
-    """Return the row of a part of an image. Unlike an image's row, it repeats a layer that occurs twice.
+    """Return the row for a partial upload of an image's layers. Unlike an image's row, it keeps duplicate layers.
 
     Raises:
         SwarmError: INVALID_ARGUMENT or CORRUPT.

@@ -89,14 +89,14 @@ def known_layers(view: StoreView, image: SwarmImage) -> set[str]:
 
 
 def parts_of(view: StoreView, image: SwarmImage) -> list[SwarmImage]:
-    """Return the stored parts whose layers all belong to an image."""
+    """Return the stored partial uploads whose layers all belong to an image."""
     digests = {layer.digest for layer in image.layers}
     parts = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_part)
     return [part for part in parts if digests.issuperset(layer.digest for layer in part.layers)]
 
 
 def abandoned_parts(view: StoreView, image: SwarmImage) -> list[SwarmImage]:
-    """Return the parts that the upload of another version of an image has left. They count against the quota."""
+    """Return the partial uploads left over from other versions of an image. They count against the quota."""
     own = parts_of(view, image)
     parts = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_part)
     return [part for part in parts if part.name == image.name and part not in own]

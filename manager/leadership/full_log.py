@@ -1,7 +1,7 @@
 """Moves leadership away from a manager whose log is full.
 
-A control loop's rejected write does that too (`loop_failure.py`). In a quiet swarm only users write, and all their
-changes would be refused although the other managers have space.
+Leadership also moves when a control loop's write is rejected (`loop_failure.py`). But in a quiet swarm only users
+write, and all their changes would be refused although the other managers have space.
 """
 
 from __future__ import annotations
@@ -24,11 +24,13 @@ POLL_INTERVAL_S: Final = 1.0
 
 
 def successor_with_space(nodes: Iterable[Node], status: RaftStatus, reports: Mapping[str, StatsReport]) -> int:
-    """Return a follower with disk space, if such followers are a quorum; otherwise 0.
+    """Return the member id of a follower with free disk space, if such followers form a quorum; otherwise 0.
 
-    A full follower accepts no entries. A successor that needs one would commit nothing, and so not even serve reads.
-    A log that is full although its disk has space has reached its size limit, as those of the followers may have.
-    So the leader's own disk must be known to be full.
+    A follower with a full disk accepts no entries. A new leader that needed such a follower for its quorum could commit
+    nothing, and so could not even serve reads.
+
+    The leader's own disk must be known to be full. Otherwise its log has reached the size limit, and the followers'
+    logs may have reached it too.
     """
     managers = {node.manager.raft_id: node for node in nodes if node.manager}
     has_space = {
@@ -50,7 +52,9 @@ def _has_space(disk: DiskSample) -> bool:
 
 
 class FullLogMonitor:
-    """The leader's loop. One object serves all of a manager's terms, so that the pause outlasts a transfer.
+    """Transfers leadership when the leader's Raft log is full.
+
+    One instance serves all of a manager's terms, so that the pause between transfers survives the end of a term.
 
     Args:
         reports: returns the nodes' current stats reports, by node id.

@@ -43,7 +43,8 @@ _log: Final = structlog.get_logger()
 POLL_INTERVAL_S: Final = 0.25
 PROBE_TIMEOUT_S: Final = 1.0
 CONFIRMATIONS: Final = 2
-"""Consecutive polls with the same result. A manager that is starting becomes reachable for one peer after another."""
+"""How many consecutive polls must choose the same successor before a transfer. One poll is not enough, because a
+manager that is starting becomes reachable for its peers one at a time."""
 
 Probe: TypeAlias = Callable[[str], Coroutine[Any, Any, frozenset[int]]]
 """Returns the members that the manager at an address reaches, including itself; none if it does not respond."""
@@ -66,7 +67,7 @@ def managers_to_probe(nodes: Collection[Node], status: RaftStatus, is_silent: Ca
 
 
 def better_leader(status: RaftStatus, reached: Mapping[int, Collection[int]], candidates: Collection[int]) -> int:
-    """Return the candidate that reaches all voters that the leader does, and the most others; 0 if there is none."""
+    """Return the best-connected candidate that reaches every voter that the leader does, and more; 0 if none does."""
     members = frozenset(status.conf.voters)
     reports = {member_id: members.intersection(peers) for member_id, peers in reached.items() if peers}
     if status.member_id not in reports:
@@ -82,7 +83,9 @@ def better_leader(status: RaftStatus, reached: Mapping[int, Collection[int]], ca
 
 
 class LinkMonitor:
-    """The leader's loop. One object serves all of a manager's terms, so that the pause outlasts a transfer.
+    """Transfers leadership to a manager that can reach more of the other managers.
+
+    One instance serves all of a manager's terms, so that the pause between transfers survives the end of a term.
 
     Args:
         is_silent: returns whether the node with this id has no direct session or an overdue heartbeat.

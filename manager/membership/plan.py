@@ -18,7 +18,7 @@ from swarmpy.model.upgrade import Upgrade
 MAX_LEARNER_LAG: Final = 100
 """A learner at most this far behind is promoted; it catches up before the promotion is committed."""
 JOIN_WAIT_S: Final = 20.0
-"""How long a new manager that makes no progress keeps a demoted manager in the group."""
+"""How long a demoted manager stays in the Raft group while its replacement makes no progress in joining."""
 
 
 @dataclass(frozen=True)

@@ -41,7 +41,8 @@ class MeshAdmitter:
 
 def _plan(view: StoreView) -> Admissions:
     cluster = find_cluster(view)
-    if cluster is None or cluster.spec.mesh is None:  # nodes have a place only if a conversion was just canceled
+    # Without a mesh, nodes can have mesh settings only because a conversion was just canceled. Clear them.
+    if cluster is None or cluster.spec.mesh is None:
         return Admissions([replace(node, mesh=None) for node in view.all(NODES) if node.mesh][:BATCH_SIZE], "")
     return plan_admissions(cluster.spec.mesh, cluster.mesh_status, view.all(NODES), BATCH_SIZE)
 

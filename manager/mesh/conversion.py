@@ -44,7 +44,7 @@ def live_nodes(view: StoreView) -> list[Node]:
 
 
 def is_blocked(view: StoreView) -> bool:
-    """Return whether the conversion has to wait for another operation before it gives any node its turn."""
+    """Return whether the conversion must wait for another operation before it switches any node to the mesh."""
     return Operations(view).blocker(holds.of_conversion(view, get_cluster(view))) is not None
 
 
@@ -83,7 +83,7 @@ def bounded_problems(problems: Collection[str]) -> tuple[str, ...]:
 
 
 def next_change(view: StoreView, raft: RaftStatus, now_s: float) -> Node | Cluster | None:
-    """Return the row to store next while switching or after a cancel; None if there is only something to wait for."""
+    """Return the next row to store while nodes are switching or after a cancel; None if the conversion must wait."""
     cluster = get_cluster(view)
     status = cluster.mesh_status
     if status.phase is not MeshPhase.SWITCHING and not status.is_canceled:

@@ -40,7 +40,8 @@ def converting(view: StoreView, requested: MeshSpec, now_s: float, *, force: boo
     current, status = cluster.spec.mesh, cluster.mesh_status
     if current is None or status.is_canceled:
         Operations(view).admit(holds.of_conversion(view, cluster))
-        # A turn that has not wound down yet keeps its place ahead of the reboots that were queued meanwhile.
+        # If a node is still in the middle of its switch, keep the original start time. The conversion then stays ahead
+        # of the reboots that were queued after the cancel.
         has_turn = any(node.mesh and node.mesh.turn for node in view.all(NODES))
         status = replace(
             status, is_canceled=False, started_at=status.started_at if has_turn else start_time(view, now_s)

@@ -30,14 +30,15 @@ class Stage(enum.IntEnum):
     RECOVERING = 2  # it disrupts nothing more, and only waits for replicas to return or for an admin
     BEGUN = 3  # it has started, but can still give way
     QUEUED = 4  # it has disrupted nothing yet
-    IDLE = 5  # it is in no other operation's way, but waits for all of them
+    IDLE = 5  # it blocks no other operation, but waits for all of them
 
 
 @dataclass(frozen=True, slots=True)
 class Hold:
     """What an operation disrupts, now or later.
 
-    An upgrade or a conversion has two holds: one for the nodes whose turn it is, and a queued one for the other nodes.
+    An upgrade or a mesh conversion has two holds: one for the nodes that it is working on, and a queued hold for the
+    remaining nodes.
 
     Attributes:
         members: the ids of the services of which it stops or pauses a member.
@@ -62,10 +63,10 @@ class Hold:
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """One cell of `CONFLICTS`.
+    """The rule for when one kind of operation waits for another kind; an entry of `CONFLICTS`.
 
     Attributes:
-        overlaps: whether two holds are in each other's way.
+        overlaps: returns whether two holds conflict.
         up_to: the last stage at which the other hold counts.
         refuses: a new request is refused instead of being queued, whatever the ranks.
         only_older: the other hold does not count if its operation began after this one was requested.
@@ -126,7 +127,7 @@ CONFLICTS: Final[Mapping[tuple[OperationKind, OperationKind], Conflict]] = {
         (_TRANSFERS, _RESTARTS, Conflict(_same_node)),
         # A transfer is planned for the node that has the data now, so it cannot be queued behind another one.
         (_TRANSFERS, _TRANSFERS, Conflict(_same_volume, refuses=True)),
-        # Backups recur, so an operation that waited for each of them might never get its turn.
+        # Wait only for older backups. Backups recur, so an operation that waited for all of them might never start.
         (_RESTARTS, _BACKUP, Conflict(_same_node_or_members, only_older=True)),
         (_TRANSFERS, _BACKUP, Conflict(_same_volume_or_members, only_older=True)),
         # Backups continue while another operation only waits, which can take days.
@@ -139,14 +140,14 @@ CONFLICTS: Final[Mapping[tuple[OperationKind, OperationKind], Conflict]] = {
     for kind in kinds
     for other in others
 }
-"""When an operation of the first kind gives way to one of the second kind.
+"""For each pair of operation kinds, the rule for when the first waits for the second.
 
-A drain is not listed: it is the user's setting on a node, and takes effect at once. A trial restore holds up nothing.
-"""
+A drain is not listed: it is the user's setting on a node, and takes effect at once. No operation waits for a trial
+restore."""
 
 
 def rivals(kind: OperationKind, holds: Iterable[Hold]) -> list[Hold]:
-    """Return the holds that can matter to any operation of a kind, which spares a long queue a quadratic search."""
+    """Return the holds that could block an operation of this kind. Filtering once avoids a quadratic search later."""
     return [one for one in holds if (conflict := CONFLICTS.get((kind, one.kind))) and one.stage <= conflict.up_to]
 
 
@@ -159,7 +160,7 @@ def blocker(hold: Hold, holds: Iterable[Hold]) -> Hold | None:
 
 
 def refuser(hold: Hold, holds: Iterable[Hold]) -> Hold | None:
-    """Return the hold because of which a new request is refused; None if it is accepted, to proceed or to wait."""
+    """Return the hold that causes a new request to be refused; None if it is accepted, even if it must wait."""
     refusing = (other for other in holds if (conflict := _conflict(hold, other)) is not None and conflict.refuses)
     return min(refusing, key=lambda other: other.rank, default=None)
 

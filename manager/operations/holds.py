@@ -47,11 +47,11 @@ _TURN_STAGES: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Activity:
-    """One operation, with all that decides whether it may take its next disruptive step.
+    """An operation, with the facts that decide whether it may take its next disruptive step.
 
     Attributes:
         hold: the hold for that step.
-        later: the hold on the nodes whose turn is yet to come.
+        later: the hold on the nodes that the operation will handle later.
         stops: the tasks that the step stops or pauses, if it has to wait for missing members.
     """
 
@@ -62,7 +62,10 @@ class Activity:
 
 
 def activities(view: StoreView) -> Iterator[Activity]:
-    """Yield the operations that may be in another one's way. Those leave out drains, and backups that are only due."""
+    """Yield the operations that may block another operation.
+
+    Drains, and backups that have not started, block nothing.
+    """
     if (upgrade := view.get(UPGRADES, UPGRADE_ID)) is not None and not upgrade.has_ended:
         yield of_upgrade(upgrade, (one.node_id for one in upgrade.waiting))
     if (cluster := find_cluster(view)) is not None and cluster.mesh_status.phase is not MeshPhase.ACTIVE:
@@ -74,7 +77,10 @@ def activities(view: StoreView) -> Iterator[Activity]:
 
 
 def of_upgrade(upgrade: Upgrade, next_nodes: Iterable[str] = ()) -> Activity:
-    """Return an upgrade that is about to switch `next_nodes`. A rollback waits for nothing, since it may be the fix."""
+    """Return the activity of an upgrade that is about to switch `next_nodes`.
+
+    A rollback of an upgrade waits for nothing, since it may be the fix for what is blocking it.
+    """
     operation = Operation(
         id=OperationKind.UPGRADE.value,
         kind=OperationKind.UPGRADE.value,
@@ -106,7 +112,10 @@ def of_upgrade(upgrade: Upgrade, next_nodes: Iterable[str] = ()) -> Activity:
 
 
 def of_conversion(view: StoreView, cluster: Cluster) -> Activity:
-    """Return a conversion. While it is preparing it holds nothing, since fixing a node may need a reboot."""
+    """Return a mesh conversion's activity.
+
+    While preparing, it blocks nothing, since fixing a node may need a reboot.
+    """
     status = cluster.mesh_status
     operation = Operation(
         id=OperationKind.CONVERSION.value,
@@ -137,7 +146,10 @@ def of_conversion(view: StoreView, cluster: Cluster) -> Activity:
 
 
 def of_reboot(view: StoreView, node: Node, reboot: NodeReboot) -> Activity:
-    """Return a node's reboot. A canceled one holds nothing, unless its order may still take effect."""
+    """Return a reboot's activity.
+
+    A canceled reboot blocks nothing, unless the node may still obey the order to reboot.
+    """
     operation = Operation(
         id=f"{OperationKind.REBOOT}/{remedies.node_ref(view, node)}",
         kind=OperationKind.REBOOT.value,
@@ -177,7 +189,10 @@ def _of_turn(
 
 
 def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
-    """Return a transfer. A restore and an import are repairs, and so is the move of a replica that is not serving."""
+    """Return a volume transfer's activity.
+
+    Restores and imports get the priority of a repair. So does the move of a replica that is not serving.
+    """
     volume, is_move = transfer.volumes[0], transfer.kind is TransferKind.MOVE
     owners = (one.service for one in claims_by(view, "volume", volume))
     service = next((one for name in sorted(owners) for one in view.find(SERVICES, "name", name)), None)
@@ -201,7 +216,7 @@ def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
     nodes = frozenset((transfer.node_id, transfer.old_node_id) if is_move else (transfer.node_id,))
     volumes, sources = frozenset(transfer.volumes), frozenset(one.volume for one in transfer.backups)
     if transfer.step is not TransferStep.COPYING:
-        # A failing swap continues after a restart of its node, which may be the fix.
+        # A failing swap does not block a restart of its node: the restart may fix it, and the swap then continues.
         held = frozenset() if is_swap_failing else nodes
         return Activity(Hold(operation, Stage.COMMITTED, held, volumes, sources=sources))
     users = (user.task for user in volume_users(view, volumes) if user.task.is_wanted and not user.task.iteration)
@@ -220,7 +235,7 @@ def transfer_cancel_problem(view: StoreView, transfer: VolumeTransfer) -> str:
 
 
 def of_backup(view: StoreView, status: BackupStatus, work: BackupWork) -> Activity:
-    """Return a backup or a trial restore that is running or due."""
+    """Return the activity of a backup or trial restore that is running or due."""
     run, kind = status.work(work), OperationKind(work.value)
     claims = claims_by(view, "volume", status.volume)
     node_id = next(
@@ -250,7 +265,10 @@ def of_backup(view: StoreView, status: BackupStatus, work: BackupWork) -> Activi
 
 
 def _members_that_mount(view: StoreView, node: Node, volume: str) -> Iterator[Task]:
-    """Only the node's tasks are searched, since every backup that is due asks this in every pass."""
+    """Yield the serving members on a node that mount a volume.
+
+    Only that node's tasks are searched, for speed: this runs for every due backup in every pass.
+    """
     for _, tasks in serving_members(view, view.find(TASKS, "node_id", node.id)):
         for task in tasks:
             version = view.get(SERVICE_VERSIONS, task.service_version_id)

@@ -1,4 +1,4 @@
-"""The one answer to "may this member stop?", for updates, drains, reboots, conversions, moves and backups. Pure.
+"""Decides whether a member may stop, for updates, drains, reboots, mesh conversions, moves and backups. Pure.
 
 A member that serves may be stopped or paused only while no other member of its service is missing. `service proceed`
 overrides that for the operations that have begun by then.
@@ -126,7 +126,10 @@ class Members:
         return missing.issubset(override.missing) and not has_returned
 
     def _was_ready_after(self, task: Task, at: float) -> bool:
-        """A task that has kept running while its node was cut off returns with that node, without a new status.
+        """Return whether a task has become ready, or its node has returned, after the time `at`.
+
+        A task that kept running while its node was cut off gets no new status when the node returns, so the node's
+        update time counts too.
 
         A task that became ready just before `at` may have counted as missing only because it was not trusted yet.
         """

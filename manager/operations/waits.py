@@ -1,4 +1,4 @@
-"""The arbiter's answers for one view of the store, in words, and the list of all operations. Pure."""
+"""Lists all operations, and turns the arbiter's decisions into messages about what each one waits for. Pure."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Operations:
             raise precondition(refusal)
 
     def refusal(self, activity: Activity) -> str:
-        """Return the operation because of which a new one is refused, with the ways to end it; empty if none."""
+        """Return an error message, with advice, if another operation forbids starting this one; empty if none does."""
         hold = arbiter.refuser(activity.hold, self._rivals[activity.hold.kind])
         return "" if hold is None else _describe_refusal(hold.operation)
 
@@ -44,12 +44,12 @@ class Operations:
         return arbiter.blocker(activity.hold, self._rivals[activity.hold.kind])
 
     def turn_wait(self, activity: Activity) -> str:
-        """Return which other operation this one waits for; empty if none."""
+        """Return a message that names the operation which this one waits for; empty if there is none."""
         hold = self.blocker(activity)
         return "" if hold is None else describe_blocker(hold)
 
     def wait(self, activity: Activity, now: float) -> str:
-        """Return which operation or member this one waits for before it disrupts anything; empty if it may proceed."""
+        """Return a message that names the operation or member which this one waits for; empty if it may proceed."""
         members = self._awaited_members(activity, now)
         return self.turn_wait(activity) or ("" if members is None else members.message)
 
@@ -65,7 +65,7 @@ class Operations:
             status, operation = self._view.get(BACKUPS, due.hold.operation.object_id), self._described(due, now)
             if status is not None and status.problem:
                 operation = replace(operation, waits_for=f"waits because {status.problem}")
-            # One that is only scheduled either starts in a moment, or has nothing to save.
+            # List a due backup only if it waits or was requested. Any other starts in a moment, or has nothing to save.
             if operation.waits_for or (status is not None and status.work(BackupWork(operation.kind)).is_requested):
                 found.append(
                     replace(operation, waits_for=operation.waits_for or "waits for its turn among the backups")
@@ -77,7 +77,7 @@ class Operations:
     def _described(self, activity: Activity, now: float) -> Operation:
         operation, kind = activity.hold.operation, activity.hold.kind
         if kind is OperationKind.CONVERSION and (hold := arbiter.refuser(activity.hold, self._rivals[kind])):
-            # It was canceled, and cannot be resumed yet.
+            # The operation was canceled, and another operation keeps it from being resumed for now.
             return replace(operation, waits_for=describe_blocker(hold), blocked_by=hold.operation.id, resume=None)
         if operation.resume is not None or operation.cancel is None:  # it is not about to take another step
             return operation
@@ -105,7 +105,7 @@ def list_operations(view: StoreView, now: float) -> list[Operation]:
 
 
 def start_time(view: StoreView, now: float) -> float:
-    """Return the time to store for an upgrade, a conversion or an override; 0 until all managers know those fields."""
+    """Return the start time to store for an upgrade, conversion or override; 0 while old managers lack the field."""
     return now if cluster_level(view) >= features.ARBITER else 0.0
 
 
@@ -120,7 +120,10 @@ def _describe_refusal(other: Operation) -> str:
 
 
 def _drain(view: StoreView, node: Node) -> Operation | None:
-    """Return the drain of a node that still has tasks. A node that is down cannot report that they have stopped."""
+    """Return the drain operation of a node that still has tasks.
+
+    A node that is down has none, because it cannot report that its tasks have stopped.
+    """
     if node.spec.availability is not Availability.DRAIN or node.state is NodeState.DOWN:
         return None
     tasks = sorted((one for one in view.find(TASKS, "node_id", node.id) if one.occupies_node), key=lambda one: one.id)

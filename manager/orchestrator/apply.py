@@ -124,7 +124,7 @@ def with_outcomes(runs: Iterable[Run], ended: Iterable[Run]) -> tuple[Run, ...]:
 
 
 def _with_outcome(run: Run, outcome: Run | None) -> Run:
-    """Return a run with its outcome. Once it has ended, only a late success changes it."""
+    """Return a run with its outcome. A run that has ended changes only from failed to complete, after a late result."""
     if outcome is None:
         return run
     return outcome if run.is_active or (run.state, outcome.state) == (RunState.FAILED, RunState.COMPLETE) else run

@@ -52,7 +52,7 @@ class CanarySlots:
         return len(self._ready) + len(self._unready)
 
     def put(self, context: ServiceContext, place: SlotId, canaries: Sequence[Task] | None) -> float:
-        """Record a slot's canary lane; None removes the slot. Return when it may fail without any event."""
+        """Record a slot's canary tasks, or forget the slot if None. Return the time at which its deadline expires."""
         before = self._unready.pop(place, None)
         self._crashed.pop(place, None)
         for slots in (self._all, self._vacant, self._ready):
@@ -122,7 +122,7 @@ class CanarySlots:
 def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
     """Return the first canary that exited since the release was last updated or resumed, however long it had run."""
     revision = max(service.spec_revision, service.retry_revision)
-    # A previous run has the version of its task's row, which keeps changing.
+    # Filter a task's earlier runs by time. They share the store version of the task's row, which keeps changing.
     runs = (run for run in all_runs(canaries) if run in canaries or run.status_at >= service.updated_at)
     exited = (task for task in runs if exited_on_its_own(task) and not task.has_program_fault)
     return next((task for task in exited if task.version >= revision), None)

@@ -86,8 +86,9 @@ def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float) -> S
 def _is_stuck(task: Task, *, outdated: bool) -> bool:
     """Return whether a job's task is stuck.
 
-    It is if it is waiting to be retried. If the job has changed since the task was created (`outdated`), a running
-    retry and a task that cannot start also count. A wait for the repair of a node's program counts only then.
+    A task is stuck if it is waiting to be retried. If the job has changed since the task was created (`outdated`), a
+    running retry and a task that cannot start also count. So does a task that waits for the repair of a node's program,
+    but only if it is outdated.
     """
     is_retry = task.restarts > 0
     if task.has_program_fault:

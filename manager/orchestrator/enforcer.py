@@ -1,6 +1,7 @@
 """The control loop that stops tasks which no longer fit their node.
 
-Its labels, role or resources have changed, or the services whose volume they read have moved away.
+A task no longer fits if the node's labels, role or resources have changed, or if the services whose volume the task
+reads have moved to another node.
 """
 
 from __future__ import annotations

@@ -59,9 +59,10 @@ from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.units import human_duration
 
 STEADY_PROBE_S: Final = 30.0
-"""How long the HTTP probe must keep failing. A cache may have to warm up first."""
+"""How long the smoke test must keep failing before the version is judged bad. A cache may have to warm up first."""
 STEADY_S: Final = 50.0
-"""How long a crash loop, or a program that listens elsewhere, must last. It may have opened a debug port first."""
+"""How long a crash loop, or listening on the wrong port, must last before the version is judged bad. A program may open
+a debug port before its real port."""
 MIN_LOOP_RESTARTS: Final = 2
 PREPARE_GRACE_S: Final = 3600.0
 """Extra time for a new task that is being prepared and reports no problem.
@@ -73,10 +74,10 @@ _STOPPED_RUNNING: Final = "exited with code 0, but the previous version kept run
 
 
 class Finding(NamedTuple):
-    """The verdict on one slot. A bad one has its cause as `text`, and the next command as `advice`.
+    """The verdict on one slot. If it is bad, `text` is the cause and `advice` is the command to run next.
 
-    A pending one may change at the wall-clock time `due_at` without any event, if its `symptoms` last. With
-    `is_excused`, the slot's problems are not the version's, and their time starts again.
+    A pending finding may change at the wall-clock time `due_at` without any event, if its `symptoms` persist.
+    `is_excused` means that the version is not to blame for the slot's problems, so their timers are reset.
     """
 
     state: VerdictState
@@ -90,7 +91,7 @@ class Finding(NamedTuple):
 
 
 class JudgedSlot(NamedTuple):
-    """A slot's tasks, oldest first. `head` stands for the slot, and `last` is the latest that has exited by itself."""
+    """A slot's tasks, oldest first. `head` is its current task, and `last` is the latest task that exited by itself."""
 
     tasks: Sequence[Task]
     head: Task
@@ -106,9 +107,10 @@ _PENDING: Final = Finding(VerdictState.PENDING)
 
 
 def needs_findings(context: ServiceContext, *, is_suspect: bool) -> bool:
-    """Return whether the verdict depends on the slots. `is_suspect`: a task has failed since the last judgment."""
+    """Return whether the slots must be judged. `is_suspect` means that a task has failed since the last judgment."""
     service = context.service
-    if service.spec.mode.kind.is_job:  # by default it is retried without a limit, so its run would never fail
+    # By default a job is retried without limit, so its run never fails. Only the slots show that it is failing.
+    if service.spec.mode.kind.is_job:
         is_unlimited = service.has_safe_defaults and not service.spec.task.restart.max_attempts
         return is_unlimited and (run := _judged_run(service)) is not None and run.is_active
     if _is_updating(service):
@@ -148,7 +150,7 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
         return _verdict(service, bad, context.now)
     if all(finding.state is VerdictState.GOOD for finding in findings):
         return _verdict(service, _GOOD if findings else Finding(VerdictState.GOOD, Reason.NO_TASKS), context.now)
-    # A crash loop is pending again with each start. It stays bad until it has ended, or a dependency has restarted.
+    # A crash loop looks pending at each restart. Keep the bad verdict until the loop ends or a dependency restarts.
     is_bad = stored is not None and stored.state is VerdictState.BAD and stored.reason != Reason.HALF_INITIALIZED
     if stored is not None and is_bad and context.excused_until <= stored.decided_at:
         return stored
@@ -156,7 +158,7 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
 
 
 def unstored_verdict(context: ServiceContext) -> VersionVerdict:
-    """Return the verdict on a service for which the swarm's feature level allows no stored one."""
+    """Compute a service's verdict on demand, for a swarm whose feature level is too low to store it."""
     tasks = sorted(context.tasks(), key=lambda task: (task.place, creation_order(task)))
     slots = {place: list(group) for place, group in groupby(tasks, key=lambda task: task.place)}
     findings = judge_slots(context, slots) if needs_findings(context, is_suspect=False) else ()
@@ -168,7 +170,7 @@ def unstored_verdict(context: ServiceContext) -> VersionVerdict:
 def failed_update(
     service: Service, status: UpdateStatus, reason: Reason, now: float, cause: str = ""
 ) -> VersionVerdict:
-    """Return the verdict on a version whose update gets this status, which pauses it or rolls it back."""
+    """Return the bad verdict on a version whose update is being paused or rolled back with `status`."""
     advice = _advice(service)
     if status.state is UpdateState.PAUSED and service.previous_spec is not None:
         advice = f"{advice}, or run `swarmpy service rollback {shlex.quote(service.name)}`"
@@ -177,7 +179,7 @@ def failed_update(
 
 
 def _verdict(service: Service, finding: Finding, now: float) -> VersionVerdict:
-    """Return a finding as a verdict. That is the stored one if only its text differs, which keeps writes rare."""
+    """Convert a finding to a verdict. To avoid a write, return the stored verdict if only the text would change."""
     message = "; ".join(filter(None, (finding.text, finding.advice)))
     verdict = VersionVerdict(service.spec_version, finding.state, finding.reason.value, message, now)
     stored = service.current_verdict
@@ -201,7 +203,7 @@ def _first_bad(findings: Iterable[Finding]) -> Finding | None:
 
 
 def _judged_run(service: Service) -> Run | None:
-    """Return the run that decides a job's verdict. The runs of a schedule decide nothing."""
+    """Return the run that decides a job's verdict; None for a scheduled job, whose runs do not affect the verdict."""
     runs = reversed(service.runs) if service.spec.mode.schedule is None else ()
     return next((run for run in runs if run.spec_version == service.spec_version), None)
 
@@ -237,7 +239,7 @@ def _job_keeps_failing(context: ServiceContext, tasks: Sequence[Task]) -> Findin
 def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
     """Judge a slot outside an update, given its tasks oldest first.
 
-    The first rule that finds the slot good, bad or excused decides. If none does, it is pending for all of them.
+    The first rule that finds the slot good, bad or excused decides. If no rule does, the slot is pending.
     """
     if not tasks:
         return _PENDING
@@ -296,7 +298,10 @@ def _cannot_run_its_command(context: ServiceContext, slot: JudgedSlot) -> Findin
 
 
 def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    """A service that takes the place of another one fails as its update would. Any other gets more tries."""
+    """Judge a slot whose task exits soon after it starts.
+
+    A new service that replaces another service fails as quickly as an update would. Other services get more tries.
+    """
     if is_taking_over(context.service):
         finding = find_update_failure(context, slot.tasks)
         if finding.state is VerdictState.BAD:
@@ -310,7 +315,10 @@ def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
 
 
 def _has_no_listener(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    """A program that serves no port gets more time than its node gave it, because it may only be slow to start."""
+    """Judge a running task that listens on none of its ports.
+
+    It may only be slow to start, so it gets more time here than its node allowed before reporting the ports as closed.
+    """
     task, is_elsewhere = slot.head, slot.head.status_reason == Reason.LISTENS_ELSEWHERE
     if task.state is not TaskState.RUNNING or not _lacks_listener(context, task):
         return None
@@ -332,7 +340,10 @@ def _stays_up(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
 
 
 def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    """Nodes may still join, so an update's deadline only adds time."""
+    """Judge a slot whose task is not ready.
+
+    The service's update deadline can extend the time limit but not shorten it, since more nodes may still join.
+    """
     service, head = context.service, slot.head
     if slot.is_up and context.proof.is_working(head):
         return None
@@ -389,7 +400,7 @@ def _lacks_listener(context: ServiceContext, task: Task) -> bool:
 
 
 def _has_unused_ports(context: ServiceContext, task: Task) -> bool:
-    """Return whether a task's ports were closed before the service's last change too, as those of a worker may be."""
+    """Return whether a task's ports were closed before the service's last change too, as in a background worker."""
     service = context.service
     if any(context.first_served_by.get(port, math.inf) < task.spec_version for port in task.closed_ports):
         return False
@@ -400,7 +411,8 @@ def _has_unused_ports(context: ServiceContext, task: Task) -> bool:
 def judge_symptom(context: ServiceContext, task: Task) -> Finding:
     """Judge a running task that fails its smoke test, or listens elsewhere than its predecessor.
 
-    Any other task that is not ready may only be slow. It keeps its deadline, as do all if the user has set one.
+    Any other task that is not ready may only be slow, so it gets the full progress deadline. If the user has set a
+    deadline, every task gets that.
     """
     service, proof = context.service, context.proof
     if not proof.looks_broken(task) or service.spec.release.deadline_s or not service.has_safe_defaults:
@@ -429,7 +441,8 @@ def _once_steady(context: ServiceContext, bad: Finding, since: float, limit_s: f
 def find_update_failure(context: ServiceContext, tasks: Iterable[Task]) -> Finding:
     """Judge a slot by the tasks that the current update has started in it, oldest first. Deadlines are not covered.
 
-    The finding is good only for a worker that has finished a batch. Any other version is proven by `proof.py`.
+    The finding is good only for a background worker that has finished a batch and exited. In all other cases,
+    `proof.py` decides when the version is good.
     """
     service, finding = context.service, _PENDING
     for task in all_runs(tasks):
@@ -472,7 +485,7 @@ def failure_hint(context: ServiceContext, failed: Task, tasks: Iterable[Task]) -
 
 
 def _overlap_hint(service: Service, failed: Task, tasks: Iterable[Task]) -> str:
-    """Return advice for a single replica that has failed while its predecessor ran, as one that takes a lock does."""
+    """Return advice if a single replica failed while its predecessor was running, which suggests a lock conflict."""
     other_causes = (*COMMAND_REASONS, Reason.LISTENS_ELSEWHERE)
     has_run = failed.state is not TaskState.REJECTED and failed.status_reason not in other_causes
     overlaps = any(task.is_endpoint and task.spec_version != failed.spec_version for task in tasks)

@@ -26,8 +26,8 @@ from swarmpy.model.task import Task
 class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than a frozen dataclass
     """A slot's tasks: `all` of them, oldest first, and the same tasks by kind.
 
-    `main` has the slot's own tasks, in the order in which they succeed each other. Without releases and withdrawn
-    replacements, that is all.
+    `main` has the slot's regular tasks, in the order in which they succeed each other. It equals `all` unless the slot
+    has canaries, retired tasks or withdrawn replacements.
     """
 
     all: Sequence[Task]

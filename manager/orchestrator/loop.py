@@ -157,7 +157,7 @@ class Orchestrator:
         context = self._context(service)
         progress = self._progress.get(service_id)
         members = self._member_guard(context)
-        # Only a full pass finds all slots that are held for a member, or counts the results of a run that has ended.
+        # Only a pass over all slots finds every slot that waits for a missing member, or counts an ended run's results.
         if slot_ids is None or service.member_wait is not None or (progress is None and service.spec.mode.kind.is_job):
             progress = tracker_for(service, progress)
             results = reconcile_slots(context, await self._tasks_by_slot(service_id), progress, members)
@@ -188,7 +188,8 @@ class Orchestrator:
         status, release = step.status or service.update_status, step.release or service.release
         if step.failure:
             return _storable(failed_update(service, status, step.failure, now, step.cause), level)
-        if status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service):  # an abort changes no verdict
+        # A user's abort leaves the verdict unchanged.
+        if status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service):
             return None
         runs = with_outcomes(service.runs, step.ended)
         context = self._context(msgspec.structs.replace(service, update_status=status, release=release, runs=runs))

@@ -24,7 +24,7 @@ from swarmpy.model.task import Task
 
 
 class MemberGuard:
-    """Holds back the stops of members during one pass over a service, and collects what they wait for."""
+    """Delays stopping a member while another is missing, during one pass over a service, and records the wait."""
 
     def __init__(self, context: ServiceContext, view: Callable[[], StoreView]) -> None:
         self._context = context

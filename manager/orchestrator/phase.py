@@ -49,10 +49,11 @@ class SlotUpdateStatus:
     `since` is infinite while the slot waits for the repair of a node's program, so that it has no deadline. Unlike a
     WAITING slot, it counts toward the parallelism: otherwise the repair would replace all old tasks at once.
 
-    `is_undisturbed` is set for an OUTDATED slot that has one task, which is ready, and `is_kept` for the one whose
-    task waits for the proof. `proves_at` is set while the task of an unproven version works; see `proof.py`.
-    `needs_space` is set if the slot waits for the tasks of other slots to free a full disk. `reason` is that of a
-    failure, and `hint` is advice for it. At `due_at` the slot may fail without any event, if its `symptoms` last.
+    `is_undisturbed` is set for an OUTDATED slot whose only task is ready. `is_kept` is set for the slot whose old task
+    keeps serving until the new version is proven. `proves_at` is set while the task of an unproven version works; see
+    `proof.py`. `needs_space` is set if the slot waits for the tasks of other slots to free a full disk. `reason` is the
+    reason for a failure, and `hint` is advice about it. At `due_at` the slot may fail without any event, if its
+    `symptoms` persist.
     """
 
     phase: SlotUpdatePhase
@@ -96,7 +97,8 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
     head = wanted_tasks[-1] if wanted_tasks else tasks[-1]
     newest = tasks[-1]
     if newest.awaits_program and not newest.is_wanted and not context.is_outdated(newest):
-        # The slot is not outdated again: the update would replace the rejected task at once, without its restart delay.
+        # Do not report the slot as outdated: the update would replace the rejected task at once, without its restart
+        # delay.
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, newest.id, math.inf, newest.readiness_problem)
     if context.is_outdated(head):
         # Replacing a task that has not started disrupts nothing, unless an older task is still serving in the slot.
@@ -136,7 +138,8 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
     since = context.created_at(head) if had_node else max(context.created_at(head), min(head.status_at, context.now))
     if head.state >= TaskState.READY:
         since = max(since, min(head.status_at, context.now))
-    if head.state is TaskState.READY and context.proof.proven_at < math.inf:  # its predecessor may have waited for that
+    # The old task may have been kept until the version was proven, so that time does not count against this task.
+    if head.state is TaskState.READY and context.proof.proven_at < math.inf:
         since = max(since, context.proof.proven_at)
     since += prepare_grace_s(context.service, head)
     if len(wanted_tasks) == 1:

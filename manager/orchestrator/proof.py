@@ -1,4 +1,4 @@
-"""The proof that an update's new version works, before which the last task of the old version keeps serving. Pure.
+"""Decides when an update's new version is proven to work. Until then, the last old task keeps serving. Pure.
 
 A new task proves its version by being ready for the monitor period, and by listening where the old version did
 (`manager/policy/baseline.py`). The proof is read from the tasks, so a new leader reaches the same verdict. Here two
@@ -37,20 +37,19 @@ from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
 DEFAULT_UPTIME_S: Final = 10.0
-"""How long a new version must also have run, unless the service sets its own monitor period.
+"""The minimum uptime of a new version's task, unless the service sets its own monitor period.
 
-A server can open its port before it loads the application, and fail there after more than the default period.
-"""
+A server can open its port before it loads the application, and fail there after more than the default period."""
 
 EARLY_S: Final = 60.0
-"""A task that was ready for longer has not failed to start."""
+"""A task that exits after being ready for longer than this does not count as a failed start."""
 
 _RETRY_UPTIME_S: Final = 5.0
 _LIFETIME_FACTOR: Final = 1.5
 REPORT_WAIT_S: Final = 5.0
 """How long a new leader gives the nodes to report, before it trusts the stored status of a new task."""
 _SILENCE_RECHECK_S: Final = 1.0
-"""A heartbeat changes no row, so nothing else would wake the orchestrator."""
+"""How often to check again on a silent node. A heartbeat changes no row, so it does not wake the orchestrator."""
 _FAILURES: Final = (TaskState.FAILED, TaskState.REJECTED)
 _OTHER_LISTENERS: Final = (Reason.LISTENS_ELSEWHERE, Reason.AWAITS_EXPOSED_PORT)
 _DEFAULT_MONITOR_S: Final = UpdateConfig().monitor_s
@@ -82,9 +81,9 @@ class VersionProof:
             lost_tasks: returns the tasks that are about to be replaced because their nodes are lost.
             slot_tasks: returns the tasks of a slot, oldest first.
             is_old: returns whether a task has another template than the current version.
-            is_previous: returns whether it has that of the last version whose update completed.
-            is_leaving: returns whether it has to leave its node, so that it cannot be kept.
-            is_silent: returns whether a node's heartbeat is overdue. The last old task does not stop for its tasks.
+            is_previous: returns whether a task has the template of the last version whose update completed.
+            is_leaving: returns whether a task has to leave its node, so that it cannot be kept.
+            is_silent: returns whether a node's heartbeat is overdue. New tasks on such a node prove nothing.
             served_ports: returns the ports that the previous version listened on.
         """
         self._service, self._now, self._since = service, now, since
@@ -117,7 +116,7 @@ class VersionProof:
         return next(filter(exited_on_its_own, same), None)
 
     def min_uptime_s(self, task: Task) -> float:
-        """Return how long a task must stay up. After a crash, that is clearly longer than the crashed task did."""
+        """Return how long a task must stay up. After a crash, it must stay up much longer than the crashed task did."""
         service, uptime_s = self._service, self._monitor_s
         if self._is_needed and uptime_s == _DEFAULT_MONITOR_S:
             uptime_s = DEFAULT_UPTIME_S
@@ -168,7 +167,7 @@ class VersionProof:
     def _replaceable_at(self, old: Task) -> float:
         """Return when the version is proven for an old task's slot. After a crash there, the retry must prove it too.
 
-        The task that has proved it in another slot may only look ready, because its node has just been lost.
+        The task that proved the version in another slot may only look ready, because its node has just been lost.
         """
         new = (task for task in self._slot_tasks(old.place) if self.is_working(task) and not self._is_old(task))
         retries = (task for task in new if (last := self.last_exit(task)) and last.state is TaskState.FAILED)
@@ -227,7 +226,7 @@ class VersionProof:
 
     @cached_property
     def _last_old_task_id(self) -> str:
-        """The old task that is most likely to work. Among equals, it is that of the slot that is updated last."""
+        """The id of the old task to keep, which is the most likely to work. A tie goes to the slot updated last."""
         serving = (task for task in self._tasks() if task.is_endpoint and self._is_old(task))
         last = max(
             serving,

@@ -34,9 +34,9 @@ from swarmpy.model.task import Task
 from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
-"""How often a service is checked for whether it needs the replicas on nodes that are presumed to be cut off."""
+"""How often to check whether a service needs replacements for its replicas on nodes that are presumed cut off."""
 _POLLED_TASKS_PER_S: Final = 500
-"""Limits that rate for a large service, since each check plans all its waiting slots."""
+"""Slows the polling of a large service to this many tasks per second, since each check plans all its waiting slots."""
 
 
 class NodeEffectOnTask(enum.Enum):
@@ -145,7 +145,7 @@ class ServiceContext:
 
     @cached_property
     def first_served_by(self) -> Mapping[TargetPort, int]:
-        """For each port, the earliest version with another template of which a stored task has listened on it."""
+        """For each port, the first version whose tasks listened on it, among versions with another task template."""
         others = (task for task in self.tasks() if task.ready_since and self.has_other_template(task.spec_version))
         newest_first = sorted(others, key=lambda task: -task.spec_version)
         return {port: task.spec_version for task in newest_first for port in served_by_task(task, {})}
@@ -219,11 +219,12 @@ class ServiceContext:
         return version is None or not self._stays(version)
 
     def ruling(self, task: Task) -> Ruling:
-        """Return what follows for a task from its node being down or removed."""
+        """Return what happens to a task, such as waiting or being replaced, if its node is down or removed."""
         node = self.node(task.node_id) if task.node_id else None
         if not task.node_id or (node is not None and node.state is not NodeState.DOWN):
             return UNAFFECTED
-        key = task.id, task.state, task.desired_state  # a plan also asks about the task as it would be afterwards
+        # The key includes the states, because a plan also asks about a task as it would be after the plan's actions.
+        key = task.id, task.state, task.desired_state
         if key not in self._rulings:
             self._rulings[key] = self._rule_on(task, node)
         return self._rulings[key]
@@ -264,7 +265,7 @@ class ServiceContext:
     def _is_needed(self, task: Task) -> bool:
         """Return whether to replace a task although its node is presumed to be only cut off."""
         is_unproven = not task.is_endpoint or is_canary(self.service, task)
-        # An update's handover continues by its own rules, and must use up the parallelism.
+        # A slot that is being updated follows the update's rules, and must count against the update's parallelism.
         is_being_updated = self.is_outdated(task) and not self.is_paused
         return (
             (task.place == self._first_slot_to_replace and self._is_replica(task))
@@ -290,7 +291,7 @@ class ServiceContext:
 
     @cached_property
     def _first_slot_to_replace(self) -> SlotId | None:
-        """The slot that gives the service one reachable replica; None if it has one, or one is on its way."""
+        """The slot to replace first if all replicas are on down nodes; None if any replica is on a node that is up."""
         replicas = [task for task in self.tasks() if task.desired_state <= TaskState.RUNNING and self._is_replica(task)]
         if not all(map(self.is_on_down_node, replicas)):
             return None
@@ -437,9 +438,10 @@ class ServiceContext:
         return bool(faults and blocking_faults(faults, self._template_for_new_tasks(0)))
 
     def awaits_repair(self, task: Task) -> bool:
-        """Return whether a node's program keeps a task from becoming ready. Its deadlines do not run meanwhile.
+        """Return whether a missing or broken program on its node keeps a task from becoming ready.
 
-        That includes a task that has started, since its health check may need the program too.
+        The task's deadlines do not run meanwhile. A task that has started counts too, since its health check may need
+        the program.
         """
         is_starting = task.is_wanted and not task.ready
         return task.has_program_fault or (is_starting and self.needs_repair(task.node_id))

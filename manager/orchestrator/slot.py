@@ -154,7 +154,7 @@ def has_result(task: Task) -> bool:
 
 
 def _needless_retries(context: ServiceContext, tasks: Sequence[Task]) -> Sequence[Task]:
-    """Return the replacements of a job's task whose result has arrived before any of them was allowed to start."""
+    """Return the unstarted retries of a job's task if the task's result has arrived after all."""
     if context.allows_overlap:
         return ()
     retries = list(takewhile(_cannot_have_started, reversed(tasks)))
@@ -181,7 +181,7 @@ def _plan_lost_tasks(context: ServiceContext, tasks: Sequence[Task], plan: SlotP
 
 
 def _takes_over_from_lost(context: ServiceContext, task: Task, lost: Task) -> bool:
-    """Return whether a task makes a lost one of its slot redundant, or is about to start and must be the only one."""
+    """Return whether a task makes the slot's lost task redundant, or is about to start and may not run beside it."""
     if not task.node_id or context.is_on_down_node(task) or context.is_lost(task):
         return False
     if task.is_wanted and _blocks_successor(context, lost):
@@ -256,7 +256,10 @@ def _has_head_start(task: Task, head: Task) -> bool:
 
 
 def _cancel_handover(tasks: Sequence[Task], wanted_tasks: Sequence[Task], keep: Task, plan: SlotPlan) -> None:
-    """Leave the slot to `keep`. Its replacements stay in the history only if one has failed or has another version."""
+    """Keep the task `keep`, and stop its replacements.
+
+    The replacements stay in the task history only if one of them has failed or has another version.
+    """
     reason, later = f"task {keep.id} keeps the slot", tasks[tasks.index(keep) + 1 :]
     if any(task.spec_version != keep.spec_version or exited_on_its_own(task) for task in later):
         later = ()
@@ -267,7 +270,7 @@ def _cancel_handover(tasks: Sequence[Task], wanted_tasks: Sequence[Task], keep: 
 
 
 def _is_left_by_update(context: ServiceContext, task: Task, head: Task) -> bool:
-    """Return whether the update that began to replace a serving task with `head` has been replaced or rolled back."""
+    """Return whether the update that was replacing a serving task with `head` has been superseded or rolled back."""
     is_unfinished = task.is_endpoint and task.spec_version != head.spec_version
     is_superseded = context.is_outdated(head) or context.has_other_template(head.spec_version)  # as behind a canary
     return is_unfinished and is_superseded and context.disposition(task) is NodeEffectOnTask.STAYS
@@ -291,7 +294,7 @@ def _is_replaced_in_place(context: ServiceContext, task: Task) -> bool:
 def _must_make_way(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether the successor can get no further until the task has stopped."""
     if context.needs_repair(head.node_id or task.node_id) or context.is_on_down_node(head):
-        return False  # the successor could not start there
+        return False  # stopping the task would not help the successor to start
     return _is_blocked_by(context, head, task) or (
         _must_stop_first(context, [task], head) and _can_take_over(context, task, head)
     )
@@ -310,7 +313,8 @@ def _needs_successor(context: ServiceContext, task: Task, head: Task) -> bool:
 def _predates_return(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether an unprepared successor may have been created because the task's node was down.
 
-    All of that node's tasks got one at once. An update has to take them again in turn, or it would stop them together.
+    All of that node's tasks got a successor at the same time. An update must handle those slots one by one again, or it
+    would stop all the tasks together.
     """
     node = context.node(task.node_id)
     if node is None or context.is_on_down_node(task) or head.state >= TaskState.READY or head.restarts:
@@ -327,7 +331,7 @@ def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task 
     if any(context.is_exclusive(task) or _leaves_stop_first(context, task) for task in older):
         return True
     if head is not None and head.hostname and head.hostname in map(effective_hostname, older):
-        return True  # it got their name for a stop-first update, and the order may have changed since
+        return True  # The head took an older task's hostname for a stop-first update. The order may have changed since.
     is_fallback = head is not None and has_fallen_back(context.service, head)
     return any(_is_replaced_in_place(context, task) and (is_fallback or context.is_stop_first(task)) for task in older)
 
@@ -345,7 +349,7 @@ def _is_blocked_by(context: ServiceContext, head: Task, task: Task) -> bool:
 def needs_space(context: ServiceContext, head: Task) -> bool:
     """Return whether a rollback's new task waits for disk space that the service's other tasks hold.
 
-    An update is not worth the risk that stopping those frees too little.
+    This applies only to rollbacks. For an update, it is not worth stopping tasks that may free too little space.
     """
     return head.status_reason == Reason.DISK_HELD_BY_SERVICE and is_rollback(context.service)
 

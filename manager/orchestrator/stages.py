@@ -101,7 +101,10 @@ def plan_release(context: ServiceContext, rollout: RollingUpdateSlots, canaries:
 
 
 def _plan_rolling(context: ServiceContext, rollout: RollingUpdateSlots) -> UpdatePlan:
-    """Plan the rolling update. A rollback that is only the default is not made to a version that never worked."""
+    """Plan the rolling update.
+
+    If rollback is only the default action and the old version never worked, pause instead.
+    """
     service = context.service
     plan = plan_update(service, rollout, context.now)
     fails = plan.status is not None and plan.status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service)

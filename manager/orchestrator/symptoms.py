@@ -1,8 +1,9 @@
 """How long a service's slots have had their problems, and whether a dependency's restart may explain them. Pure.
 
-A task's status says what is wrong, but not since when. The leader therefore times what the judge finds, and stores the
-oldest symptom of each kind with the verdict. A new leader continues from those. It starts the others again, which can
-only delay a bad verdict, and also the deadlines, because a task can make no progress while there is no leader.
+A task's status says what is wrong, but not since when. The leader therefore records when the judge first finds each
+problem, and stores the oldest symptom of each kind with the verdict. A new leader continues from the stored symptoms.
+It restarts the timers of the other symptoms, which can only delay a bad verdict. It also restarts the deadlines,
+because a task can make no progress while there is no leader.
 """
 
 from __future__ import annotations
@@ -20,7 +21,8 @@ from swarmpy.model.verdict import Symptom
 from swarmpy.reasons import Reason
 
 _MAX_DEPENDENCY_RESTARTS: Final = 1
-"""A service that restarts more often is failing itself. Two such services must not excuse each other."""
+"""A dependency that has restarted more often than this is itself failing, and no longer excuses other services'
+failures. Otherwise two failing services would excuse each other."""
 _DEADLINES: Final = (Reason.NONE, Reason.NOT_READY_IN_TIME)
 
 

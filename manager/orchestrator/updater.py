@@ -216,9 +216,8 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     """
     plan = SlotPlan(waits=True)
     holders = [task for task in tasks if task.is_wanted and not context.is_lost(task)]
-    # Prefer a task that is serving: the newest running one may never become ready, and may be what this update fixes.
-    # Of two that serve, the newer one has not proved itself, or the older one would have been stopped. An older
-    # one that is leaving its node is the exception: the same pass may be stopping it.
+    # If two tasks are serving, keep the older task: the newer has not proved itself, or the older would have been
+    # stopped. The exception is an older task that is leaving its node, since this same pass may be stopping it.
     running = [task for task in holders if task.state is TaskState.RUNNING]
     serving = sorted((task for task in running if task.is_endpoint), key=context.is_leaving)
     kept = next(iter(serving), running[-1] if running else None)

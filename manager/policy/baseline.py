@@ -32,10 +32,10 @@ from swarmpy.model.verdict import Baseline, VerdictState
 
 REGRESSION_HINT: Final = "if that is intended, add --allow-regressions"
 _NO_MONITORING_S: Final = 0.001
-"""The shortest monitor period of a stack file, in which 0 selects the default."""
+"""The monitor period that turns monitoring off. A stack file cannot use 0 for that, since 0 selects the default."""
 _MAX_PORTS: Final = 32
 _FIRST_VERDICT_S: Final = 10.0
-"""A verdict that has been pending since this soon after a service's creation is its first."""
+"""A pending verdict counts as a service's first verdict if it was made within this time of the service's creation."""
 
 
 def is_unmonitored(spec: ServiceSpec) -> bool:
@@ -43,7 +43,7 @@ def is_unmonitored(spec: ServiceSpec) -> bool:
 
 
 def gets_baseline(spec: ServiceSpec) -> bool:
-    """Return whether a spec leaves it to the safe defaults to judge its version against what worked before."""
+    """Return whether a spec uses the safe defaults' check that a new version still does what the old version did."""
     return spec.omitted is not None and not spec.mode.kind.is_job and not is_unmonitored(spec)
 
 
@@ -66,7 +66,7 @@ def record_baseline(view: StoreView, service: Service, spec: ServiceSpec, now_s:
 
 
 def is_taking_over(service: Service) -> bool:
-    """Return whether a new service has a predecessor, and awaits its first verdict. It is judged as an update."""
+    """Return whether a new service replaces another and awaits its first verdict. It is then judged like an update."""
     if service.baseline is None or service.allows_regressions or service.updated_at != service.created_at:
         return False
     verdict = service.current_verdict
@@ -86,7 +86,10 @@ def loopback_problem(service: Service, task: Task) -> str:
 
 
 def has_moved_to_loopback(service: Service, task: Task) -> bool:
-    """Return whether a task has its predecessor's port on loopback. A slow start may open another, as for debugging."""
+    """Return whether a task listens on its predecessor's port, but only on loopback.
+
+    Other loopback ports do not count, since a program that is still starting may open one, for example for debugging.
+    """
     if service.baseline is None or task.is_initializing or not loopback_problem(service, task):
         return False
     return any(port in service.baseline.ports for port in task.listening_ports)

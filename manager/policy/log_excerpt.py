@@ -13,7 +13,7 @@ _EXCEPTION: Final = re.compile(r"[\w.]*(Error|Exception)(: |$)|panic: ")
 
 
 def excerpt(lines: Sequence[str]) -> tuple[str, ...]:
-    """Return the last lines, after the first exception if that came earlier.
+    """Return the last lines of the output, preceded by the first exception if it is not among them.
 
     The cause often scrolls away: gunicorn follows the application's traceback with one for each worker, and its own.
     """

@@ -1,4 +1,4 @@
-"""The users' changes that may use the Raft log's reserve, because they can free a full disk."""
+"""Identifies the user changes that may use the Raft log's reserved space, because they can free a full disk."""
 
 from __future__ import annotations
 

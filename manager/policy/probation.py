@@ -30,7 +30,8 @@ from swarmpy.model.urls import NON_HTTP_PORTS, is_web_port
 
 MAX_PROBATION_S: Final = 5.0
 _MAX_TASKS: Final = 500
-"""In a larger service one bad task gets few requests, and a scan of all tasks for each new one would be slow."""
+"""Services with more tasks than this skip probation. One bad task gets few of their requests, and scanning all tasks
+for each new task would be slow."""
 
 
 def with_probation(view: StoreView, service: Service, task: Task, history: PortHistory) -> PortHistory:
@@ -46,13 +47,17 @@ def with_probation(view: StoreView, service: Service, task: Task, history: PortH
     if any(one.ready_since if is_first else one.is_endpoint for one in tasks if one.spec_version == task.spec_version):
         return history
     serving = (one for one in tasks if one.is_endpoint)
-    reference = max(serving, key=lambda one: (not one.serves_no_port, one.place), default=None)  # it is replaced last
+    # Prefer the highest slot as the reference, since an update replaces it last.
+    reference = max(serving, key=lambda one: (not one.serves_no_port, one.place), default=None)
     probation_s = min(service.spec.update.monitor_s, MAX_PROBATION_S) if reference else 0.0
     return replace(history, probation_s=probation_s, smoke_test=_smoke_test(view, service, tasks, reference))
 
 
 def excused_tasks(view: StoreView, commit: Commit) -> Iterator[Task]:
-    """Yield the tasks whose smoke test only warns since this commit. A change of that setting replaces no task."""
+    """Yield the unready tasks whose smoke test this commit has downgraded to a warning.
+
+    Changing that setting replaces no task, so the existing tasks must be notified.
+    """
     for change in commit.changes_to(SERVICES):
         if change.before and change.after and _only_warns(change.after) and not _only_warns(change.before):
             yield from (one for one in view.find(TASKS, "service_id", change.id) if one.is_wanted and not one.ready)
@@ -63,7 +68,7 @@ def _only_warns(service: Service) -> bool:
 
 
 def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], reference: Task | None) -> SmokeTest | None:
-    """Return the request to compare with `reference`, unless the user has said how to judge the service's updates."""
+    """Return the smoke test that compares a new task with `reference`; None if the user has set other update checks."""
     spec = service.effective_spec
     is_judged_by_traffic = service.spec_version > 1 and spec.release.has_limits
     is_default = service.has_safe_defaults and spec.omitted is not None and not spec.mode.kind.is_job
@@ -88,9 +93,10 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
 
 
 def first_request(spec: ServiceSpec) -> SmokeTest | None:
-    """Return a request that a client could send. Ports that expect TLS or a PROXY header are left alone.
+    """Return a smoke test request for one of the spec's routes or ports, if any is suitable.
 
-    So are those that may belong to a database or a broker: Redis logs an HTTP request as an attack.
+    Ports that expect TLS or a PROXY header are skipped. So are ports that may belong to a database or a broker: Redis
+    logs an HTTP request as an attack.
     """
     tests = list(map(_route_request, spec.routes))
     ports = [port for port in spec.endpoint.ports if port.transport is Transport.TCP]
@@ -98,7 +104,8 @@ def first_request(spec: ServiceSpec) -> SmokeTest | None:
     tests += (SmokeTest(port.target, is_http=True) for port in ingress if is_web_port(port))
     if not writable_mounts(spec.task):
         tests += (SmokeTest(port.target) for port in ingress if port.target not in NON_HTTP_PORTS)
-    tests += (SmokeTest(port.target) for port in ports if is_web_port(port))  # as behind the user's own proxy
+    # Also try unpublished web ports, which may be behind the user's own proxy.
+    tests += (SmokeTest(port.target) for port in ports if is_web_port(port))
     skipped = _wrapped_ports(spec)
     return next((test for test in tests if test.port not in skipped), None)
 
@@ -109,7 +116,7 @@ def entry_point_requests(spec: ServiceSpec) -> dict[str, SmokeTest]:
     for port in spec.endpoint.ports:
         if port.publish and port.transport is Transport.TCP:
             name = f"published port {port.published}" if port.published else f"port {port.target} of {spec.name}"
-            is_bound = port.mode is PublishMode.HOST and port.address not in ("", WILDCARD_ADDRESS)  # as to loopback
+            is_bound = port.mode is PublishMode.HOST and port.address not in ("", WILDCARD_ADDRESS)  # such as loopback
             tests[name] = SmokeTest(port.target, is_http=is_web_port(port) and not is_bound)
     skipped = _wrapped_ports(spec)
     return {name: replace(test, is_http=False) if test.port in skipped else test for name, test in tests.items()}

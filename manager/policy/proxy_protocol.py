@@ -1,4 +1,4 @@
-"""The addresses that the PROXY protocol's ports refuse even if the admin has listed them. Pure.
+"""The addresses from which PROXY protocol headers are refused, even if they are in a trusted range. Pure.
 
 A cloud's load balancer often shares a subnet with the nodes, and a container's connections to other hosts have its
 node's address. So if that subnet is listed, any container could otherwise claim to be any client.
@@ -33,7 +33,7 @@ def node_addresses(node: Node | None) -> set[str]:
 
 
 def excluded_sources(view: StoreView) -> tuple[str, ...]:
-    """Return the addresses (CIDR) of the nodes, and of the containers on macvlan networks, that are listed."""
+    """Return the node and macvlan container addresses (CIDR) that lie within the trusted PROXY protocol sources."""
     listed = [ip_network(cidr) for cidr in edge_settings(view).proxy_protocol.sources]
     if not listed:
         return ()

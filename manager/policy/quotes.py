@@ -25,14 +25,16 @@ from swarmpy.security import sealing
 
 _MAX_CACHED_VERSIONS: Final = 8
 _MAX_ARCHIVED_BYTES: Final = 256 * 1024
-"""How much of a service's uploaded files is masked. Splitting a whole source tree would stall the leader."""
+"""How many bytes of a service's uploaded files are masked in task output. Processing a whole source tree would stall
+the leader."""
 
 
 class QuoteMasker:
     """Masks the output of tasks. It caches the values of a few versions, since large secrets are slow to split.
 
     Args:
-        for_log_reader: leave what explains many failures: the text of uploaded files, and variables that are paths.
+        for_log_reader: do not mask the text of uploaded files, or variables that are paths, since they explain many
+            failures.
     """
 
     def __init__(self, *, for_log_reader: bool = False) -> None:
@@ -72,7 +74,7 @@ class QuoteMasker:
 
 
 def masked_lines(view: StoreView, task: Task, lines: Iterable[str], *, for_log_reader: bool = False) -> tuple[str, ...]:
-    """Return lines of a task's output without its values."""
+    """Return lines of a task's output with the task's sensitive values masked."""
     quotes = QuoteMasker(for_log_reader=for_log_reader)
     return tuple(quotes.mask(view, task, line) for line in lines)
 

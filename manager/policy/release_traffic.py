@@ -33,7 +33,7 @@ def traffic_settings(service: Service | None) -> tuple[object, ...] | None:
 
 
 def release_backend(service: Service, task: Task, backend: Backend) -> Backend | None:
-    """Return a task's backend with its part in the service's release, or None if the task is to get no traffic."""
+    """Return a task's load balancer backend with its canary or standby settings; None if the task gets no traffic."""
     if service.is_out_of_traffic or is_retired(service, task):
         return None
     policy = service.spec.release

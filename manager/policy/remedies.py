@@ -1,4 +1,7 @@
-"""The commands that end issues. An issue's fix quotes these, so that its text and its data agree. Pure."""
+"""The commands that fix issues.
+
+An issue's text quotes the same objects that it carries as data, so they agree. Pure.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ def activate_node(view: StoreView, node: Node) -> Remedy:
 
 
 def retry_reboot(view: StoreView, node: Node) -> Remedy:
-    """The command asks no question, since an admin has confirmed this reboot before."""
+    """Return the command that retries a reboot. It has `--yes`, since an admin has already confirmed this reboot."""
     return Remedy(("node", "reboot", "--yes", node_ref(view, node)), f"retry the reboot of node {node.name}")
 
 
@@ -89,7 +92,10 @@ def cancel_deploy(operation_id: str) -> Remedy:
 
 
 def run_backup(status: BackupStatus, work: BackupWork = BackupWork.BACKUP) -> Remedy:
-    """The swarm's state cannot be named on its own, so the command for it covers all volumes too."""
+    """Return the command that runs a backup or trial restore now.
+
+    No command selects only the swarm's state, so the command for that state covers all volumes too.
+    """
     command = ("backup", "run" if work is BackupWork.BACKUP else "verify", *filter(None, [status.service]))
     return Remedy(command, f"make a {work.label} now")
 

@@ -19,7 +19,7 @@ def stack_deploys(view: StoreView, stack: str) -> list[StackDeploy]:
 
 
 def latest_point(view: StoreView, stack: str) -> RestorePoint | None:
-    """Return the state before a stack's latest update with backups; None if the stack has returned to it."""
+    """Return a stack's latest restore point; None if there is none, or the stack was already rolled back to it."""
     for deploy in stack_deploys(view, stack):
         if deploy.restore is not None and deploy.result is DeployResult.SUCCEEDED:
             return None
@@ -29,7 +29,7 @@ def latest_point(view: StoreView, stack: str) -> RestorePoint | None:
 
 
 def retried_point(view: StoreView, stack: str, names: Collection[str]) -> RestorePoint | None:
-    """Return the state before an update that has not succeeded, if a deploy of these services follows up on it."""
+    """Return the restore point of an unsuccessful update, if a deploy of these services is another attempt at it."""
     for deploy in stack_deploys(view, stack):
         if deploy.restore is not None and deploy.restore.step is TransferStep.STARTING:
             return None
@@ -60,7 +60,8 @@ def pinned_backups(view: StoreView, volumes: Collection[str]) -> Iterator[str]:
 def _point_of(deploy: StackDeploy) -> RestorePoint | None:
     """Return a deploy's restore point.
 
-    A deploy that ended before its first change has none: it did not touch the data, which has had writes since.
+    A deploy that ended before its first change has none. It did not touch the data, and restoring its backups would
+    only lose later writes.
     """
     is_counted = deploy.result is DeployResult.SUCCEEDED or any(entry.is_changed for entry in deploy.services)
     return deploy.run.restore_point if deploy.run is not None and is_counted else None

@@ -37,7 +37,7 @@ def undo_warnings(view: StoreView, present: ServiceSpec, earlier: ServiceSpec) -
     yield from describe_undo(present, earlier)
     for noun, reference in file_references(earlier.task.container):
         is_outdated = newest_payload(view, reference) not in ("", reference.payload)
-        if is_outdated and not reference.archive_part:  # it may be a revoked password
+        if is_outdated and not reference.archive_part:  # the old version may hold a revoked password
             number = split_payload_id(reference.payload)[1]
             yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
 

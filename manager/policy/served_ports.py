@@ -14,7 +14,7 @@ from swarmpy.model.task import Task
 
 
 def served_by_task(task: Task, aliases: PortAliases) -> list[TargetPort]:
-    """Return the target ports on which a task that became ready listened, and those that they are aliases for."""
+    """Return the target ports on which a ready task listened, plus the ports that `aliases` maps to them."""
     ports = dict.fromkeys(port.target_port for port in task.host_ports)
     served = [port for port in ports if port not in task.closed_ports]
     return [*served, *(target for target, own in aliases.items() if own in served)]

@@ -38,7 +38,10 @@ def is_rollback(service: Service) -> bool:
 
 
 def is_trying_new_version(service: Service) -> bool:
-    """Return whether an update is open whose version may still fail. A rollback restores one that has worked."""
+    """Return whether an update to an unproven version is in progress.
+
+    A rollback is not: its version has worked before.
+    """
     return is_update_open(service) and not is_rollback(service) and not service.update_status.completed_at
 
 
@@ -111,7 +114,7 @@ def _has_probe(version: ServiceVersion | None) -> bool:
 
 
 def prefers_start_first(service: Service) -> bool:
-    """Return whether the order is start-first only by default. It then gives way to stop-first where it cannot work."""
+    """Return whether the order is start-first only by default. Such an update falls back to stop-first if it has to."""
     configured = service.spec.rollback if is_rollback(service) else service.spec.update
     return active_policy(service).order is not configured.order
 
@@ -128,5 +131,5 @@ def with_cluster_defaults(view: StoreView, service: Service) -> Service:
 
 
 def storable_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
-    """Return a client's spec without `omitted` if some managers do not know it. Such a swarm has Docker's defaults."""
+    """Return a spec without its `omitted` field while older managers lack that field. Docker's defaults then apply."""
     return spec if cluster_level(view) >= features.SAFE_DEFAULTS else replace(spec, omitted=None)

@@ -49,7 +49,7 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
 
 
 def _is_member_without_place(view: StoreView, name: str, node: Node) -> bool:
-    """Return whether the service has members, and no other node has capacity for the member on `node`."""
+    """Return whether a service's replicas have their own volumes, and no other node can take the replica on `node`."""
     others = [one for one in available_nodes(view.all(NODES)) if one.id != node.id]
     return any(
         has_members(service.spec) and not any(has_room(view, service, other, 1) for other in others)

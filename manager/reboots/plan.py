@@ -94,7 +94,7 @@ def next_action(view: StoreView, raft: RaftStatus, now_s: float, leader_since_s:
 
 
 def _dequeue(view: StoreView, queued: Sequence[tuple[Node, NodeReboot]], now_s: float) -> SetReboot | None:
-    """Begin the first reboot that nothing blocks, or else record a wait for anything but the queue itself."""
+    """Begin the first reboot that nothing blocks. Otherwise record any wait for an operation other than a reboot."""
     operations, change = Operations(view), None
     for node, reboot in queued:
         if (blocker := operations.blocker(holds.of_reboot(view, node, reboot))) is None:
@@ -151,7 +151,7 @@ def conflicts(view: StoreView, node: Node, reboot: NodeReboot) -> Iterator[str]:
 def _faults_after_boot(node: Node, service: Service) -> list[ProgramFault]:
     """Return the faults that would keep a service's tasks from starting on a node after its reboot.
 
-    A fault that names no package is left out, because the reboot may be its repair.
+    A fault that names no package to install is ignored, because the reboot itself may fix it.
     """
     uses = program_uses(service.spec.task)
     needed = {*uses, ProgramUse.BOOT} if uses else set()
@@ -200,7 +200,7 @@ class Turn:
         node, step = self.node, self.reboot.step
         if step is RebootStep.RECOVERING:
             return self.recover()
-        has_rebooted = node.boot_id != self.reboot.boot_id  # by our order or not
+        has_rebooted = node.boot_id != self.reboot.boot_id  # whether or not the managers ordered it
         if has_rebooted or (self.reboot.is_canceled and node.state is NodeState.DOWN):
             return self.proceed(RebootStep.RECOVERING)
         if step is RebootStep.FAILED:
@@ -221,7 +221,8 @@ class Turn:
         if self.reboot.step is RebootStep.DRAINING:
             blocker = Operations(self.view).blocker(self.activity)
             if blocker is not None and blocker.kind is not OperationKind.BACKUP:
-                return self.proceed(RebootStep.WAITING)  # a repair has to start its replicas on this node
+                # Stop draining, because the blocking operation is a repair that must start replicas on this node.
+                return self.proceed(RebootStep.WAITING)
             return self.proceed(RebootStep.STOPPING, self._moves(), self._risks())
         count = sum(task.occupies_node for task in self.view.find(TASKS, "node_id", self.node.id))
         return self.proceed(RebootStep.REBOOTING, ["waits for its tasks to stop"] if count else ())

@@ -94,7 +94,7 @@ def force_new_cluster(
         _put(
             CLUSTERS, msgspec.structs.replace(cluster, next_raft_id=member_id + 1, recovered_at=recovered_at), revision
         ),
-        # A restored swarm may be a copy of one that is still running.
+        # After a restore, make backup targets read-only: the original swarm may still be running and writing to them.
         *(
             _put(BACKUP_TARGETS, msgspec.structs.replace(one, is_read_only=one.is_read_only or is_restore), revision)
             for one in targets
@@ -122,7 +122,7 @@ def require_cluster(state: StoreState) -> Cluster:
 
 
 def _inherited(target: BackupTarget, cluster: Cluster) -> BackupTarget:
-    """Let the recovered swarm take a target from the one that it replaces, and from no other."""
+    """Mark a backup target so that the recovered swarm may take it over, but only from the swarm that it replaces."""
     if target.is_read_only or target.ownership is not Ownership.OWN:
         return target
     return msgspec.structs.replace(target, ownership=Ownership.INHERITED, other_owner=cluster.identity)
@@ -146,7 +146,10 @@ def _end_transfers(state: StoreState, revision: int) -> Iterator[codec.EncodedCh
 
 
 def _remove_receivers(state: StoreState) -> Iterator[codec.EncodedChange]:
-    """A copy's alerts would be false alarms, and its heartbeats would hide an outage of the original."""
+    """Delete the alert receivers in a restore drill.
+
+    The copy's alerts would be false alarms, and its heartbeats would hide an outage of the original swarm.
+    """
     return (codec.encode_change(ALERT_RECEIVERS, one.id, None) for one in state.rows(ALERT_RECEIVERS).all())
 
 
@@ -180,7 +183,7 @@ def _clear_boot_id(node: Node) -> Node:
 
 
 def _unconfirmed(node: Node) -> Node:
-    """A worker that was ready when the snapshot was saved may be gone. It keeps its tasks, but gets no new ones."""
+    """Mark a worker as UNKNOWN after a restore, since it may be gone. It keeps its tasks, but gets no new tasks."""
     if node.state is NodeState.DOWN:
         return node
     message = "it has not connected since the swarm was restored"

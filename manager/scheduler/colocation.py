@@ -1,8 +1,8 @@
 """Placement of tasks next to the services with which they share local volumes. Pure.
 
-A task whose group's node is full, paused or restarting waits, since that passes. It runs apart only if the specs
-themselves rule the node out: by a constraint, a limit per node, a host port, or the group's own reservations. A deploy
-warns of those cases.
+If its group's node is full, paused or restarting, a task waits, since those states are temporary. It runs on another
+node only if the specs themselves rule the group's node out: by a constraint, a limit per node, a host port, or the
+group's own reservations. A deploy warns of those cases.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ from swarmpy.reasons import Reason
 
 
 class GroupPlacer:
-    """Places one batch of a group member's tasks. The node set is not changed.
+    """Places one batch of tasks of a service in a volume group. The node set is not changed.
 
     Args:
         now_s: wall-clock seconds, as for `place_tasks`.
@@ -55,7 +55,10 @@ class GroupPlacer:
         self._chosen: dict[str, str] = {}
 
     def place(self, tasks: Sequence[Task], affinities: Mapping[str, VolumeNodeAffinity]) -> PlacementResult:
-        """Place tasks that do not return to data of their own, or make them wait. Omitted tasks may go anywhere."""
+        """Place tasks that have no data of their own, or make them wait.
+
+        Tasks that the result omits may go anywhere.
+        """
         if (node := self._group.awaited_node()) is not None and node.id in self._node_set.nodes:
             return PlacementResult({}, {self._waiting_for_node(self._node_set.nodes[node.id]): [t.id for t in tasks]})
         waiting: dict[PendingReason, list[str]] = {}
@@ -85,7 +88,7 @@ class GroupPlacer:
         return {}
 
     def _candidates(self) -> Iterator[set[str]]:
-        """Yield the sets of nodes to try in turn: those that the group has, and then a new one."""
+        """Yield the sets of nodes to try in order: first the nodes that the group already uses, then a new node."""
         tried: set[str] = set()
         for home in self._group.homes():
             if node_ids := {node_id for node_id in home - tried if node_id in self._node_set.nodes}:
@@ -134,7 +137,7 @@ class GroupPlacer:
         for node_id, count in Counter(self._chosen.values()).items():
             for _ in range(count if node_id in alone else 0):
                 alone[node_id].count(self._requirements.need, 1)
-        # A hook waits for capacity in any case: a migration of an empty volume must not succeed.
+        # A hook always waits for capacity on the group's node. Elsewhere it would migrate an empty volume, and succeed.
         filters = STATIC_FILTERS if is_hook_job(self._requirements.version.name) else self._requirements.filters
         for node_id, info in alone.items():
             passing = (check_ready, check_programs, *([check_capabilities] if reports_shutdown(info.node) else []))

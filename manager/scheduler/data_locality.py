@@ -87,9 +87,10 @@ def nodes_with_unclaimed_data(
 
 
 def start_nodes(view: StoreView, version: ServiceVersion) -> frozenset[str]:
-    """Return the nodes that a deploy has advised for a service outside any volume group.
+    """Return the nodes that a deploy recommends for starting a service that is in no volume group.
 
-    They have its bind mounts, or its Compose project. Several replicas without a bind mount are spread as usual.
+    These nodes have the service's bind mount sources, or ran its Compose project. A service with several replicas and
+    no bind mount is spread as usual.
     """
     is_advised = START_NODES_LABEL in version.labels and GROUP_LABEL not in version.labels
     service = view.get(SERVICES, version.service_id) if is_advised else None
@@ -112,7 +113,7 @@ def predecessor_is_stopping(node_set: NodeSet, requirements: NodeRequirements) -
 def _way_out(
     view: StoreView, version: ServiceVersion, task: Task, claim: VolumeClaim, obstacle: PendingReason | None
 ) -> str:
-    """Return the commands for a task whose node with its data cannot take it. Those that keep the data come first."""
+    """Return advice for a task that cannot run on the node with its data. Commands that keep the data come first."""
     release, status = _release_advice(view, version, task, claim), view.get(BACKUPS, claim.source)
     if is_away(view, claim.node_id):
         return f"to restore it, see `swarmpy alert issues`; {release}" if status and status.latest else release

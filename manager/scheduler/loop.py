@@ -94,7 +94,7 @@ class Scheduler:
     """Assigns pending tasks to nodes. Runs on the leader and rebuilds its node state from the store on every start.
 
     Args:
-        nodes_with_volume: returns the ids of the nodes that report the volume with a name.
+        nodes_with_volume: takes a volume's name, and returns the ids of the nodes that report having it.
     """
 
     def __init__(
@@ -205,15 +205,15 @@ class Scheduler:
             self._handle_task_change(task_change)
         # A claim that was released, or whose volume is gone, no longer keeps a task waiting.
         self._capacity_freed |= any(change.before is not None for change in commit.changes_to(VOLUME_CLAIMS))
-        # Nor does a transfer that has ended, or ended its hold.
+        # A transfer that has ended, or has released its tasks, no longer keeps tasks waiting.
         transfers = (change.before for change in commit.changes_to(VOLUME_TRANSFERS) if change.before is not None)
         self._capacity_freed |= any(transfer.holds_tasks or transfer.stopped for transfer in transfers)
         deploys = (change.before for change in commit.changes_to(STACK_DEPLOYS) if change.before)
         self._capacity_freed |= any(holds_tasks(deploy) for deploy in deploys)
-        # Nor does capacity that a paused update will not free.
+        # A paused update will free no capacity, so tasks that were waiting for that capacity must be placed again.
         services = (change.after for change in commit.changes_to(SERVICES) if change.after is not None)
         self._capacity_freed |= any(service.update_status.state in PAUSED for service in services)
-        # A volume group changes with its members, their data and the swarm's defaults.
+        # Retry the waiting tasks of volume groups. A group depends on its services, their claims and the defaults.
         if self._waiting_members and any(table in commit.tables for table in (CLUSTERS, SERVICES, VOLUME_CLAIMS)):
             self._due.update(dict.fromkeys(sorted(self._waiting_members)))
             self._waiting_members.clear()
@@ -515,14 +515,14 @@ def _assign_tasks(
 
     def change(tx: Transaction) -> list[str]:
         if (stored := tx.get(SERVICE_VERSIONS, version.id)) is not None and stored.task != version.task:
-            return list(nodes)  # it has got image volumes since the nodes were chosen
+            return list(nodes)  # the version has gained image volumes since the nodes were chosen
         skipped, transfers, deploys = [], holding_transfers(tx), holding_deploys(tx)
         for task_id, node_id in nodes.items():
             task, node = tx.get(TASKS, task_id), tx.get(NODES, node_id)
             if task is None or not is_waiting(task) or node is None or not accepts_tasks(node):
                 skipped.append(task_id)
                 continue
-            if held_by(tx, transfers, task) or is_held(deploys, task):  # since the node was chosen
+            if held_by(tx, transfers, task) or is_held(deploys, task):  # a hold has begun since the node was chosen
                 skipped.append(task_id)
                 continue
             assigned = msgspec.structs.replace(

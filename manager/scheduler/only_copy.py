@@ -1,7 +1,7 @@
 """The check that keeps a service with `at_most_one` from getting a second copy through another slot. Pure.
 
-The orchestrator orders the tasks within a slot. This covers the tasks of a slot that was scaled away, and those of a
-removed service of the same name.
+The orchestrator prevents overlap within a slot. This module covers the tasks of a slot that was scaled away, and the
+tasks of a removed service of the same name.
 """
 
 from __future__ import annotations

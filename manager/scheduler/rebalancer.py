@@ -44,7 +44,7 @@ class Rebalancer:
         self._clock = clock
         self._plan = plan
         self._available_since_s: dict[str, float] = {}  # monotonic; for nodes that can start new tasks
-        self._new: set[str] = set()  # those that have not triggered a rebalance yet
+        self._new: set[str] = set()  # the available nodes that have not triggered a rebalance yet
         self._pending_services: dict[str, None] = {}  # services still to check
 
     async def run(self) -> None:

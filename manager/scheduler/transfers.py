@@ -21,10 +21,11 @@ from swarmpy.reasons import Reason
 def place_after_transfers(
     view: StoreView, node_set: NodeSet, requirements: NodeRequirements, tasks: Iterable[Task], now_s: float
 ) -> PlacementResult:
-    """Send the slots that a transfer has stopped to its node or, if it has failed, back to the old one.
+    """Place the tasks that a transfer has stopped on its destination node or, if it has failed, on the old node.
 
-    This is for tasks that no claim binds: readers, and those that come along because of a `service==` constraint. They
-    wait for that node as long as the transfer lasts. Omitted tasks may go anywhere.
+    This is for tasks that no volume claim ties to a node: tasks that only read the volume, and tasks that follow
+    because of a `service==` constraint. They wait for that node as long as the transfer lasts. Tasks that the result
+    omits may go anywhere.
     """
     oldest_first = sorted(view.all(VOLUME_TRANSFERS), key=lambda one: one.created_at)
     latest = {place_key: transfer for transfer in oldest_first for place_key in transfer.stopped}

@@ -18,12 +18,12 @@ from swarmpy.model.stats import StatsPoint, Usage
 LOOKBACK_S: Final = 900.0
 """How much history the verdict needs."""
 BASELINE_AGE_S: Final = 60.0
-"""The age from which a point shows what is normal. The managers notice an outage sooner than that."""
+"""Points at least this old count as the service's normal state. The managers notice an outage sooner than that."""
 MIN_ERRORS_PER_S: Final = 0.3
-"""More than one error in a report."""
+"""The lowest error rate that counts as failing. It amounts to more than one error per stats report."""
 MIN_ERROR_RATIO: Final = 0.05
 MAX_NORMAL_ERROR_RATIO: Final = 0.1
-"""A higher ratio is never taken for normal: a new leader's history may start during the outage."""
+"""The cap on the error ratio that counts as normal, since a new leader's history may start during the outage."""
 MIN_QUEUED: Final = 10
 MAX_QUEUE_S: Final = 1.0
 _POINTS_IN_A_ROW: Final = 2

@@ -80,8 +80,8 @@ class MultiIndexDefinition(Generic[T]):
 class Scope(enum.Enum):
     """The owner of a table's rows, which decides who may read and write them. Admins may always do both."""
 
-    STACK = enum.auto()  # of the stack that `spec.labels` names: its viewers read them, and its deployers write them
-    SERVICE = enum.auto()  # of the stack of the service with `service_id`: its operators write them too
+    STACK = enum.auto()  # owned by the stack in `spec.labels`: its viewers read rows, and its deployers write them
+    SERVICE = enum.auto()  # like STACK, for the stack of the service `service_id`; operators may write too
     PUBLIC = enum.auto()  # every user reads them, so handlers must remove any keys
     ADMIN = enum.auto()
     CUSTOM = enum.auto()  # like ADMIN, with exceptions in `stacks.py`, `visibility.py` or `roles.py` of `access/`
@@ -89,7 +89,9 @@ class Scope(enum.Enum):
 
 @dataclass(frozen=True, slots=True)
 class StackOwner(Generic[T]):
-    """Assigns rows to the stack that they name. Its viewers read them, and its users with the role `writer` write them.
+    """Assigns each row to the stack that it names.
+
+    That stack's viewers may read the row, and its `writer` role may write.
 
     If `stack_of` returns None, the row belongs to the cluster, and the table's `Scope` applies to it.
     """

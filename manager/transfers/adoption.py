@@ -1,4 +1,7 @@
-"""Adoption of volumes that a user has copied, or that a node has had all along, as the replicas' data. Pure."""
+"""Makes an existing volume on a node, such as a copy that a user has made, the data of the replicas that use it.
+
+Pure.
+"""
 
 from __future__ import annotations
 

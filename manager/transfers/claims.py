@@ -23,7 +23,7 @@ from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 
 
 def affected_claims(view: StoreView, transfer: VolumeTransfer) -> list[VolumeClaim]:
-    """Return the current claims on the transfer's two nodes, and those of `strays`. Other replicas keep theirs."""
+    """Return the claims that a transfer changes: the current claims on its two nodes, and those of its `strays`."""
     nodes, strayed = (transfer.old_node_id, transfer.node_id), strays(view, transfer)
     claims = current_claims(view, transfer.volumes)
     return [claim for claim in claims if claim.node_id in nodes or claim.owner in strayed]
@@ -32,7 +32,7 @@ def affected_claims(view: StoreView, transfer: VolumeTransfer) -> list[VolumeCla
 def affected_users(view: StoreView, transfer: VolumeTransfer) -> list[VolumeUser]:
     """Return the tasks that must not run during the swap: those on the two nodes, and those whose data is there.
 
-    The tasks that come along without mounting any of the volumes are included as long as they are wanted.
+    Tasks that move along without mounting any of the volumes are included, unless they are already being stopped.
     """
     slots = {claim.owner for claim in affected_claims(view, transfer)} | strays(view, transfer)
     nodes = {transfer.old_node_id, transfer.node_id} - {""}
@@ -46,10 +46,10 @@ def affected_users(view: StoreView, transfer: VolumeTransfer) -> list[VolumeUser
 
 
 def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
-    """Return the slots that a restore fetches from other nodes, where they have started without the data they shared.
+    """Return the slots that have restarted on other nodes without their shared data, and that a restore brings back.
 
-    A slot has shared it if it was on a node with the slots that still have it, or is in their volume group. One that
-    its own settings keep away from the old or the new node is apart on purpose.
+    A slot shared the data if it was on a node with the slots that still have it, or is in their volume group. A slot
+    whose own settings keep it off the old or the new node is apart on purpose, and is left out.
     """
     if transfer.kind is not TransferKind.RESTORE or not transfer.old_node_id:
         return set()
@@ -72,7 +72,10 @@ def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
 
 
 def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mapping[str, VolumeCopy]) -> None:
-    """Send the replicas to the new copy. What `strays` have written on third nodes stays, and is reported."""
+    """Point the replicas' claims at the new copy.
+
+    Data that `strays` wrote on other nodes is reported as left behind.
+    """
     nodes = (transfer.old_node_id, node.id)
     stray_copies = [claim for claim in affected_claims(tx, transfer) if claim.node_id not in nodes]
     for claim in stray_copies:
@@ -83,7 +86,7 @@ def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mappin
 
 
 def left_copies(view: StoreView, transfer: VolumeTransfer) -> list[VolumeClaim]:
-    """Return the claims on the copies from which a transfer's `commit` has taken `strays`."""
+    """Return the claims on the copies that `strays` had written on other nodes, and that the transfer left behind."""
     claims = claims_on(view, transfer.volumes)
     left = (claim for claim in claims if claim.is_superseded and claim.left_at >= transfer.created_at)
     return [claim for claim in left if claim.node_id != transfer.old_node_id]

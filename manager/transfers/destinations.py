@@ -59,8 +59,9 @@ class Destinations:
         service_ids = sorted({task.service_id for task, _ in users if task.is_wanted and not task.iteration})
         services = filter(None, (view.get(SERVICES, one) for one in service_ids))
         node = view.get(NODES, transfer.node_id)
-        passing = int(node is not None and node.is_cordoned and not node.is_off_mesh)  # the transfer waits for its end
-        # Not the tasks' versions: a task keeps running if an update has changed only its placement.
+        # A cordon is temporary, and the transfer waits for it to end, so allow for that one obstacle.
+        passing = int(node is not None and node.is_cordoned and not node.is_off_mesh)
+        # Check the services' current versions, not the tasks': a task keeps running after a placement-only update.
         for version in filter(None, (view.get(SERVICE_VERSIONS, version_id(s.id, s.spec_version)) for s in services)):
             for verdict in self._explain(_without_met_constraints(version, coming)):
                 if verdict.node_id == transfer.node_id and len(verdict.obstacles) > passing:
@@ -69,7 +70,7 @@ class Destinations:
 
 
 def _with_node(view: StoreView, transfer: VolumeTransfer, node_id: str) -> VolumeTransfer:
-    """Return a transfer to a node. A move gets all the volumes that must go there too."""
+    """Return the transfer with a destination. A move is extended with all the volumes that must go there too."""
     if transfer.kind is TransferKind.MOVE:
         transfer = replace(transfer, volumes=party(view, transfer.volumes, transfer.old_node_id, node_id).volumes)
     return replace(transfer, node_id=node_id)
@@ -78,7 +79,7 @@ def _with_node(view: StoreView, transfer: VolumeTransfer, node_id: str) -> Volum
 def _needed_data_problem(
     view: StoreView, transfer: VolumeTransfer, users: Sequence[VolumeUser], coming: Collection[str]
 ) -> str:
-    """Return the `service==` constraint that names a replica which stays with other data; empty if there is none."""
+    """Return a message if a moving task has a `service==` constraint on a replica that must stay; empty otherwise."""
     rules = ((user, rule) for user in users if user.task.is_wanted for rule in needed_services(user.version.task))
     for user, rule in (pair for pair in rules if not is_met(pair[1], coming)):
         for service, _, volumes in party(view, transfer.volumes, transfer.old_node_id, transfer.node_id).replicas:

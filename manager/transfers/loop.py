@@ -52,8 +52,8 @@ class TransferRunner:
     """Executes the stored transfers, each in a task of its own.
 
     Args:
-        reported_copy: returns what the node with an id has reported to this leader of the volume with a name, if the
-            transfer with an id has filled it.
+        reported_copy: takes a node's id, a volume's name and a transfer's id. Returns that node's report on the volume
+            to this leader, if that transfer has filled the volume.
     """
 
     def __init__(
@@ -110,13 +110,15 @@ class TransferRunner:
             {version.id: version for task, version in users if task.is_wanted and not task.iteration}.values()
         )
         prepare = partial(self._nodes.prepare, transfer, versions)
-        while not transfer.is_staged:  # its rollback may have stopped the services by now
+        # Skip this once the data is staged: a rollback with data may have stopped the services by then.
+        while not transfer.is_staged:
             await self._wait(transfer, plan.turn_wait)
             try:
                 await self._stage(transfer, prepare, versions)
                 break
             except _TransferError:
-                if not plan.turn_wait(self._store.view(), transfer):  # or another operation may have restarted a node
+                # Retry if the transfer now waits for another operation, which may have restarted a node.
+                if not plan.turn_wait(self._store.view(), transfer):
                     raise
         if transfer.deploy_id and await self._write(transfer, lambda _, stored: replace(stored, is_staged=True)):
             return
@@ -138,7 +140,7 @@ class TransferRunner:
             await self._require(partial(self._sources[transfer.kind].stage, transfer))
 
     async def _report_slow_pull(self, transfer: VolumeTransfer, versions: Sequence[ServiceVersion]) -> None:
-        """Name the images that the node pulls, once that takes long. It runs until it is cancelled."""
+        """If pulling takes long, show users which images the node is pulling. This runs until it is cancelled."""
         await self._clock.sleep(SLOW_PULL_S)
         if images := ", ".join(sorted({version.task.container.image for version in versions})):
             await self._set_message(transfer, f"waits for node {transfer.node_name} to pull {images}")
@@ -165,7 +167,7 @@ class TransferRunner:
         await self._write(transfer, partial(plan.commit, kept, copies))
 
     async def _swap_once(self, transfer: VolumeTransfer) -> tuple[Sequence[str], dict[str, VolumeCopy]]:
-        """Swap the volumes, and return the names of the replaced ones and, once the node reports them, the new ones."""
+        """Swap the volumes, and wait for the node's report. Return the replaced volumes' names and the new copies."""
         kept = await self._nodes.swap(transfer)
         deadline_s = self._clock.monotonic() + REPORT_TIMEOUT_S
         while (copies := self._new_copies(transfer)) is None:
@@ -189,7 +191,8 @@ class TransferRunner:
         def unready(view: StoreView, transfer: VolumeTransfer) -> str:
             message = plan.start_wait(view, transfer, self._clock.now())
             if not message and transfer.kind is TransferKind.MOVE and self._new_copies(transfer) is None:
-                message = f"waits for node {transfer.node_name} to report the new copy"  # before the old one is deleted
+                # The old copy must not be deleted until the node has reported the new copy.
+                message = f"waits for node {transfer.node_name} to report the new copy"
             if message and self._clock.monotonic() >= deadline_s:
                 raise _TransferError(f"after {format_duration(START_TIMEOUT_S)}, it still {message}")
             return message

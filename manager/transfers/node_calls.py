@@ -19,8 +19,8 @@ class TunneledNodeCalls:
     """Implements `NodeCalls` for the manager with this state directory.
 
     Args:
-        open_tunnel: opens a call, given a node's id and a method. The data of a move takes this way. Through the
-            manager's own socket, like the other calls, each byte would cross its event loop three times.
+        open_tunnel: opens a call, given a node's id and a method. A move's data goes through this tunnel. If it went
+            through the manager's own socket, like the other calls, each byte would cross the event loop three times.
     """
 
     def __init__(

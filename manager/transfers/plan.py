@@ -75,7 +75,7 @@ def failed(transfer: VolumeTransfer, error: str) -> VolumeTransfer:
 
 
 def turn_wait(view: StoreView, transfer: VolumeTransfer) -> str:
-    """Return which other operation a transfer waits for; empty if none."""
+    """Return a message that names the operation which a transfer waits for; empty if there is none."""
     return Operations(view).turn_wait(holds.of_transfer(view, transfer))
 
 

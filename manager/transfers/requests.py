@@ -175,7 +175,7 @@ def _user_problems(view: StoreView, transfer: VolumeTransfer, node: Node, user: 
         yield f"{user.name} would not follow {volume}, which it names after its node"
     is_stray = task.node_id != transfer.old_node_id
     if transfer.kind is not TransferKind.MOVE and not is_stray:
-        return  # the old node may be lost, with all its other data
+        return  # in an import or restore, the old node and its other data may be lost anyway
     affinity = affinity_of(view, task)
     for claim in affinity.left_behind(node.id):
         if claim.source not in transfer.volumes and claim.node_id == task.node_id:

@@ -17,7 +17,7 @@ MAX_LIVE_PASSES: Final = 3
 SHORT_PASS_S: Final = 3.0
 """A pass that is this short has left so few changes that another one would not shorten the stop."""
 MAX_FINAL_PASSES: Final = 3
-"""All but the first are repairs."""
+"""The most copy passes after the tasks have stopped. A pass is repeated only if the copy differs from its source."""
 
 _log: Final = structlog.get_logger()
 

@@ -72,7 +72,7 @@ class Prune:
 
 Action: TypeAlias = Save | Stage | Switch | HandOver | Prune
 TurnWait: TypeAlias = Callable[[Upgrade, Iterable[str]], str]
-"""Returns which other operation an upgrade waits for before it switches the nodes with these ids; empty if none."""
+"""Takes an upgrade and the ids of its next nodes. Returns a message if it must wait for another operation, else ""."""
 
 
 def next_action(upgrade: Upgrade, nodes: Mapping[str, Node], raft: RaftStatus, turn_wait: TurnWait) -> Action | None:

@@ -69,7 +69,7 @@ class VolumeNodeAffinity:
 
     @property
     def lacking(self) -> list[VolumeClaim]:
-        """The binding claims on data that the task cannot get, however long it waits: only a user can help it."""
+        """The binding claims on data that the task cannot get by waiting. A user has to restore or release the data."""
         apart = (claim for claim in self.binding if claim.node_id != self.binding[0].node_id and not claim.is_directory)
         return list(dict.fromkeys((*(claim for claim in self.binding if claim.is_missing), *apart)))
 

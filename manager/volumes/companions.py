@@ -42,14 +42,17 @@ class Replica(NamedTuple):
 
 
 class Party(NamedTuple):
-    """What leaves a node together. `volumes` begins with those that were asked for."""
+    """The volumes and replicas that must leave a node together. `volumes` begins with the requested volumes."""
 
     volumes: tuple[str, ...]
     replicas: tuple[Replica, ...]
 
 
 def party(view: StoreView, volumes: Sequence[str], old_node_id: str, node_id: str = "") -> Party:
-    """Return all that must go along with some volumes from one node to another; `node_id` is empty if not chosen."""
+    """Return the volumes and replicas that must move with `volumes`.
+
+    `node_id` is the destination; empty if not chosen.
+    """
     staying, moving, taken = _replicas(view, old_node_id, volumes), list[Replica](), set(volumes)
     node, arrived = view.get(NODES, node_id), {user.version.name for user in tasks_on(view, node_id)}
 
@@ -105,7 +108,8 @@ def tasks_on(view: StoreView, node_id: str) -> Iterator[VolumeUser]:
 def readers_left_behind(view: StoreView, node_id: str) -> Iterator[tuple[Task, str]]:
     """Yield the tasks that still read a copy which their volume group has left, each with the reason to replace it.
 
-    A task that was placed apart from its group has a warning instead, and stays. So none is replaced twice.
+    A task that was deliberately placed apart from its group has a warning instead, and stays. That way no task is
+    replaced twice.
     """
     groups: dict[str, VolumeGroup | None] = {}
     for task, version in tasks_on(view, node_id):
@@ -126,7 +130,10 @@ def readers_left_behind(view: StoreView, node_id: str) -> Iterator[tuple[Task, s
 
 
 def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Replica]:
-    """Return the replicas of a node. Only the volumes that have data there count, and the `named` ones."""
+    """Return the replicas on a node.
+
+    Their volumes are limited to those with data on that node, plus those in `named`.
+    """
     node, users = view.get(NODES, node_id) or Node(id=node_id), list(tasks_on(view, node_id))
     mounted = {user.task.id: mounted_volumes(user.version, user.task, node) for user in users}
     sources = {claim.source for claim in claims_by(view, "node_id", node_id)}.union(*mounted.values())
@@ -146,7 +153,10 @@ def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Rep
 
 
 def _needed_volumes(view: StoreView, service: Service, mounted: Collection[str]) -> frozenset[str]:
-    """Return those of a replica's volumes that it needs, and its group's, which a reader without a task may link."""
+    """Return the volumes that must move with a replica: its mounted volumes, and its volume group's shared volumes.
+
+    The group's volumes are included because the service that links them may be a reader that has no task now.
+    """
     if service.spec.mode.kind.is_global or service.spec.task.placement.volume_affinity is VolumeAffinity.NONE:
         return frozenset()
     group = group_of_service(view, service)

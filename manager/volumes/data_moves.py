@@ -70,9 +70,11 @@ def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
 
 
 def data_image(view: StoreView, spec: ServiceSpec, prefix: str = "") -> str:
-    """Return the image of a new service's tag that last ran on the data which it would find; empty if none did.
+    """Return the exact image that last ran on the data which a new service would find; empty if there is none.
 
-    All claims under its name count, since the spec does not show the volumes that its image declares.
+    Only images with the same tag as the spec's image count.
+
+    All claims under the service's name are searched, since the spec does not show the volumes that its image declares.
 
     Args:
         prefix: only the data of services whose names start with it counts.
@@ -156,7 +158,8 @@ def node_warnings(
         ignored_services: the case-folded names of services to leave out.
     """
     warnings: list[str] = []
-    verb = "is" if changed is None else "stays"  # `node uninstall --volumes` deletes the data
+    # For a removed node, do not promise that the data stays: `node uninstall --volumes` deletes it.
+    verb = "is" if changed is None else "stays"
     running = {task.service_id for task in view.find(TASKS, "node_id", node.id) if task.is_wanted}
     claimed = {claim.service for claim in claims_by(view, "node_id", node.id)}
     for service in sorted(view.all(SERVICES), key=lambda service: service.name):
@@ -194,9 +197,10 @@ def _follower_warnings(view: StoreView, service: Service, node: Node, verb: str)
 
 
 def _group_warnings(view: StoreView, service: Service, group: VolumeGroup) -> Iterator[str]:
-    """Say what sharing a volume means for a service. Other stacks' services are not named.
+    """Yield warnings about a service that shares a volume with other services. Other stacks' services are not named.
 
-    A deploy that has labeled the service has said what it could see, which is not the data of removed services.
+    If a deploy has set the group label, it has already given these warnings. They are repeated only if the data is on a
+    node where the group has no task, since the deploy could not see the data of removed services.
     """
     others = (one for one in group.services.values() if one.id != service.id and one.stack == service.stack)
     members = [service, *sorted(others, key=lambda one: one.name)]
@@ -293,7 +297,10 @@ def _target_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) ->
 
 
 def _second_writer_warnings(spec: ServiceSpec) -> Iterator[str]:
-    """A service with backups gets this warning with the others about its protection."""
+    """Warn if start-first updates would give a volume two writers.
+
+    A service with backups is skipped here, because it gets this warning together with its backup warnings.
+    """
     is_overlapping = spec.update.order is UpdateOrder.START_FIRST and spec.mode.kind is ModeKind.REPLICATED
     kept = (mount.source for mount in local_mounts(spec.task) if is_kept_by_default(spec, mount))
     if is_overlapping and spec.backup is None and (volume := next(kept, "")):
@@ -328,10 +335,10 @@ def _twin_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
 
 
 def _volumes_in_other_stacks(view: StoreView, spec: ServiceSpec, stack: str, volume: str) -> Iterator[str]:
-    """Yield the volumes that this service would have under the name of a present or removed stack.
+    """Yield the volumes of the same service in other stacks, present or removed, which may be this stack's former name.
 
-    Unrelated stacks often have a `db` with the same image and volume, so a present one must have the same environment
-    too. Only admins see claims, and thus removed stacks.
+    Unrelated stacks often have a `db` with the same image and volume, so a service in a present stack must have the
+    same environment too. Only admins see claims, and thus the volumes of removed stacks.
     """
     service_suffix, volume_suffix = spec.name.removeprefix(stack), volume.removeprefix(stack)
     for other in view.all(SERVICES):

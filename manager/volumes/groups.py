@@ -43,7 +43,7 @@ from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
 
 class VolumeGroup:
-    """The group of one service version, as seen from that version. It is valid as long as its view.
+    """The services that share local volumes with one service version. It is valid for as long as its store view.
 
     Attributes:
         service: the version's service or, for a hook, the service that it belongs to.
@@ -88,7 +88,7 @@ class VolumeGroup:
         return not claim.is_missing and not self._is_away(claim.node_id) and not self._is_leaving(claim)
 
     def homes(self) -> list[set[str]]:
-        """Return the nodes for a task that does not return to data of its own, as sets of ids, best first."""
+        """Return the candidate nodes for a task that has no data of its own, as sets of node ids, best first."""
         private = (claim for claim in self.claims if claim.service in self.services and claim.source not in self.shared)
         tiers = (
             {claim.node_id for claim in self.data if self.is_available(claim)},
@@ -105,13 +105,16 @@ class VolumeGroup:
         return [claim for claim in self.data if claim.source not in available]
 
     def awaited_node(self) -> Node | None:
-        """Return the unavailable node to which a group without shared data is tied, as by a database's socket."""
+        """Return the unavailable node that the group must wait for although it has no shared data, if any.
+
+        Such a group may share only a database's socket, for example.
+        """
         node_ids = () if self.data or self.homes() else sorted({task.node_id for _, task in self._tasks})
         nodes = (self._view.get(NODES, node_id) for node_id in node_ids)
         return next((node for node in nodes if node and self._is_away(node.id) and self._is_tied(node.id)), None)
 
     def stranded_data(self, node_id: str) -> VolumeClaim | None:
-        """Return a claim on the data that followers would wait for if they lost this node; None if it would move."""
+        """Return a claim on any data that only this node has, and that would not move if the node were lost."""
         elsewhere = {claim.source for claim in self.data if claim.node_id != node_id}
         return next((one for one in self.data if one.source not in elsewhere and not self._will_move(one)), None)
 
@@ -120,7 +123,10 @@ class VolumeGroup:
         return any(claim.source in self.shared for claim in affinity.claims)
 
     def affinity(self, task: Task) -> VolumeNodeAffinity:
-        """Return a task's volume affinity as a member. It binds the task if the group is tied to its node."""
+        """Return a task's volume affinity within the group.
+
+        The task must wait for a node if the group is tied to it.
+        """
         own = affinity_of(self._view, task, self._version)
         claims = tuple(claim for claim in own.latest if not self._is_outdated(claim))
         binding = tuple(claim for claim in claims if claim in own.binding)
@@ -129,7 +135,9 @@ class VolumeGroup:
         if binding or any(claim.source in self.shared and not claim.is_released for claim in claims):
             return affinity
         awaited = tuple(claim for claim in self.missing_data if not self._will_move(claim))
-        if self.leads(affinity):  # it is released, but to leave without the other leaders would split the group
+        # The slot's own claim is released. It still waits for a node that is away, since leaving without the other
+        # writers would split the group.
+        if self.leads(affinity):
             awaited = tuple(one for one in awaited if self._is_away(one.node_id))
         return VolumeNodeAffinity(awaited, awaited, awaited) if awaited else affinity
 
@@ -158,7 +166,8 @@ class VolumeGroup:
     def displaced_with(self, left: VolumeClaim) -> Iterator[VolumeClaim]:
         """Yield the other members' claims on a copy that a leader has left behind, unless their slots stay with it.
 
-        Once those are superseded, a job or a removed replica that comes back follows the leader, not an old copy.
+        The caller marks these claims as superseded. A job or a removed replica that comes back then follows the leader,
+        instead of returning to the old copy.
         """
         for claim in self.claims if left.source in self.shared else ():
             is_same_copy = (claim.source, claim.node_id) == (left.source, left.node_id) and claim.id != left.id
@@ -171,7 +180,7 @@ class VolumeGroup:
 
     @cached_property
     def claims(self) -> list[VolumeClaim]:
-        """The claim of each slot, of a member or a removed service, on its newest data in each volume; newest first."""
+        """Each slot's claim on its newest data in each volume, newest first. Slots of removed services count too."""
         view, specs = self._view, (service.spec for service in self.services.values())
         volumes = self.shared.union(*(shareable_mounts(spec.task) for spec in specs))
         stored = (claim for volume in volumes for claim in claims_by(view, "volume", volume))
@@ -211,7 +220,7 @@ class VolumeGroup:
 
     @cached_property
     def _wanted_slots(self) -> dict[tuple[str, int], str]:
-        """The slots that have a wanted task, each with the node of the newest; empty while that has none."""
+        """The node id of the newest wanted task in each slot; the id is empty while that task has no node."""
         by_age = sorted(self._tasks, key=lambda pair: pair[1].created_at)
         return {(name, task.slot): task.node_id for name, task in by_age if task.is_wanted}
 
@@ -259,7 +268,7 @@ class VolumeGroup:
         return self._ties[node_id]
 
     def _may_leave(self, claim: VolumeClaim) -> bool:
-        """Return whether a slot that runs has opted to start without its shared data, which is the only copy."""
+        """Return whether a running slot has affinity `prefer`, and so may start elsewhere without its shared data."""
         if not self._is_in_use(claim):
             return False
         return self.services[claim.service].spec.task.placement.volume_affinity is VolumeAffinity.PREFER
@@ -281,7 +290,7 @@ class VolumeGroup:
         return node is not None and suits_all(node) and not any(map(suits_all, others))
 
     def _is_away(self, node_id: str) -> bool:
-        """Return whether a node is removed, down, drained or leaving. One that the managers reboot will be back."""
+        """Return whether a node is removed, down, drained or leaving. A node in a managed reboot does not count."""
         node = self._view.get(NODES, node_id)
         if node is None or is_rebooting(node):
             return node is None
@@ -302,7 +311,8 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
         return None
     services, users = _connected(view, service, mounts)
     shared = {volume for volume, count in users.items() if count > 1}
-    for volume in listed_in(service.spec, GROUP_LABEL):  # a deployer may write any names into the label
+    # A deployer can put any names in the label, so trust only mounted volumes and the stack's own local volumes.
+    for volume in listed_in(service.spec, GROUP_LABEL):
         if volume in users or (volume.startswith(f"{service.stack}_") and not _is_remote(view, volume)):
             shared.add(volume)
     for volume in (name for name in users.keys() & mounts.keys() if mounts[name].read_only):
@@ -343,7 +353,10 @@ def stays_with_volumes(view: StoreView, version: ServiceVersion) -> bool:
 
 
 def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: VolumeClaim) -> bool:
-    """Return whether a claim that binds a task belongs to a leader with a wanted task, which alone may release it."""
+    """Return whether a claim that makes a task wait belongs to another slot, which writes to the volume and is active.
+
+    Only that slot may release the claim.
+    """
     name = owner_name(service_name).casefold()
     if claim.service == name and (claim.slot == task.slot or is_hook_job(service_name)):
         return False
@@ -365,7 +378,7 @@ def _connected(
     pending, seen = list(mounts.values()), set()
     label = service.spec.labels.get(GROUP_LABEL)
     for other in view.find(SERVICES, "stack", service.stack) if label and service.stack else ():
-        # The service that links two parts of a chain may be the last to be created.
+        # Include all services with the same group label, since the service that links them may not exist yet.
         if other.spec.labels.get(GROUP_LABEL) == label and other.id != service.id and _can_join(other):
             services[other.name.casefold()] = other
             pending += shareable_mounts(other.spec.task).values()
@@ -398,6 +411,9 @@ def _is_remote(view: StoreView, volume: str) -> bool:
 
 
 def _is_same_volume(one: Mount, other: Mount) -> bool:
-    """Return whether two mounts of one name can share it. Nodes keep a deployer from using another stack's volume."""
+    """Return whether two mounts with the same volume name can share the volume.
+
+    They cannot if they belong to different stacks and one is a deployer's, since nodes refuse such a mount.
+    """
     stacks = {mount.labels.get(OWNER_LABEL) or mount.labels.get(STACK_LABEL) for mount in (one, other)} - {None}
     return len(stacks) < 2 or not any(OWNER_LABEL in mount.labels for mount in (one, other))

@@ -31,7 +31,7 @@ from swarmpy.model.volume_claim import VolumeClaim
 
 
 def choose_hostname(view: StoreView, task: Task, node: Node) -> str:
-    """Return the name of the replica whose task is being assigned to a node; empty if it keeps none."""
+    """Return the hostname for a task that is being assigned to a node; empty if its replica keeps no hostname."""
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or not task.slot or not has_affinity(version):
         return ""
@@ -40,14 +40,14 @@ def choose_hostname(view: StoreView, task: Task, node: Node) -> str:
     if service is None or not is_supported or not cluster_spec(view).has_safe_defaults:
         return ""
     name = owner_name(service.name).casefold()
-    key = name.removeprefix(service.stack.casefold())  # what a renamed stack leaves of it
+    key = name.removeprefix(service.stack.casefold())  # the part that survives a rename of the stack
     claims = (claim for claim in affinity_of(view, task).claims if claim.node_id == node.id or claim.is_directory)
     for claim in sorted(claims, key=lambda claim: (claim.service != name, not claim.service.endswith(key))):
         hostname = claimed_hostname(view, claim)
         is_contested = not claim.service.endswith(key) and _has_other_heir(view, name, claim, hostname)
         if hostname and not is_contested and not _would_overlap(view, service, task, node, hostname):
             return hostname
-    # Not the container's id: a later task that looks itself up by its hostname would find this container instead.
+    # Do not use the container's id: a later task that looked itself up by hostname would find this old container.
     return hashlib.sha256(f"hostname {task.id}".encode()).hexdigest()[:12]
 
 
@@ -56,9 +56,9 @@ def can_store_hostnames(view: StoreView) -> bool:
 
 
 def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
-    """Return the name under which a claim's data was last written; empty if it is unknown or cannot be stored.
+    """Return the hostname under which a claim's data was last written; empty if it is unknown or cannot be stored.
 
-    That is not the name of the claim's task if an older task has outlived it, as after a failed start-first update.
+    If an older task has outlived the claim's task, as after a failed start-first update, it is the older task's name.
     """
     if not can_store_hostnames(view) or not claim.task_id:
         return claim.hostname
@@ -72,7 +72,7 @@ def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
 
 
 def _end_time(task: Task) -> float:
-    """A task that was given up on a lost node has no known end."""
+    """Return when a task ended: infinity if it is still wanted, and 0 if it was lost with its node."""
     return math.inf if task.is_wanted else 0.0 if task.state is TaskState.ORPHANED else task.status_at
 
 
@@ -81,7 +81,7 @@ def effective_hostname(task: Task) -> str:
 
 
 def _would_overlap(view: StoreView, service: Service, task: Task, node: Node, hostname: str) -> bool:
-    """Return whether a task would run beside another of its service that has this name."""
+    """Return whether a task would run at the same time as another task of its service that has this hostname."""
     is_only_delayed = bool(task.hold_until) and service.spec.update.order is UpdateOrder.START_FIRST
     awaits_predecessor = task.desired_state is TaskState.READY and not is_only_delayed
     return any(
@@ -94,7 +94,7 @@ def _would_overlap(view: StoreView, service: Service, task: Task, node: Node, ho
 
 
 def _has_other_heir(view: StoreView, service: str, claim: VolumeClaim, hostname: str) -> bool:
-    """Return whether another service that shares a volume has already taken the name of a removed one."""
+    """Return whether another service that shares the volume has already inherited a removed service's hostname."""
     return any(
         task.hostname == hostname
         for sharer in view.find(SERVICES, "volume", claim.source)

@@ -1,4 +1,4 @@
-"""The leader's part in image volumes, which `swarmpy/model/image_volumes.py` describes. Pure."""
+"""The leader's handling of the volumes that images declare; see `swarmpy/model/image_volumes.py`. Pure."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _MAX_PATH_LENGTH: Final = 1024
 
 
 def gets_image_volumes(view: StoreView, version: ServiceVersion) -> bool:
-    """Return whether the nodes report the data paths of a version's tasks."""
+    """Return whether nodes should report the volume paths that the image of a version declares."""
     owner = _owner(view, version) if STACK_LABEL in version.labels else None
     if owner is None or not owner.has_safe_defaults or cluster_level(view) < features.IMAGE_VOLUMES:
         return False
@@ -42,10 +42,10 @@ def gets_image_volumes(view: StoreView, version: ServiceVersion) -> bool:
 
 
 def record_image_volumes(node_id: str, task_id: str, paths: Collection[str], tx: Transaction) -> bool:
-    """Store the paths that a node has reported, and mount them in its task's version and in the current one.
+    """Store the image volume paths that a node has reported, and mount them in the task's and the current version.
 
-    The mounts let waiting tasks start, so they are added only together with the last stop of a misplaced task. Return
-    False if that takes another transaction.
+    Adding the mounts lets waiting tasks start. So they are added only in the transaction that stops the last task that
+    was scheduled without knowing of its data. Return False if another transaction is needed.
     """
     task = tx.get(TASKS, task_id)
     version = tx.get(SERVICE_VERSIONS, task.service_version_id) if task and task.node_id == node_id else None

@@ -38,8 +38,8 @@ class Location:
     """Where a replica's data in one volume or directory is.
 
     Attributes:
-        copies: the claims on the copies that it could return to, newest first. The first has the data's node, copy and
-            `state`. They may be inherited from another slot.
+        copies: the claims on the copies that the replica could return to, newest first. The first claim gives the
+            data's current node, copy and `state`. The claims may be inherited from another slot.
         history: the slot's own claims, newest first, including those on copies that are gone.
     """
 
@@ -57,14 +57,15 @@ def locate(
 ) -> dict[str, Location]:
     """Return where a replica's data is, by the volume or directory that it has written to or is about to mount.
 
-    A slot without a claim on a volume inherits those of removed services, so a renamed service finds its data. A
-    single replica also inherits those of its service's other slots, as it may have had another number. A service that
-    gets an earlier name back continues from its latest claims, and not from those that it left under that name. If all
-    of those copies are gone, it inherits the later claims as a new service would.
+    A slot without a claim on a volume inherits the claims of removed services, so a renamed service finds its data. A
+    single replica also inherits the claims of its service's other slots, as it may have had another number.
+
+    A service that gets an earlier name back continues from its latest claims, not from the claims that it left under
+    that name. If all the copies under that name are gone, it inherits the later claims as a new service would.
 
     Args:
         service: the case-folded name. The service need not exist.
-        volumes: those that it is about to mount.
+        volumes: the volumes that the replica is about to mount.
         as_of: only tasks created before this wall-clock time count.
     """
     named = view.find(SERVICES, "name", service)
@@ -82,7 +83,8 @@ def locate(
             others = (claim for key in (slot, ANY_SLOT) for claim in claims_by(view, "source", slot_key(source, key)))
             inherited = [claim for claim in others if is_orphaned(view, claim)]
             if history:
-                # With no copy of its own left, the claim that led to a successor may have been deleted with its volume.
+                # If the slot has no copy left, inherit all later claims. The claim that linked it to a successor
+                # service may have been deleted with its volume.
                 has_copy = any(claim.has_data for claim in history)
                 later = [] if has_copy else [claim for claim in inherited if claim.used_at > history[0].used_at]
                 inherited = _of_successors(history, inherited) + later
@@ -101,7 +103,7 @@ def newest_claims(view: StoreView, slots: Iterable[Slot], sources: Collection[st
 def claims_by(
     view: StoreView, index: Literal["service", "slot", "volume", "source", "node_id"], key: str
 ) -> Collection[VolumeClaim]:
-    """Return stored claims. The key of `slot` is the `slot_key` of a service, and that of `source` of a volume."""
+    """Return stored claims by index. For `slot`, the key is a service's `slot_key`; for `source`, it is a volume's."""
     return view.find(VOLUME_CLAIMS, index, key)
 
 

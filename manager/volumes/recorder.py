@@ -54,7 +54,7 @@ class VolumeClaimRecorder:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._volumes: dict[str, VolumeReport] = {}
-        self._dependent_nodes: set[str] = set()  # those with claims that other nodes' reports affect
+        self._dependent_nodes: set[str] = set()  # the nodes whose claims depend on other nodes' reports
         self._tasks: set[str] = set()
         self._nodes: set[str] = set()
         self._has_work = asyncio.Event()
@@ -74,7 +74,7 @@ class VolumeClaimRecorder:
         self._has_work.set()
 
     def reported_copy(self, node_id: str, name: str, transfer_id: str = "") -> VolumeCopy | None:
-        """Return a volume from its node's latest report to this leader; with a transfer, only if that has filled it."""
+        """Return a volume from its node's latest report. With `transfer_id`, only if that transfer has filled it."""
         report = self._volumes.get(node_id)
         if report is None or (copy := report.copies.get(name)) is None:
             return None
@@ -129,7 +129,7 @@ class VolumeClaimRecorder:
             if claim_change.before is not None and claim_change.before.is_left_behind:
                 self._nodes.add(claim_change.before.node_id)
             if (claim := claim_change.after) is not None and self._with_volume_state(claim) != claim:
-                self._nodes.add(claim.node_id)  # a transfer or a user has written it
+                self._nodes.add(claim.node_id)  # a transfer or a user changed the claim, so check it again
         for service_change in commit.changes_to(SERVICES):
             if service_change.before is not None and service_change.after is None:
                 claims = claims_by(view, "service", service_change.before.name.casefold())
@@ -216,8 +216,9 @@ class VolumeClaimRecorder:
     def _with_copy(self, view: StoreView, task: Task, claim: VolumeClaim) -> VolumeClaim:
         """Return a new task's claim with the copy that the task has run on.
 
-        If its node does not report one, that is the copy of the slot's previous task: the disk may have failed since.
-        That holds even if the copy is missing already, because a node's volumes may be checked before its tasks.
+        If the node reports no copy, use the copy of the slot's previous task, since the disk may have failed after the
+        task started. This applies even if that copy is already marked as missing, because a node's volumes may be
+        checked before its tasks.
         """
         reported, stored = self._with_volume_state(claim), view.get(VOLUME_CLAIMS, claim.id)
         if reported.copy is not None or stored is None or stored.is_superseded or _ran_without(view, task, stored):
@@ -276,8 +277,8 @@ def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
     """Return a node's volume claims that can be deleted.
 
     A claim on a deleted volume is kept while its task is still stored, since it would be derived from that task again.
-    It is also kept for the commit of a transfer that has pinned it.
-    One on a removed node is kept until a user has acknowledged that its data was left behind.
+    It is also kept while a transfer that has pinned it is in progress. A claim on a removed node is kept until a user
+    has acknowledged that its data was left behind.
     """
     claims = claims_by(view, "node_id", node_id)
     if view.get(NODES, node_id) is None:

@@ -52,7 +52,8 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     if report is None or claim.is_directory:
         return claim
     if claim.is_void and report.has_identities and is_orphaned(view, claim):
-        return claim  # it awaits deletion: a new volume of that name has another service's data and hostname
+        # The claim is about to be deleted. Do not revive it: a new volume of that name holds another service's data.
+        return claim
     found, known = report.copies.get(claim.source), claim.copy
     if known is not None and report.has_identities and not claim.is_superseded:
         is_intact = found is not None and found.continues(known)
@@ -61,7 +62,7 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
         if found is not None and is_intact and _is_from_snapshot(view, claim):
             other = _other_copy(view, claim, found, reports)
             if other is not None and other.is_newer:
-                # From now on this copy is an earlier state of the data, even if the later one is lost too.
+                # Record that newer data exists, so that this copy stays outdated even if the newer copy is lost too.
                 later = replace(known, used_at=found.used_at + 1)  # more than a running task can add
                 return replace(claim, copy=later, is_missing=True, other_copy=other)
     can_store = report.has_identities and cluster_level(view) >= features.VOLUME_COPIES
@@ -70,9 +71,9 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
 
 
 def rejoined_host(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> Node | None:
-    """Return the node as which the machine of a claim's lost node has joined again, with the same copy; if any.
+    """If a claim's lost machine has rejoined as a new node with the same copy of the data, return the new node.
 
-    The name must be the same too. A clone of the machine also has that copy, but not what was written since.
+    The node's name must be the same too. A clone of the machine also has that copy, but lacks the later writes.
     """
     if claim.copy is None or not claim.has_data or not is_away(view, claim.node_id):
         return None
@@ -101,7 +102,10 @@ def _is_from_snapshot(view: StoreView, claim: VolumeClaim) -> bool:
 
 
 def _is_uncommitted(view: StoreView, transfer_id: str) -> bool:
-    """Return whether a transfer is known not to have committed. One from before a recovery may have done so since."""
+    """Return whether a transfer is known not to have committed.
+
+    For a transfer from before a recovery that is unknown, since it may have committed after the snapshot was saved.
+    """
     transfer, cluster = view.get(VOLUME_TRANSFERS, transfer_id), find_cluster(view)
     if transfer is None or cluster is None:
         return False

@@ -1,6 +1,6 @@
 """Every change of a volume claim. Pure.
 
-The claim that a function takes may be one that a task only implies so far, in which case it is created.
+A claim that is passed in may not be stored yet, but only implied by a task. It is then created.
 """
 
 from __future__ import annotations
@@ -89,13 +89,17 @@ def pin(tx: Transaction, claims: Collection[VolumeClaim]) -> None:
 
 
 def after_recovery(claim: VolumeClaim, *, has_backups: bool) -> VolumeClaim:
-    """Keep a replica off an outdated copy and, with backups, off an empty volume, since the nodes may all be gone."""
+    """Return a claim as it should be after the swarm is restored from a snapshot.
+
+    It is marked as unchecked, so that the replica does not start on an outdated copy. If the volume has backups, the
+    claim is also pinned, so that the replica does not start on an empty volume if all the old nodes are gone.
+    """
     protected = replace(claim, is_pinned=claim.is_pinned or has_backups, is_unchecked=claim.copy is not None)
     return protected if claim.has_data else claim
 
 
 def give_up_missing_data(tx: Transaction, service: Service) -> None:
-    """Do for a service's missing volumes what removing them would do, as far as that fits in the transaction."""
+    """Give up a service's missing volumes as if a user had removed them, as many as fit in the transaction."""
     missing = [claim for claim in claims_by(tx, "service", service.name.casefold()) if claim.is_missing]
     for claim in missing[: MAX_CHANGES // 2]:
         supersede(tx, claim)
@@ -129,10 +133,13 @@ def repoint(
     node: Node,
     others: Collection[VolumeClaim] = (),
 ) -> None:
-    """Make `node` the place of the data that the replicas had on the old node, in `others`, or nowhere any more.
+    """Point the replicas' claims at `node`.
+
+    This applies to replicas whose data was on the old node, is in one of the claims `others`, or no longer exists.
 
     Args:
-        volumes: the node's copy of each volume, by name. The claims have it from the start, in case it is lost at once.
+        volumes: the node's copy of each volume, by name. It is stored in the claims at once, so that even an immediate
+            loss of the copy is noticed.
     """
     can_store_copy = cluster_level(tx) >= features.VOLUME_COPIES
     users, claims = list(volume_users(tx, volumes)), claims_on(tx, volumes)
@@ -157,7 +164,7 @@ def repoint(
 
 
 def take_over(tx: Transaction, adoption: Adoption, node: Node, copies: Mapping[str, VolumeCopy]) -> None:
-    """Send a Compose project's future replicas to the copies of their data, under the host names that they had."""
+    """Create claims that tie an adopted Compose project's replicas to their copied data and their former hostnames."""
     give_up_volumes(tx, adoption.volumes)
     for replica in adoption.replicas:
         for volume in replica.volumes:

@@ -91,7 +91,11 @@ def _target(change: RowChange[Any]) -> AuditTarget:
 
 
 def _update_action(before: Any, after: Any) -> str:
-    """Return `update`, or an instruction that the changed keys would not show, such as `promote` or `confirm-off`."""
+    """Return the audit log's action for a changed row.
+
+    The action is `update`, unless the change is a command that the list of changed keys would not reveal, such as
+    `promote` or `confirm-off`.
+    """
     if isinstance(after, Node) and after.absence is not None and after.absence != before.absence:
         return "confirm-off" if after.absence.cause is AbsenceCause.OFF else "replace-tasks"
     is_instruction = isinstance(after, Service) and after.release_request != before.release_request

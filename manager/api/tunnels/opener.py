@@ -27,7 +27,10 @@ NODE_CHECK_INTERVAL_S: Final = 1.0
 
 
 class TunnelCall:
-    """One call on a node, for one reader and one writer. Race both with `raise_when_lost`, or they may hang."""
+    """One RPC to a node, for one reader and one writer.
+
+    Run `raise_when_lost` concurrently with reads and writes. Otherwise they may hang if the node is lost.
+    """
 
     def __init__(self, tunnel: Tunnel, node: Node, store: Store, clock: Clock) -> None:
         self._tunnel, self._node, self._store, self._clock = tunnel, node, store, clock
@@ -92,7 +95,10 @@ class TunnelOpener:
 
     @asynccontextmanager
     async def open(self, node_id: str, method: str, remaining_s: float | None = None) -> AsyncIterator[TunnelCall]:
-        """Open a call, given the time until the caller's deadline. The end of the block cancels it."""
+        """Open a call on a node, and cancel it when the block ends.
+
+        `remaining_s` is the time to the caller's deadline.
+        """
         node = await self.find_node(node_id)
         with self._registry.open(node.id) as tunnel:
             await self._connect(tunnel, node, method, remaining_s)

@@ -104,7 +104,7 @@ class OsDisk:
             self.sync_dir(path.parent)
 
     def list_dir(self, path: Path) -> Sequence[str]:
-        try:  # since Python 3.14, `is_dir` would take an unreadable log for a missing one
+        try:  # no `is_dir` check: since Python 3.14, it would report an unreadable log as missing
             return sorted(p.name for p in path.iterdir())
         except (FileNotFoundError, NotADirectoryError):
             return []

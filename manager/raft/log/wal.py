@@ -54,7 +54,9 @@ class WriteAheadLog:
         self._spare: PreallocatedWalSegment | None = None
         self._failure: LogFailedError | None = None
         self._reserve_bytes = self._held_bytes = max(CONTROL_RESERVE_BYTES, segment_bytes // _RESERVE_DIVISOR)
-        self.release_reserve()  # a removal may have been under way, and a new leader must write before it serves
+        # Start with the reserve released: a removal that frees the disk may have been in progress, and a new leader
+        # must write an entry before it serves.
+        self.release_reserve()
 
     @staticmethod
     def create(
@@ -161,7 +163,7 @@ class WriteAheadLog:
         self._ensure_space(self._frame_bytes(payload), _MARK_RESERVE_BYTES if control else held_bytes)
 
     def release_reserve(self) -> None:
-        """Let entries use half of this segment's remaining space, reserved or not, if no other segment can be had."""
+        """Let entries use half of this segment's free space, even the reserve, if no new segment can be created."""
         free_bytes = self._segments[-1].size_bytes - self._end.offset
         self._held_bytes = max(CONTROL_RESERVE_BYTES, min(self._reserve_bytes, free_bytes // 2))
 

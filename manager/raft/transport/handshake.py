@@ -106,7 +106,8 @@ def check_caller(
     Args:
         next_member_id: the lowest id that is unused as far as this member knows. A caller with such an id has joined
             since, and needs only a manager's certificate: it may be the only member that can bring this one up to date.
-        leader_id: the leader that this member hears. That one can bring it up to date, so other new members must wait.
+        leader_id: the leader that this member is in contact with. If there is such a leader, it can bring this member
+            up to date, so other new members must wait.
         removed_nodes: the ids of former managers that have been removed from the swarm.
 
     Raises:

@@ -117,7 +117,11 @@ class RaftServicer:
     async def _while_admitted(
         self, requests: AsyncIterator[bytes], hello: pb.RaftHello, context: Any
     ) -> AsyncIterator[bytes]:
-        """Yield a new member's batches. Until it is known, check it again for each, as a leader may have appeared."""
+        """Yield the message batches of a member that this manager does not know yet.
+
+        Until the member is known, it is admitted again for each batch, since a leader may have appeared in the
+        meantime.
+        """
         is_known = False
         async for data in requests:
             try:
