@@ -1,4 +1,4 @@
-"""The client calls of `stack deploy --adopt` and of its guards. They are not a stable API."""
+"""The client calls for `stack deploy --adopt` and for the checks before a first deploy. They are not a stable API."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def unpack(message: pb.AdoptionMessage, kind: Any) -> Any:
 
 
 class Adoptions:
-    """The managers' part in adoptions. `adoptions.proto` describes the calls."""
+    """The calls to the managers for taking over a Compose project. `adoptions.proto` describes them."""
 
     def __init__(self, stub: AdoptionsAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -41,7 +41,7 @@ class Adoptions:
         return adoption
 
     async def store(self, adoption: model.Adoption) -> model.Adoption:
-        """Store a record. Raises OUT_OF_SEQUENCE unless it has the stored record's version."""
+        """Store an adoption record. Raises OUT_OF_SEQUENCE if the stored record has changed since it was read."""
         request = pb.SetAdoptionRequest(request_id=self._call.request_id(), adoption=pack(adoption).data)
         stored: model.Adoption = unpack(await self._call(self._stub.SetAdoption, request, _TIMEOUT_S), model.Adoption)
         return stored
@@ -57,7 +57,7 @@ class Adoptions:
 
 
 class NodeAdoptions:
-    """One node's part in adoptions."""
+    """The calls to one node for taking over a Compose project."""
 
     def __init__(self, stub: NodeAdoptionsAsyncStub, call: Caller) -> None:
         self._stub = stub

@@ -54,10 +54,12 @@ class Backups:
         take_over: bool = False,
         state_keep_s: float | None = None,
     ) -> str:
-        """Add a target and return its recovery key, which cannot be read back. Another swarm's is added read-only.
+        """Add a backup target and return its recovery key, which cannot be read back.
+
+        A target that belongs to another swarm is added read-only.
 
         Args:
-            recovery_key: that of the backups which are already there; empty to generate one.
+            recovery_key: the key of the backups that are already in the target; empty to generate a new key.
             read_only: only restore from it.
             take_over: make this swarm its owner, which ends the other swarm's backups there.
             state_keep_s: the shortest retention of the swarm's state; 0 for forever.
@@ -126,7 +128,10 @@ class Backups:
         return [from_proto(one, BackupPoint) for one in response.points]
 
     async def accept(self, volume: str) -> None:
-        """Accept a volume's present data although it has shrunk or has another stack's name, and request a backup."""
+        """Accept a volume's current data, and request a backup.
+
+        Use this if the volume has shrunk, or if another stack has made backups under the volume's name.
+        """
         request = pb.VolumeBackupsRequest(request_id=self._call.request_id(), volume=volume)
         await self._call(self._stub.AcceptVolume, request, TARGET_TIMEOUT_S)
 
@@ -205,14 +210,14 @@ class Backups:
         """Return what `restore_stack` would do, or raise the error with which it would refuse.
 
         Args:
-            force: also discard the versions that services got after the update.
+            force: roll back even if services have changed since the update that made the backups.
         """
         request = restores_pb2.RestoreStackRequest(stack=stack, force=force)
         response = await self._call(self._restores.RestoreStack, request, TARGET_TIMEOUT_S)
         return from_proto(response.plan, StackRestorePlan)
 
     async def restore_stack(self, stack: str, plan: StackRestorePlan, *, force: bool = False) -> StackDeploy:
-        """Start to return a stack to the images and the data from before its latest update with backups.
+        """Start rolling a stack back to the images and data from before its latest update that made backups.
 
         All writes since then are lost. The managers carry it out as a deploy: see `client.deploys.follow`.
         """

@@ -246,7 +246,7 @@ class Client:
         after: int = 0,
         stderr_only: bool = False,
     ) -> AsyncGenerator[LogBatch]:
-        """Yield the logs of a service, a task or a stack from all nodes, in time order. It may have been removed.
+        """Yield the logs of a service, a task or a stack from all nodes, in time order, even after its removal.
 
         Args:
             ref: a service or a task. Give either this or `stack`.

@@ -62,8 +62,8 @@ class ClusterCalls:
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), version=cluster.version)
         fill(request.spec, spec)
         request.spec.logs.SetInParent()  # without the field, the manager keeps the current log settings
-        request.spec.edge.acme_dns.SetInParent()  # likewise
-        request.spec.edge.proxy_protocol.SetInParent()  # likewise
+        request.spec.edge.acme_dns.SetInParent()  # without the field, it keeps the current DNS provider
+        request.spec.edge.proxy_protocol.SetInParent()  # without the field, it keeps the current PROXY settings
         is_new = spec.edge.proxy_protocol != cluster.spec.edge.proxy_protocol
         if is_new and cluster.feature_level < features.PROXY_PROTOCOL:  # an older manager would drop the setting
             raise precondition("a manager of this cluster does not know the PROXY protocol: upgrade all managers first")

@@ -196,7 +196,7 @@ class ContextStore:
         return dict(line.partition(" ")[::2] for line in (self._read(_file_name(name, "nodes")) or "").splitlines())
 
     def record_node_id(self, name: str, host: SshHost, node_id: str) -> None:
-        """Record the node on a context's host, unless the context is not stored."""
+        """Remember which node runs on one of a context's hosts. Does nothing if the context is not stored."""
         known = self.node_ids(name)
         if known.get(str(host)) != node_id and self._read(_file_name(name)) is not None:
             lines = (" ".join(pair) for pair in (known | {str(host): node_id}).items())

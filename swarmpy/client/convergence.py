@@ -1,4 +1,4 @@
-"""The released names of `swarmpy.client.tracker`. `Convergence` also works with managers that store no verdicts."""
+"""Public names kept for compatibility; see `swarmpy.client.tracker`. `Convergence` also works with older managers."""
 
 from __future__ import annotations
 
@@ -18,5 +18,5 @@ def goes_by_nodes(service: Service) -> bool:
 
 
 def needs_nodes(service: Service, tasks: Iterable[Task] = ()) -> bool:
-    """Return True: any task may wait on a node that is down. Earlier releases needed the nodes for some services."""
+    """Always return True, since any task may be waiting on a node that is down. This is kept for compatibility."""
     return True

@@ -90,7 +90,7 @@ class DataObjects(Generic[SpecT, RowT, UpdatedT]):
         return self._updated(self._row_in(response), tuple(response.service_ids), tuple(response.warnings))
 
     async def find_payload(self, row: RowT, data: bytes, *, timeout_s: float | None = None) -> str:
-        """Return the id of an object's data version in `row` if that has this data, and otherwise "".
+        """Return the id of the data version in `row` if its content equals `data`, and otherwise "".
 
         Only a digest is sent. It needs feature level 9, and the permission to update the object.
         """

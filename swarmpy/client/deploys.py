@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _BATCH_BYTES: Final = 1_000_000
 _OUTAGE_S: Final = 120.0
-"""How long to keep following a deploy while no manager responds, as while the only one restarts."""
+"""How long to keep following a deploy while no manager responds, for example while a single manager restarts."""
 
 
 class Deploys:
@@ -111,7 +111,7 @@ class Deploys:
         return [from_proto(one, StackDeploy) for one in response.deploys]
 
     async def ticket(self) -> DeployTicket:
-        """Return the start of a deploy, which orders it among others."""
+        """Return a ticket that marks when a deploy started. Of two overlapping deploys, the later ticket wins."""
         response = await self._call(self._stub.GetDeployTicket, pb.GetDeployTicketRequest())
         return from_proto(response.ticket, DeployTicket)
 

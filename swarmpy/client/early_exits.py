@@ -1,4 +1,4 @@
-"""The released names of `swarmpy.client.exits` and of its extension for older managers."""
+"""Public names kept for compatibility; see `swarmpy.client.exits` and its extension for older managers."""
 
 from swarmpy.client.exits import EARLY_S, has_exited_unexpectedly
 from swarmpy.legacy.convergence import MIN_UPTIME_S, EarlyExits

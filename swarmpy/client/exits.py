@@ -1,4 +1,4 @@
-"""The tasks that end by themselves while a client waits for their service, for its messages. No I/O."""
+"""Tracks the tasks that exit while a client waits for their service, so that it can report them. No I/O."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 
 EARLY_S: Final = 60.0
-"""A task that ran for longer has not failed to start. An exit from longer before the wait is not counted."""
+"""A task that exits within this time has failed to start. Exits more than this long before the wait are ignored."""
 
 
 class ExitHistory:
@@ -26,7 +26,7 @@ class ExitHistory:
         self.count = 0
 
     def add_snapshot(self, service: Service, tasks: Iterable[Task]) -> None:
-        """Add a list of all tasks. The first one also has the service's history, of which only the end counts."""
+        """Add a snapshot of all tasks. In the first snapshot, tasks that ended long before the wait are ignored."""
         for task in sorted(tasks, key=lambda task: task.created_at):
             if not self._has_snapshot and task.state > TaskState.RUNNING and task.status_at < self._since:
                 self._seen.add(task.id)
@@ -41,7 +41,7 @@ class ExitHistory:
 
     @property
     def latest(self) -> tuple[Task, ...]:
-        """The last such task of each slot, the most recent one last."""
+        """The latest task in each slot that exited unexpectedly, ordered by the time of the exit."""
         return tuple(sorted(self._latest.values(), key=lambda task: task.status_at))
 
     def latest_of(self, place: SlotId) -> Task | None:
@@ -49,7 +49,7 @@ class ExitHistory:
 
 
 def has_exited_unexpectedly(service: Service, task: Task) -> bool:
-    """Return whether a task has ended without being told to, other than by finishing its work or for its node."""
+    """Return whether a task ended unexpectedly: it was not stopped, did not finish its work, and its node was sound."""
     if task.desired_reason or task.desired_state is TaskState.REMOVE or task.has_program_fault:
         return False
     if task.state is TaskState.COMPLETE:

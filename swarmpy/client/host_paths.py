@@ -23,6 +23,9 @@ class HostPaths:
         self._call = call
 
     async def locate(self, stack: str, paths: Iterable[str], *, timeout_s: float | None = None) -> PathLocations:
-        """Return which nodes have these absolute paths, of those that the caller may bind-mount in the stack."""
+        """Return which nodes have these absolute paths.
+
+        Paths that the caller may not mount in the stack are ignored.
+        """
         response = await self._call(self._stub.LocatePaths, pb.LocatePathsRequest(stack=stack, paths=paths), timeout_s)
         return msgspec.msgpack.decode(response.locations, type=PathLocations)

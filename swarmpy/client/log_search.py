@@ -64,7 +64,7 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
             request.ClearField("last")
         for task_id, cursor in cursors.items():
             cursor.prepare_replay()
-            # Context may be held back from before `since`, so such a search resumes each task at its last line.
+            # Context lines from before `since` may not have been sent yet, so resume each task at its own last line.
             if cursor.since > since or has_context:
                 request.task_since[task_id] = cursor.since
 

@@ -122,7 +122,9 @@ class Nodes:
         return tuple((await self._call(self._stub.CancelReboots, request, timeout_s)).node_ids)
 
     async def replace_tasks(self, node: Node, *, timeout_s: float | None = None) -> Sequence[str]:
-        """Stop waiting for the network to a node that fell silent with most workers. Return what follows for its tasks.
+        """Replace the tasks of a down node now, although the managers suspect a network partition.
+
+        Returns a message for each task that was waiting for the node.
 
         Jobs, services with `at_most_one`, and replicas with data on the node keep waiting. `node` is as last read.
 
@@ -132,7 +134,11 @@ class Nodes:
         return await self._set_absence(node, AbsenceCause.SILENT, timeout_s)
 
     async def confirm_off(self, node: Node, *, timeout_s: float | None = None) -> Sequence[str]:
-        """Like `replace_tasks`, but also for jobs and services with `at_most_one`. They run twice if the node is on."""
+        """Confirm that a down node is powered off, so that its tasks are replaced.
+
+        Unlike `replace_tasks`, this includes jobs and services with `at_most_one`. They run twice if the node is in
+        fact running.
+        """
         return await self._set_absence(node, AbsenceCause.OFF, timeout_s)
 
     async def _set_absence(self, node: Node, cause: AbsenceCause, timeout_s: float | None) -> Sequence[str]:

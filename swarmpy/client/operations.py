@@ -27,7 +27,7 @@ class Operations:
         return [from_proto(one, Operation) for one in response.operations]
 
     async def cancel(self, ref: str, *, timeout_s: float | None = None) -> Operation:
-        """Have the managers end the operation with this id, and return it as it was. An upgrade is rolled back.
+        """Cancel the operation with this id, and return its state from before. A canceled upgrade is rolled back.
 
         Raises:
             SwarmError: NOT_FOUND if it is not in progress; FAILED_PRECONDITION if it cannot be canceled.

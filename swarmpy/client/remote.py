@@ -284,7 +284,7 @@ class RemoteSockets:
                 await self._connection.check_node()
 
     async def update_hosts(self) -> None:
-        """Bring the stored context in line with the swarm's nodes."""
+        """Update the stored context's hosts: drop the hosts of removed nodes, and put workers last."""
         async with self._lock:
             await self._connection.update_hosts()
 

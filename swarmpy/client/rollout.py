@@ -1,4 +1,4 @@
-"""A snapshot of a service that a client waits for, with the tasks behind its progress."""
+"""A snapshot of a service's rollout, with its tasks, for a client that is waiting for it."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Rollout:
         outages: by task ID, a message for each task whose node is known to be down, or to need a repair before
             the task can become ready.
         exit_count: how many new tasks have ended by themselves.
-        last_exits: the last of those in each slot.
+        last_exits: the latest such task in each slot.
     """
 
     service: Service
@@ -36,7 +36,7 @@ class Rollout:
     last_exits: tuple[Task, ...] = ()
 
     def ready(self, tasks: Iterable[Task]) -> list[Task]:
-        """Return those of the tasks that get the service's traffic."""
+        """Return the given tasks that receive the service's traffic."""
         return [
             task
             for task in tasks

@@ -38,7 +38,7 @@ class Routes:
         return (await self._call(self._stub.GetInternalRoot, pb.GetInternalRootRequest(), timeout_s)).cert_pem
 
     async def start_renewal(self, host: str, *, timeout_s: float | None = None) -> int:
-        """Like `renew`, but return at once, with the value that the certificate's `renewals_completed` will reach."""
+        """Start a renewal without waiting. Return the value that `renewals_completed` will have when it is done."""
         request = pb.ForceRenewalRequest(request_id=self._call.request_id(), host=host)
         return int((await self._call(self._stub.ForceRenewal, request, timeout_s)).number)
 

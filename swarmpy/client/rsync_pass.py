@@ -14,7 +14,8 @@ from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import from_proto
 
 _FAR_FUTURE: Final = 2.0**32
-"""A Unix time since which nothing has changed. A sender of release 0.4.0 lists its changes for a check too."""
+"""The `changed_since` of a check. A sender of release 0.4.0 lists changed files even for a check, and this time makes
+that list empty."""
 
 
 class RawCall(Protocol):
@@ -32,7 +33,7 @@ class RawCall(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RsyncPass:
-    """Two calls that have just been opened. They serve for either one copy or one check."""
+    """A newly opened pair of calls to the sending and the receiving node, to be used for one copy or one check."""
 
     sending: RawCall
     receiving: RawCall
@@ -54,7 +55,7 @@ class RsyncPass:
         return from_proto(result.check, CopyCheck)
 
     async def _run(self, begin: pb.RsyncBegin) -> tuple[bytes, bytes]:
-        """Return the sender's first response and the receiver's last. The receiver's result is that of the pass."""
+        """Run the pass. Return the sender's first response and the receiver's last, which has the pass's result."""
         sending, receiving = self.sending, self.receiving
 
         async def exchange() -> tuple[bytes, bytes]:
@@ -68,7 +69,7 @@ class RsyncPass:
 
 
 async def _relay(source: RawCall, sink: RawCall) -> bytes:
-    """Pass one call's responses to another until the first has succeeded, and return the last response."""
+    """Forward the responses of `source` to `sink` until `source` ends, and return the last response."""
     last = b""
     while (message := await source.read()) is not None:
         await sink.write(last := message)

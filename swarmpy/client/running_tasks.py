@@ -74,7 +74,7 @@ async def find_running_tasks(
         wanted = TaskFilter(service_ids=(service.id,))
     found = await tasks.list(wanted)
     ranked = rank_tasks(found, slot)
-    # The managers' count leaves out the tasks on nodes that are down, so the nodes are rarely needed.
+    # List the nodes only if some task may be on a down node. The managers' running count is then lower than ours.
     if nodes is not None and len(ranked) > 1 and listed.status.running < sum(map(is_running, found)):
         down = {node.id for node in await nodes.list() if node.state is NodeState.DOWN}
         ranked.sort(key=lambda task: task.node_id in down)

@@ -30,7 +30,8 @@ COMPLETION_TIMEOUT_S: Final = 10.0
 """How long the managers may take to record the end of an update."""
 
 LEADER_CHECK_INTERVAL_S: Final = 45.0
-"""A wait ends after two failed checks in a row, so it outlasts an outage of this length."""
+"""The time between checks that the leader is reachable. A wait ends only after two failed checks in a row, so it
+survives an outage of this length."""
 
 Received = Changes | SwarmError
 Condition = Callable[[Progress], bool]
@@ -54,7 +55,7 @@ class Watches(Protocol):
 
 
 class ServiceWait:
-    """A wait for the service that a mutation has returned. See `ProgressTracker` for the arguments."""
+    """Waits for a service after a create, update or rollback. See `ProgressTracker` for the arguments."""
 
     def __init__(self, client: Watches, service: Service, *, rollback: bool = False, now: float = math.inf) -> None:
         self._client = client
@@ -187,7 +188,8 @@ async def read_into_queue(
     """Read a stream into a queue, so that a wait for the next item can time out without closing the stream.
 
     Args:
-        check: a read that is repeated meanwhile. A manager that is cut off fails it, while its stream only goes quiet.
+        check: a request that is repeated while the stream is read. It fails if the manager is cut off from the others,
+            whereas the stream would only go quiet.
     """
     queue: asyncio.Queue[Received] = asyncio.Queue(_QUEUE_SIZE)
 

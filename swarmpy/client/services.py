@@ -135,7 +135,10 @@ class Services:
         return await self._update(request, timeout_s)
 
     async def _check_feature_level(self, spec: ServiceSpec, timeout_s: float | None) -> None:
-        """Refuse secrets as variables for older managers, whose own error would be about a file's path."""
+        """Raise if a spec sets environment variables from secrets, and the managers are too old for that.
+
+        Their own error would be a misleading complaint about a file's path.
+        """
         if variables := secret_variables(spec.task.container):
             response = await self._call(self._stub.GetCluster, pb.GetClusterRequest(), timeout_s)
             if response.cluster.feature_level < features.SECRET_VARIABLES:
@@ -386,7 +389,7 @@ class Services:
     async def check(
         self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, *, replaced: Sequence[str] = ()
     ) -> SpecCheck:
-        """Return why the managers would refuse it if this user stored the spec. Nothing is changed.
+        """Check whether the managers would accept a spec from this user, and return any problems. Nothing is changed.
 
         Args:
             replaced: the names of services of the same stack whose ports and routes count as free.

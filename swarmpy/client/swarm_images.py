@@ -122,7 +122,7 @@ class ImageUpload:
         self._sent_digests: set[str] = set()
 
     def add_file(self, digest: str, path: Path) -> None:
-        """Supply a layer that the swarm may lack."""
+        """Register the local file of a layer, which is uploaded if the swarm lacks that layer."""
         self._files[digest] = path
 
     async def write_part(self, name: str, layers: Sequence[ImageBlob]) -> str:

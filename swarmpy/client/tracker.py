@@ -155,7 +155,7 @@ class ProgressTracker:
 
     @property
     def awaits_recovery(self) -> bool:
-        """Whether the version was bad before this wait began, and gets time to recover before that is a failure."""
+        """Whether the version was already bad before this wait began, and still gets time to recover."""
         verdict = self._service.current_verdict
         is_earlier = verdict is not None and verdict.may_recover and verdict == self._earlier_verdict
         return is_earlier and not self._has_waited_for_recovery
@@ -164,7 +164,7 @@ class ProgressTracker:
         self._has_waited_for_recovery = True
 
     def record_exits(self, tasks: Iterable[Task]) -> bool:
-        """Record the exits in a later list of tasks, which may include other services', and return if there are any."""
+        """Record this service's new exits from a list of tasks of any services. Return whether there were any."""
         before = self._exits.count
         own = (task for task in tasks if task.service_id == self._service.id)
         self._exits.add_snapshot(self._service, filter(self._is_submitted, own))
@@ -336,7 +336,10 @@ class ProgressTracker:
         return not serving.is_initializing
 
     def _is_between_batches(self, tasks: list[Task]) -> bool:
-        """Return whether a worker of a good version is waiting for its restart. Several are rarely all up at once."""
+        """Return whether a background worker of a good version has finished a batch, and is waiting for its restart.
+
+        Such a slot counts as done, since several such workers are rarely all running at the same time.
+        """
         ended = max((task for task in tasks if task.state.is_stopped), key=_recency_key, default=None)
         is_good = (verdict := self._service.current_verdict) is not None and verdict.state is VerdictState.GOOD
         return is_good and ended is not None and self._is_current(ended) and has_finished_a_batch(self._service, ended)
@@ -354,16 +357,17 @@ class ProgressTracker:
         return f"node {node.name} is down" if node is not None and node.state is NodeState.DOWN else ""
 
     def _node_wait(self) -> str:
-        """Describe the first task that is not replaced while its node is down, except for the sake of its data."""
+        """Describe the first task that waits for a down node. Tasks that wait for their data there are left out."""
         absences = [absence.since for absence in map(node_absence, self._nodes.values()) if absence is not None]
         if not absences:
             return ""
-        now = max(self._started_at, *absences)  # a wait that has ended since then shows in the tasks
+        # This time may be old. That is harmless: if a wait has ended since, the tasks show it.
+        now = max(self._started_at, *absences)
         waits = find_waits(self._service, self._tasks.values(), self._nodes.get, now)
         return next((f"{wait.task_name} {wait.description}" for wait in waits if not wait.is_for_data), "")
 
     def _node_fault(self, task: Task) -> str:
-        """Return a reason if a program of the task's node keeps the task from becoming ready."""
+        """Return a message if a missing or broken program on the task's node keeps the task from becoming ready."""
         if (node := self._nodes.get(task.node_id)) is None or task.ready:
             return ""
         if faults := blocking_faults(node.description.program_faults, self._service.spec.task):

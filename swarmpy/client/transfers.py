@@ -93,9 +93,9 @@ class Transfers:
             raise
 
     async def adopt(self, names: Sequence[str], *, node: str) -> tuple[str, ...]:
-        """Make volumes that `node` has the data of the replicas that use their names, and return those replicas.
+        """Use existing volumes on `node` as the data of the replicas that mount those names. Return those replicas.
 
-        Nothing is copied or deleted. Replicas that are running on their present data are not moved, but are an error.
+        Nothing is copied or deleted. The call fails if one of the replicas is running on its current data.
         """
         request = pb.AdoptVolumesRequest(request_id=self._call.request_id(), names=names, node=node)
         return tuple((await self._call(self._stub.AdoptVolumes, request)).replicas)

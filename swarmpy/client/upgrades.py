@@ -57,7 +57,7 @@ class NodeReleases:
         try:
             await self._call(self._stub.CheckUpload, request)
         except SwarmError as error:
-            # The managers deal with a node that does not respond.
+            # Ignore other errors: the managers handle a node that does not respond.
             if error.code is Code.FAILED_PRECONDITION and await self._needs_upload(archive):
                 return error.message
         return ""

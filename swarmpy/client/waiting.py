@@ -46,7 +46,7 @@ async def converge(
     until: Callable[[Progress], bool] = lambda progress: False,
     now: float = math.inf,
 ) -> Progress:
-    """Wait for the service that a mutation has returned, as `follow` does. Kept for released programs."""
+    """Wait for the service that a mutation has returned, as `follow` does. Kept for compatibility."""
     from swarmpy.legacy.convergence import Convergence
 
     state = Convergence(service, rollback=rollback, now=now)
@@ -62,7 +62,7 @@ async def follow(
     patience_s: float = PROGRESS_TIMEOUT_S,
     until: Callable[[Progress], bool] = lambda progress: False,
 ) -> Progress:
-    """Wait for a new verdict, or else for `monitor_s` without a failure. Kept for released programs."""
+    """Wait for a service's new verdict, or else for `monitor_s` without a failure. Kept for compatibility."""
     from swarmpy.legacy.waiting import wait_until_stable
 
     return await wait_until_stable(client, state, monitor_s, show, until, patience_s)
