@@ -32,6 +32,10 @@ IPV6_CLIENT_TOS: Final = 7 << 2
 
 The task's node rewrites the source of marked packets to `IPV6_CLIENT_ADDRESS`. The value is reserved for local use.
 """
+TASK_IPV6_FALLBACK_RANGE: Final = ipaddress.IPv6Network("fd6b:3e91:c75a::/96")
+"""The IPv6 addresses of tasks, which never leave their node. With a unique local address, programs try IPv4 first."""
+TASK_IPV6_PREFERRED_RANGE: Final = ipaddress.IPv6Network("2001:2:0:c75a::/96")
+"""The addresses of tasks on a node without IPv4. Programs treat this reserved range as global, and try IPv6 first."""
 _PRIVATE_RANGES: Final = tuple(
     map(ipaddress.ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
 )

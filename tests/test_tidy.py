@@ -307,6 +307,7 @@ PURE: Final = (
     "worker/network/mesh/guard_rules.py",
     "worker/network/mesh/layout.py",
     "worker/network/mesh/wg_config.py",
+    "worker/network/nft/ipv6_rules.py",
     "worker/network/peers/detector.py",
     "worker/reserve/history.py",
     "worker/reserve/policy.py",

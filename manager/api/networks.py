@@ -1,4 +1,4 @@
-"""API operations on networks: create, get, list and remove. The allocator assigns subnets and addresses."""
+"""API operations on networks: create, get, list, set IPv6 and remove. The allocator assigns their addresses."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ from swarmpy.reasons import Reason
 
 
 class NetworksApi:
-    """Creates, reads and removes networks."""
+    """Creates, reads, changes and removes networks."""
 
     def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
@@ -78,6 +78,18 @@ class NetworksApi:
             return matches_names(network) and (not drivers or int(network.spec.driver) in drivers)
 
         return read_page(self._store.view(), NETWORKS, page, matches)
+
+    async def set_ipv6(self, ref: str, ipv6: bool | None, request_id: str) -> Network:
+        """Change a network's `ipv6`. Raises FAILED_PRECONDITION while a manager's release is too old."""
+        now_s = self._clock.now()
+
+        def change(tx: Transaction) -> Network:
+            network = find_network(tx, ref)
+            spec = msgspec.structs.replace(network.spec, ipv6=ipv6)
+            require_spec_features(get_cluster(tx), spec)
+            return tx.update(NETWORKS, msgspec.structs.replace(network, spec=spec, updated_at=now_s))
+
+        return await self._store.update(change, request_id=request_id)
 
     async def remove(self, ref: str, request_id: str) -> str:
         """Remove a network and return its id. Raises FAILED_PRECONDITION if services or containers use it."""

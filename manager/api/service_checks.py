@@ -123,6 +123,10 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
         for needed in needed_capabilities(spec.task, required_capabilities_by_network(view))
         if not any(provides(n.description.capabilities, needed) for n in nodes)
     ]
+    if warnings and all(":" in node.data_addr for node in nodes):
+        warnings.append(
+            "nodes with only IPv6 need the mesh for containers and networks: run `swarmpy swarm update --mesh`"
+        )
     if spec.mode.kind.is_global and not desired_node_ids(spec.task.placement, nodes):
         warnings.append("no node is currently eligible for the service: its tasks start as soon as one is")
     reserved = spec.task.reservations

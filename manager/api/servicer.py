@@ -399,6 +399,11 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         response = pb.ListNetworksResponse()
         return await fill_page(response, response.networks, found)
 
+    async def SetNetworkIpv6(self, request: pb.SetNetworkIpv6Request, context: Any) -> pb.SetNetworkIpv6Response:
+        ipv6 = request.ipv6 if request.HasField("ipv6") else None
+        network = await self._networks.set_ipv6(request.ref, ipv6, checked_request_id(request))
+        return pb.SetNetworkIpv6Response(network=_network_to_proto(network))
+
     async def RemoveNetwork(self, request: pb.RemoveNetworkRequest, context: Any) -> pb.RemoveNetworkResponse:
         network_id = await self._networks.remove(request.ref, checked_request_id(request))
         return pb.RemoveNetworkResponse(network_id=network_id)

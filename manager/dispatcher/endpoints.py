@@ -40,6 +40,8 @@ from swarmpy.model.task import Task
 
 MAX_HISTORY_UPDATES: Final = 256
 MAX_HISTORY_BYTES: Final = 16 * 1024 * 1024
+MAX_IPV6_ADDRESSES: Final = 16
+"""Per node. All other nodes get them, and list each of the node's private ports with each of them."""
 
 
 def service_endpoint(service: Service) -> ServiceEndpoint:
@@ -120,7 +122,15 @@ def node_address(node: Node | None) -> NodeAddress | None:
     if not address:
         return None
     is_down = node.state is NodeState.DOWN
-    return NodeAddress(node_id=node.id, address=address, is_down=is_down, boot_id=node.boot_id, mesh=peer)
+    ipv6 = [text for text in node.description.addresses if ":" in text and text != "::1"]
+    return NodeAddress(
+        node_id=node.id,
+        address=address,
+        is_down=is_down,
+        boot_id=node.boot_id,
+        mesh=peer,
+        ipv6_addresses=tuple(ipv6[:MAX_IPV6_ADDRESSES]),
+    )
 
 
 def moved_nodes(commit: Commit) -> list[str]:

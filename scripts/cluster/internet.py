@@ -89,6 +89,12 @@ class Internet:
             return self._router_address(place)
         return f"203.0.113.{number}" if place.ipv4 else f"2001:db8::{number}"
 
+    def reset(self, number: int) -> None:
+        """Give a stopped node with public addresses a new, connected namespace, as a reboot does."""
+        self._spaces.ip(_CORE, f"link delete to-{number}")
+        self._spaces.delete(str(number))
+        self.locate(number)
+
     def block_udp(self, number: int, port: int) -> None:
         """Drop the UDP packets to and from a port of a node's public address, as a provider's firewall would."""
         address = self.address(number)

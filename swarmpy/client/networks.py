@@ -58,6 +58,11 @@ class Networks:
         pages = self._call.pages(self._stub.ListNetworks, request, timeout_s)
         return [from_proto(network, Network) async for page in pages for network in page.networks]
 
+    async def set_ipv6(self, ref: str, ipv6: bool | None, *, timeout_s: float | None = None) -> Network:
+        """Change a network's `ipv6` setting, and return the network. Running tasks follow it without a restart."""
+        request = pb.SetNetworkIpv6Request(request_id=self._call.request_id(), ref=ref, ipv6=ipv6)
+        return from_proto((await self._call(self._stub.SetNetworkIpv6, request, timeout_s)).network, Network)
+
     async def remove(self, ref: str, *, timeout_s: float | None = None) -> str:
         """Remove a network and return its id.
 

@@ -69,7 +69,7 @@ def network_view_from_row(row: NetworkRow) -> NetworkView:
     driver = NetworkDriver.BRIDGE if row.local else NetworkDriver.OVERLAY
     options = {PARENT: row.parent} if row.parent else {}
     driver = NetworkDriver.MACVLAN if row.is_lan else driver
-    spec = NetworkSpec(name=row.name, driver=driver, internal=row.internal, options=options)
+    spec = NetworkSpec(name=row.name, driver=driver, internal=row.internal, options=options, ipv6=row.ipv6)
     return cluster_network_view(Network(id=row.id, spec=spec, subnet=row.subnet, gateway=row.gateway, vni=row.vni))
 
 
@@ -87,7 +87,7 @@ def network_row(view: NetworkView, *, no_trunc: bool) -> dict[str, Any]:
         "Driver": view.driver,
         "Scope": view.scope,
         "IPv4": view.name not in (HOST, NONE),
-        "IPv6": False,
+        "IPv6": bool(view.spec.ipv6_choice),
         "Internal": view.spec.internal,
         "Labels": sorted_by_key(view.spec.labels),
         "CreatedAt": format_timestamp(view.network.created_at) if view.network else "",
@@ -114,7 +114,7 @@ def network_document(view: NetworkView, containers: Iterable[ContainerAttachment
         "Scope": view.scope,
         "Driver": view.driver,
         "EnableIPv4": view.name not in (HOST, NONE),
-        "EnableIPv6": False,
+        "EnableIPv6": bool(spec.ipv6_choice),
         "IPAM": {
             "Driver": "default",
             "Options": None,
@@ -140,7 +140,6 @@ def with_ignored_settings(document: Document, spec: NetworkSpec) -> Document:
     """Add the settings that the client requested but that have no effect to a network's document, and return it."""
     given = JsonObject(json.loads(spec.given or "{}"))
     ipam = given.get_object("IPAM")
-    document["EnableIPv6"] = given.get_bool("EnableIPv6")
     document["Options"] |= given.get_string_map("Options")
     document["IPAM"]["Options"] = ipam.get_string_map("Options") or None
     document["IPAM"]["Config"] += ipam.get_list("Config")

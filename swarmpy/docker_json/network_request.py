@@ -10,7 +10,14 @@ from typing import Final
 
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.errors import Code, SwarmError, invalid, not_supported
-from swarmpy.model.network import ENCRYPTED, FALSE_VALUES, NetworkSpec, drop_docker_options
+from swarmpy.model.network import (
+    ENCRYPTED,
+    FALSE_VALUES,
+    IPV6_ON_LAN_IGNORED,
+    IPV6_RANGE_IGNORED,
+    NetworkSpec,
+    drop_docker_options,
+)
 from swarmpy.model.spec import STACK_LABEL, NetworkAttachment
 from swarmpy.model.states import NetworkDriver, enum_name
 from swarmpy.template.optional_fields import OmitEmptyDocument
@@ -61,6 +68,7 @@ def parse_network_request(body: JsonObject) -> NetworkSpec:
         config_only=body.get_bool("ConfigOnly"),
         config_from=body.get_object("ConfigFrom").get_str("Network"),
         given=_ignored_settings_json(body),
+        ipv6=body.get_bool("EnableIPv6") or None,  # many clients send false although the user has made no choice
     )
 
 
@@ -71,7 +79,6 @@ def _ignored_settings_json(body: JsonObject) -> str:
     ipam, given = body.get_object("IPAM"), body.get_string_map("Options")
     ignored = {} if is_local(body) else {name: given[name] for name in drop_docker_options(given)[1]}
     found = OmitEmptyDocument(
-        EnableIPv6=body.get_bool("EnableIPv6"),
         IPAM=OmitEmptyDocument(
             Options=ipam.get_string_map("Options"),
             Config=[dict(row.document) for row in _ipam_configs(body) if _is_ipv6(row)],
@@ -108,8 +115,10 @@ def network_warnings(body: JsonObject) -> list[str]:
         found.append("IPv4 cannot be disabled: the network has IPv4 addresses")
     if (driver := body.get_object("IPAM").get_str("Driver")) not in ("", "default"):
         found.append(f"the IPAM driver {driver} has no effect here: the built-in one assigns the addresses")
-    if body.get_bool("EnableIPv6") or any(map(_is_ipv6, _ipam_configs(body))):
-        found.append("IPv6 is not supported: the network has only IPv4 addresses")
+    if any(map(_is_ipv6, _ipam_configs(body))):
+        found.append(f"the IPv6 subnet has no effect: {IPV6_RANGE_IGNORED}")
+    if body.get_bool("EnableIPv6") and _DRIVERS.get(body.get_str("Driver")) is NetworkDriver.MACVLAN:
+        found.append(f"IPv6 has no effect: {IPV6_ON_LAN_IGNORED}")
     if not is_local(body) and (dropped := drop_docker_options(body.get_string_map("Options"))[1]):
         found.append(f"Docker-specific driver options are ignored: {', '.join(dropped)}")
     if not is_local(body) and body.get_string_map("Options").get(ENCRYPTED, "").lower() in FALSE_VALUES:

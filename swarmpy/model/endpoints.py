@@ -287,7 +287,8 @@ class NodeAddress(Model, frozen=True):
     """A node's data address, which is also the source of its connections to tasks on other nodes.
 
     If the node is down or its `boot_id` changes, its tasks may have vanished without closing their connections.
-    `mesh` is set if the node has been admitted to the mesh.
+    `mesh` is set if the node has been admitted to the mesh. Tasks may not connect to its private ports at its
+    `ipv6_addresses` either.
     """
 
     node_id: str
@@ -295,6 +296,7 @@ class NodeAddress(Model, frozen=True):
     is_down: bool = False
     boot_id: str = ""
     mesh: MeshPeer | None = None
+    ipv6_addresses: tuple[str, ...] = ()
 
 
 class EndpointsUpdate(Model, frozen=True):

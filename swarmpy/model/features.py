@@ -286,6 +286,9 @@ ADOPTION_ATTEMPTS: Final = 11
 EMAIL_RECEIVERS: Final = 11
 """Minimum feature level for receivers that get their alerts by email."""
 
+IPV6: Final = 11
+"""Minimum feature level for the IPv6 setting of networks."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

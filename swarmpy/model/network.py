@@ -43,6 +43,10 @@ _PERMISSIVE_VALUES: Final = {
 }
 """Docker options that restrict access unless they have these values, which match the behavior here."""
 
+IPV6_RANGE_IGNORED: Final = "containers reach IPv6 hosts through their node, and have only IPv4 addresses on a network"
+IPV6_ON_LAN_IGNORED: Final = "a macvlan network has only IPv4"
+"""The reasons why an IPv6 subnet has no effect, and why IPv6 has none on a LAN."""
+
 ADDRESS_FIELDS: Final = ("subnet", "gateway", "ip_range", "aux_addresses")
 """The fields of `NetworkSpec` that define its addresses."""
 
@@ -52,7 +56,8 @@ class NetworkSpec(Model, frozen=True):
 
     Addresses are allocated from `ip_range`, a part of the subnet; `aux_addresses` are reserved for other hosts. An
     overlay spans the nodes, a bridge connects only tasks on the same node, and a macvlan attaches tasks to the nodes'
-    LAN. An `internal` network has no egress.
+    LAN. An `internal` network has no egress. With `ipv6`, tasks also reach IPv6 hosts through their node; if it is
+    None, they do so only on a node without IPv4.
 
     A `config_only` network only holds one node's settings for the networks that name it in `config_from`. `given` is
     the JSON of Docker Engine API request fields that have no effect here.
@@ -71,6 +76,12 @@ class NetworkSpec(Model, frozen=True):
     config_only: bool = False
     config_from: str = ""
     given: str = ""
+    ipv6: bool | None = None
+
+    @property
+    def ipv6_choice(self) -> bool | None:
+        """`ipv6`, or the request for it that releases up to 0.6.0 have recorded in `given`."""
+        return True if self.ipv6 is None and '"EnableIPv6": true' in self.given else self.ipv6
 
     @property
     def is_encrypted(self) -> bool:
@@ -152,6 +163,7 @@ class NetworkRow(Model, frozen=True):
     parent: str = ""
     macvlan_mode: str = ""
     config_from: str = ""
+    ipv6: bool | None = None
 
     @property
     def is_lan(self) -> bool:
@@ -195,6 +207,7 @@ def to_network_row(network: Network) -> NetworkRow:
         parent=spec.options.get(PARENT, "") if spec.is_lan else "",
         macvlan_mode=spec.options.get(MACVLAN_MODE, MACVLAN_MODES[0]) if spec.is_lan else "",
         config_from=spec.config_from,
+        ipv6=spec.ipv6_choice,
     )
 
 

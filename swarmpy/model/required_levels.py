@@ -146,3 +146,5 @@ def _network_requirements(spec: NetworkSpec) -> Iterator[Requirement]:
         yield "networks with --config-from", features.MACVLAN
     if spec.given:
         yield "networks with IPv6 or similar options", features.DRIVER_OPTIONS
+    if spec.ipv6 is not None:
+        yield "networks with IPv6", features.IPV6

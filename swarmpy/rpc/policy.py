@@ -124,7 +124,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "RunCommand": Policy(Runs.LEADER, Role.DEPLOYER, "run commands with a service's settings"),
         "RemoveService": Policy(Runs.LEADER, Role.DEPLOYER, "remove services"),
         "ReleaseService": Policy(Runs.LEADER, Role.DEPLOYER, "start tasks without their volumes"),
-        "CreateNetwork RemoveNetwork": Policy(Runs.LEADER, Role.DEPLOYER, "change networks"),
+        "CreateNetwork SetNetworkIpv6 RemoveNetwork": Policy(Runs.LEADER, Role.DEPLOYER, "change networks"),
         "CreateConfig UpdateConfig RemoveConfig": Policy(Runs.LEADER, Role.DEPLOYER, "change configs"),
         "CreateSecret UpdateSecret RemoveSecret": Policy(Runs.LEADER, Role.DEPLOYER, "change secrets"),
         "UpdateCluster": Policy(Runs.LEADER, Role.ADMIN, "change the cluster's settings"),

@@ -14,7 +14,16 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.network import ENCRYPTED, FALSE_VALUES, MACVLAN_OPTIONS, OPTIONS, PREDEFINED, NetworkSpec
+from swarmpy.model.network import (
+    ENCRYPTED,
+    FALSE_VALUES,
+    IPV6_ON_LAN_IGNORED,
+    IPV6_RANGE_IGNORED,
+    MACVLAN_OPTIONS,
+    OPTIONS,
+    PREDEFINED,
+    NetworkSpec,
+)
 from swarmpy.model.spec import STACK_LABEL, NetworkAttachment, ServiceSpec
 from swarmpy.model.states import NetworkDriver, Runtime
 from swarmpy.model.subnets import clear_host_bits
@@ -170,9 +179,12 @@ def _parse_network(short: str, node: YamlNode, stack: str, diagnostics: StackDia
         return StackNetwork(external or name or short)
     ranges, aux_addresses = _parse_ipam(keys, path, diagnostics)
     driver = _parse_driver(keys, path, diagnostics)
+    options = dict(diagnostics.read(keys, "driver_opts", path, values.labels) or {})
+    ipv6 = _parse_ipv6(keys, path, driver, options.pop(_IPV6, ""), diagnostics)
     spec = NetworkSpec(
         driver=driver,
-        options=_parse_driver_options(keys, path, driver, diagnostics),
+        ipv6=ipv6,
+        options=_check_driver_options(options, keys, path, driver, diagnostics),
         labels=diagnostics.read(keys, "labels", path, values.labels) or {},
         internal=diagnostics.read(keys, "internal", path, values.boolean) or False,
         attachable=diagnostics.read(keys, "attachable", path, values.boolean) or False,
@@ -188,18 +200,29 @@ def _parse_network(short: str, node: YamlNode, stack: str, diagnostics: StackDia
     return network
 
 
-def _parse_driver_options(
-    keys: Keys, path: str, driver: NetworkDriver, diagnostics: StackDiagnostics
+def _parse_ipv6(
+    keys: Keys, path: str, driver: NetworkDriver, option: str, diagnostics: StackDiagnostics
+) -> bool | None:
+    """Return `enable_ipv6`, or else the value of the driver option that older files use for it."""
+    ipv6 = diagnostics.read(keys, "enable_ipv6", path, values.boolean)
+    if ipv6 is None and option:
+        ipv6 = option.lower() not in FALSE_VALUES
+    if ipv6 and driver is NetworkDriver.MACVLAN:
+        key = "enable_ipv6" if "enable_ipv6" in keys else "driver_opts"
+        diagnostics.warn(keys[key], f"{path}.{key}", f"does not turn on IPv6: {IPV6_ON_LAN_IGNORED}")
+        return None
+    return ipv6
+
+
+def _check_driver_options(
+    given: dict[str, str], keys: Keys, path: str, driver: NetworkDriver, diagnostics: StackDiagnostics
 ) -> dict[str, str]:
     """Return a network's supported `driver_opts`, and warn about the ignored ones."""
-    given = dict(diagnostics.read(keys, "driver_opts", path, values.labels) or {})
     if given.get(ENCRYPTED, "").lower() in FALSE_VALUES:
         message = "enables encryption regardless of its value, as in Docker: remove it for an unencrypted network"
         diagnostics.warn(node_at(keys["driver_opts"], ENCRYPTED), f"{path}.driver_opts.{ENCRYPTED}", message)
     if ENCRYPTED in given:
         given[ENCRYPTED] = ""
-    if given.get(_IPV6, "").lower() in FALSE_VALUES:
-        del given[_IPV6]
     known = [name for name in OPTIONS if driver is NetworkDriver.MACVLAN or name not in MACVLAN_OPTIONS]
     for name in sorted(given.keys() - set(known)):
         message = "is ignored: it is specific to Docker's drivers"
@@ -243,7 +266,7 @@ def _parse_ipam(keys: Keys, path: str, diagnostics: StackDiagnostics) -> tuple[d
     given = diagnostics.read_each(ipam, "config", f"{path}.ipam", lambda node: (node, _parse_ipam_config(node)))
     found = [one for one in given if ":" not in one[1][1].get("subnet", "")]
     for key, (node, _) in [one for one in given if ":" in one[1][1].get("subnet", "")]:
-        diagnostics.warn(node, f"{path}.ipam.{key}", "is ignored: swarmpy networks are IPv4 only")
+        diagnostics.warn(node, f"{path}.ipam.{key}", f"is ignored: {IPV6_RANGE_IGNORED}")
     for key, (node, _) in found[1:]:
         diagnostics.warn(node, f"{path}.ipam.{key}", "is ignored: only the first subnet of a network is used")
     if not found:

@@ -176,10 +176,10 @@ _BUILD: Final[Keys] = {
         }
     ),
 }
-_IPV4: Final = IgnoredKey("swarmpy networks are IPv4 only")
 _NETWORK: Final[Keys] = {
     **dict.fromkeys(("name", "external", "driver", "driver_opts", "labels", "internal", "attachable")),
-    **dict.fromkeys(("enable_ipv4", "enable_ipv6"), _IPV4),
+    "enable_ipv4": IgnoredKey("every network has IPv4"),
+    "enable_ipv6": None,
     "ipam": {
         "driver": None,
         "config": CollectionItemSchema(dict.fromkeys(("subnet", "gateway", "ip_range", "aux_addresses"))),

@@ -83,7 +83,8 @@ class Reader:
 
     def run(self, command: Command) -> None:
         for number in map(int, re.findall(r" root@203\.0\.113\.(\d+)", command.text)):
-            self.site.rent_server(number)
+            if number not in self.site.servers:
+                self.site.rent_server(number)
         text = f"{command.text} {self.site.acme_flags}" if "--acme-email" in command.text else command.text
         started_s = time.monotonic()
         result = self.type(text)

@@ -129,6 +129,7 @@ OBJECT_CALLS = {
     "UpdateConfig": (DEPLOYER, update_of_data(ConfigSpec)),
     "UpdateSecret": (DEPLOYER, update_of_data(SecretSpec)),
     "CreateNetwork": (DEPLOYER, lambda t: {"spec": t.new(NetworkSpec())}),
+    "SetNetworkIpv6": (DEPLOYER, lambda t: {"ref": t.name("data"), "ipv6": False}),
     "CreateConfig": (DEPLOYER, lambda t: {"spec": t.new(ConfigSpec(data=b"1"))}),
     "CreateSecret": (DEPLOYER, lambda t: {"spec": t.new(SecretSpec(data=b"1"))}),
     "BeginDeploy": (DEPLOYER, lambda t: {"stack": t.stack}),

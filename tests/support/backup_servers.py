@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from scripts.cluster import blocking_until
 from scripts.cluster.node import NodeLocation
+from swarmpy.addresses import Address
 from swarmpy.model.backup_target import TargetAccess, TargetCredentials
 from swarmpy.security.recovery_key import new_recovery_key
 from swarmpy.worker.machine.namespace import open_in
@@ -36,7 +37,7 @@ def new_target(url: str, credentials: TargetCredentials = LOGIN) -> TargetAccess
 @contextmanager
 def s3_server(directory: Path, host: NodeLocation | None = None) -> Iterator[TargetAccess]:
     """Serve a bucket, on loopback or on a simulated host. With the files of `write_certificates`, it uses TLS."""
-    address, certificates = f"{host.address}:9000" if host else free_address(), directory / "certificates"
+    address, certificates = str(Address(host.address, 9000)) if host else free_address(), directory / "certificates"
     (directory / "s3/bucket").mkdir(parents=True, exist_ok=True)
     variables = {"MINIO_ROOT_USER": LOGIN.username, "MINIO_ROOT_PASSWORD": LOGIN.password}
     variables |= {"MINIO_UPDATE": "off", "MINIO_BROWSER": "off", "MINIO_CI_CD": "1"}

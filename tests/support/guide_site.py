@@ -25,6 +25,8 @@ from typing import Final
 import yaml
 
 from scripts.cluster import Namespaces, NodeLocation, blocking_until
+from scripts.cluster.internet import Internet
+from swarmpy.addresses import Address
 from swarmpy.daemon.node_file import NAME
 from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE
 from swarmpy.worker.machine.namespace import open_in
@@ -48,7 +50,7 @@ from tests.support.sshd import Laptop, write_script
 from tests.support.swarm import is_listening
 from tests.support.terminal import TerminalSession
 
-_LAPTOP: Final = 99
+LAPTOP: Final = 99
 _HOST_NAMES: Final = "hello.example.com notes.example.com"
 _MONITOR: Final = "1ms"  # by default, each deploy watches its new tasks for 10 s
 _REGISTRY_PORT, _ACME_PORT, _ACME_ROOTS_PORT, _WEBHOOK_PORT = 5000, 14000, 15000, 8000
@@ -80,10 +82,10 @@ class GuideSite:
         acme_flags: the flags of `swarm update` that select the test CA.
     """
 
-    def __init__(self, stack: ExitStack) -> None:
+    def __init__(self, stack: ExitStack, network: Internet | None = None) -> None:
         self._stack, self._root = stack, Path(tempfile.mkdtemp(prefix="guide-"))
-        self._network = stack.enter_context(closing(_Addresses()))
-        self._location = self._network.locate(_LAPTOP)
+        self._network = stack.enter_context(closing(network or _Addresses()))
+        self._location = self._network.locate(LAPTOP)
         self._laptop = Laptop(self._root / "laptop")
         self._hosts = self._root / "hosts"
         self.point_dns_at(1)
@@ -106,7 +108,7 @@ class GuideSite:
         self._stack.callback(server.power_off)
         # The names of a node's cgroups derive from its state directory, so each needs a path of its own.
         (state := self._root / f"state{number}").mkdir(mode=0o700)
-        mirror = f"{self._location.address}:{_REGISTRY_PORT}"
+        mirror = Address(self._location.address, _REGISTRY_PORT)
         (state / NAME).write_text(f'[registry]\nmirrors."docker.io" = ["http://{mirror}"]\ninsecure = ["{mirror}"]\n')
         for program in ("restic", "runc"):  # not in the PATH of these servers
             (server.programs / program).symlink_to(locate(program))
@@ -114,6 +116,7 @@ class GuideSite:
         self.servers[number] = server
 
     def lose_server(self, number: int) -> None:
+        assert isinstance(self._network, Namespaces), "only a switch can unplug a server"
         self._network.unplug(number)
         self.servers.pop(number).power_off()
 
@@ -121,7 +124,7 @@ class GuideSite:
         self._hosts.write_text(f"127.0.0.1 localhost\n{self._network.address(number)} {_HOST_NAMES}\n")
 
     def _url(self, scheme: str, port: int) -> str:
-        return f"{scheme}://{self._location.address}:{port}"
+        return f"{scheme}://{Address(self._location.address, port)}"
 
     def _create_clone(self) -> Path:
         clone = self._laptop.directory / "clone"

@@ -128,12 +128,16 @@ def ip(namespace: str, *commands: str) -> None:
     subprocess.run(["ip", "-n", namespace, "-batch", "-"], input=batch, text=True, check=True)
 
 
+def _family(address: object) -> socket.AddressFamily:
+    return socket.AF_INET6 if ":" in str(address) else socket.AF_INET
+
+
 @contextlib.contextmanager
 def listening(namespace: Path, address: object, port: int = 80) -> Iterator[socket.socket]:
     """Yield a listening TCP socket in a namespace."""
 
     def make() -> socket.socket:
-        return socket.create_server((str(address), port))
+        return socket.create_server((str(address), port), family=_family(address))
 
     with open_in(namespace, make) as server:
         server.settimeout(TIMEOUT_S)
@@ -142,7 +146,7 @@ def listening(namespace: Path, address: object, port: int = 80) -> Iterator[sock
 
 def connect(namespace: Path, address: object, port: int = 80, *, timeout_s: float = TIMEOUT_S) -> socket.socket:
     """Open a TCP connection from a namespace."""
-    sock = open_in(namespace, lambda: socket.socket(socket.AF_INET, socket.SOCK_STREAM))
+    sock = open_in(namespace, lambda: socket.socket(_family(address), socket.SOCK_STREAM))
     try:
         sock.settimeout(timeout_s)
         sock.connect((str(address), port))

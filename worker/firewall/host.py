@@ -128,6 +128,7 @@ class FirewallHost:
         The node's periodic repair would add them too, but would take 10 s.
         """
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
+        from swarmpy.worker.network.ipv6_egress import prepare_ip6tables
         from swarmpy.worker.network.link import names
         from swarmpy.worker.network.nft.forwarding import ForwardChainRules
         from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
@@ -143,6 +144,7 @@ class FirewallHost:
                 rules.create_chain()
                 rules.ensure()
             accept_translated(sock, self._key)
+            prepare_ip6tables(sock, self._key)
 
 
 def _ssh_socket_ports() -> set[int]:

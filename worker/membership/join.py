@@ -152,8 +152,10 @@ async def _call(
     except OSError as error:
         raise SwarmError(
             Code.UNAVAILABLE,
-            f"cannot reach a swarm manager at {address}: {_reason(error)}; check the address, and that the "
-            "node there ran `swarmpy swarm init`",
+            f"cannot reach a swarm manager at {address}: {_reason(error)}; check that the node there ran "
+            "`swarmpy swarm init`. A manager listens only on the address that `swarmpy swarm join-token worker` "
+            "prints; to move it to another network, restart its swarmpyd with `--addr ADDRESS` in SWARMPYD_OPTIONS in "
+            "/etc/default/swarmpyd",
             retryable=False,
         ) from error
     if response.HasField("error"):

@@ -19,6 +19,7 @@ from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.worker.machine import namespace
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager
+from swarmpy.worker.network.ipv6_egress import Ipv6Egress
 from swarmpy.worker.network.kernel_ports import TRANSPORTS, PublishedPortDnatRules
 from swarmpy.worker.network.link import names, routing
 from swarmpy.worker.network.link.fabric import NetworkDeviceConfig
@@ -89,6 +90,7 @@ class HostNetwork:
                 self._sock, config, self._table, self._conntrack, LegacyIptables(), clock.monotonic
             )
             self._forwarding = ForwardChainRules(self._sock, config.key, gateway.prefix, legacy=LegacyIptables())
+            self._ipv6 = Ipv6Egress(self._sock, config, tuple(ports))
             self.problems: tuple[str, ...] = ()
             """Messages describing other firewalls that drop task traffic."""
             self._shadowed_peers: frozenset[IPv4Address] = frozenset()
@@ -133,7 +135,8 @@ class HostNetwork:
         device = names.mesh(self._config.key) if self._is_on_mesh else ""
         self._table.links = replace(self._table.links, is_router=routing.enable_forwarding(), tunnel_device=device)
         self._table.ensure()
-        messages = self._forwarding.ensure()
+        self._ipv6.sync()
+        messages = (*self._forwarding.ensure(), *self._ipv6.problems)
         for message in messages:
             if message not in self.problems:
                 _log.warning("firewall_blocks_task_traffic", what=message)
@@ -165,6 +168,10 @@ class HostNetwork:
         both = {} if self._mesh is None or not nodes else self._mesh.former_addresses
         self._table.set_nodes({*nodes, *both, *both.values()})
 
+    def _set_task_ports(self, ports: Collection[PrivatePort]) -> None:
+        self._table.set_task_ports(ports, self._config.data_address)
+        self._ipv6.set_task_ports(ports)
+
     def set_gateways(self, gateways: Collection[IPv4Interface]) -> None:
         """Set the full list of node-local networks for which the host is the gateway."""
         self.links.set_gateways(gateways)
@@ -181,7 +188,7 @@ class HostNetwork:
             self._ensure_network(link)
         if snapshot is not None:
             self._set_nodes(snapshot.nodes)
-            self._table.set_task_ports(snapshot.private_ports, self._config.data_address)
+            self._set_task_ports(snapshot.private_ports)
             # Do this before joining, so that the local entry overrides any stale remote one for this address.
             self._set_neighbours(snapshot.neighbours)
         for link in wiring.links:
@@ -195,6 +202,7 @@ class HostNetwork:
             veth = self.links.join_gateway(wiring.task_id, wiring.way_out, default_route=by_node, homes=local_addresses)
             self._addresses[wiring.task_id] = veth.address.ip
             self._update_task_sets(wiring)
+            self._ipv6.update_task(wiring, veth)
         self._tables.open_task(wiring)
         if snapshot is not None:
             self._tables.change([VipUpdate(wiring.task_id, snapshot.vips, whole=True)])
@@ -324,7 +332,7 @@ class HostNetwork:
     ) -> frozenset[str]:
         """Apply endpoint changes, and return the IDs of tasks whose VIP table could not be updated."""
         if private_ports is not None:
-            self._table.set_task_ports(private_ports, self._config.data_address)
+            self._set_task_ports(private_ports)
         if nodes is not None:
             self._set_nodes(nodes)
             self._log_shadowed_peers(nodes)

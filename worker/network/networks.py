@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -21,9 +22,11 @@ import structlog
 
 from swarmpy.addresses import VXLAN_PORT
 from swarmpy.clock import Clock
+from swarmpy.daemon.node_address import default_source
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.linux.interface_addresses import lasting_addresses
 from swarmpy.model import network
 from swarmpy.model.endpoints import HostPort, PublishMode
 from swarmpy.worker.assignments import Assignment
@@ -59,6 +62,7 @@ from swarmpy.worker.network.wiring import (
     plan_wiring,
     public_node_ports,
     task_namespace,
+    with_ipv6_choices,
 )
 
 if TYPE_CHECKING:
@@ -124,6 +128,7 @@ class NodeNetworks:
         self._withdrawn: set[str] = set()
         self._thread = NetworkThread(self._open, clock)
         self._repair_needed = asyncio.Event()
+        self._ipv6_check_needed = asyncio.Event()
         self._dnat_record_path = config.state_dir / "run" / FORWARDED_PORTS_FILE
         address = str(config.data_address)
         self.lost_tasks: LostTaskMonitor = LostTaskMonitor(lambda: self.kernel_sync.view, self._task_connections, clock)
@@ -187,6 +192,7 @@ class NodeNetworks:
         async with asyncio.TaskGroup() as group:
             group.create_task(self._thread.run(self._opened))
             group.create_task(self._repair_links())
+            group.create_task(self._follow_ipv6_choices())
             group.create_task(self.kernel_sync.run(self))
             group.create_task(self.keys.run())
             group.create_task(self._guards.run())
@@ -197,6 +203,7 @@ class NodeNetworks:
                 group.create_task(self.publishing.run(self))
 
     def _on_view_changed(self) -> None:
+        self._ipv6_check_needed.set()
         self.lost_tasks.wake()
         self._guards.wake()
         self._pending_connects.wake()
@@ -246,6 +253,26 @@ class NodeNetworks:
             except SwarmError:
                 continue  # the thread was closed; reopening it triggers another repair
 
+    async def _follow_ipv6_choices(self) -> None:
+        """Turn IPv6 on or off in running tasks when the setting of one of their networks changes."""
+        while True:
+            await self._ipv6_check_needed.wait()
+            self._ipv6_check_needed.clear()
+            for task_id in [*self._records.rows]:
+                old = self._records.rows.get(task_id)
+                if old is None or task_id in self._rewiring or task_id in self._leaving:
+                    continue
+                if (wiring := with_ipv6_choices(old, self.kernel_sync.view.networks)) is not old:
+                    try:
+                        self._records.save(wiring)
+                        await self._thread.submit(partial(_repair_task_links, wiring))
+                    except SwarmError as error:  # the next update, or reopening the thread, tries again
+                        _log.warning("task_ipv6_change_failed", task=task_id, error=error.message)
+
+    def _plan_wiring(self, assignment: Assignment) -> TaskNetworkConfig:
+        """Plan a task's links. The endpoints have newer settings of its networks than the assignment."""
+        return with_ipv6_choices(plan_wiring(assignment, self._parent_of), self.kernel_sync.view.networks)
+
     async def attach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> Attachment:
         """Create the task's namespace and links, and publish its ports on the node.
 
@@ -259,7 +286,8 @@ class NodeNetworks:
             resolver = ResolvConf(container.dns or machine.servers, container.dns_search or machine.search, options)
             own = str(self._config.data_address)
             return Attachment("", own, resolver, node=own)
-        wiring = plan_wiring(assignment, self._parent_of)
+        lacks_ipv4 = await asyncio.to_thread(_has_only_ipv6)
+        wiring = msgspec.structs.replace(self._plan_wiring(assignment), node_lacks_ipv4=lacks_ipv4)
         await self._thread.open()
         self._leaving.discard(assignment.id)
         self._records.save(wiring)
@@ -276,6 +304,7 @@ class NodeNetworks:
         if ports := public_node_ports(published):
             wiring = msgspec.structs.replace(wiring, ports=ports)
             self._records.save(wiring)
+        self._ipv6_check_needed.set()  # a setting may have changed meanwhile
         registration = self._dns_registration(wiring)
         assert registration is not None, "a task with an egress link must have a DNS server"
         await self._names.serve(registration)
@@ -298,7 +327,7 @@ class NodeNetworks:
             raise precondition(
                 f"{assignment.name} has no network namespace of its own, so it cannot be connected to other networks"
             )
-        wiring = plan_rewiring(old, plan_wiring(assignment, self._parent_of))
+        wiring = plan_rewiring(old, self._plan_wiring(assignment))
         if wiring == old:
             return None
         await self._thread.open()
@@ -495,6 +524,11 @@ class NodeNetworks:
             return parse_resolv_conf(self._resolv_conf.read_text("utf-8", "replace"))
         except OSError:
             return EMPTY_RESOLV_CONF
+
+
+def _has_only_ipv6() -> bool:
+    """Return whether the host has an IPv6 address that other machines can use, but no default route for IPv4."""
+    return not default_source(socket.AF_INET) and any(":" in address for address in lasting_addresses())
 
 
 def _repair_task_links(wiring: TaskNetworkConfig, machine: HostNetwork) -> None:

@@ -13,7 +13,7 @@ from swarmpy.worker.network.nft.vip import Vip
 
 
 class PrivatePort(NamedTuple):
-    """A port on a node's data address through which load balancers reach a task."""
+    """A port through which load balancers reach a task, at its node's data address or one of its IPv6 addresses."""
 
     address: str
     transport: Transport

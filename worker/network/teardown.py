@@ -15,6 +15,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager
+from swarmpy.worker.network.ipv6_egress import Ipv6Egress
 from swarmpy.worker.network.link import names, routing
 from swarmpy.worker.network.link.links import NetworkLinkManager
 from swarmpy.worker.network.link.paths import NodeNetworkConfig
@@ -87,3 +88,4 @@ def _remove_rules(config: NodeNetworkConfig) -> None:
             delete_table(sock, table)
         ForwardChainRules(sock, config.key, names.prefix(config.key), legacy=LegacyIptables()).remove()
         remove_accept_rules(sock, config.key)
+        Ipv6Egress(sock, config).remove()

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from swarmpy.model import endpoints
 from swarmpy.model.endpoints import Backend, EndpointsUpdate, NodeAddress, ServiceEndpoint, TaskHostPorts, Transport
+from swarmpy.model.network import NetworkRow
 from swarmpy.model.weights import weighted_cycle
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.network.link.forwarding import Neighbour
@@ -112,6 +113,7 @@ class NetworkView:
             return
         self._suspects.update(self._addresses_on({n for n, old in self._nodes.items() if _is_lost(old, nodes.get(n))}))
         self._pending.nodes |= {row.address for row in nodes.values()} != {row.address for row in self._nodes.values()}
+        self._pending.private_ports |= _ipv6_addresses(nodes) != _ipv6_addresses(self._nodes)
         self._nodes = nodes
 
     def _update_host_ports(self, update: EndpointsUpdate, change: EndpointDiff) -> None:
@@ -167,11 +169,15 @@ class NetworkView:
 
     @property
     def private_ports(self) -> frozenset[PrivatePort]:
-        """The private ports of the tasks on all nodes. Host-mode ports, which have an address, are public."""
-        rows = (*self._host_ports.values(), *self._backend_ports.values())
+        """The private ports of the tasks on all nodes. Host-mode ports, which have an address, are public.
+
+        A plain process may listen on all addresses, so each port is also listed with its node's IPv6 addresses.
+        """
+        rows, ipv6 = (*self._host_ports.values(), *self._backend_ports.values()), _ipv6_addresses(self._nodes)
         return frozenset(
-            PrivatePort(row.node_addr, port.transport, port.port)
+            PrivatePort(address, port.transport, port.port)
             for row in rows
+            for address in (row.node_addr, *ipv6.get(row.node_id, ()))
             for port in row.ports
             if not port.address
         )
@@ -184,6 +190,10 @@ class NetworkView:
     @property
     def services(self) -> Collection[ServiceEndpoint]:
         return self._table.services.values()
+
+    @property
+    def networks(self) -> Mapping[str, NetworkRow]:
+        return self._table.neighbours.networks
 
     @property
     def subnets(self) -> frozenset[IPv4Network]:
@@ -290,6 +300,10 @@ class NetworkView:
             if row is not None and not (local and row.node_addr != self._data_address):
                 found.update((_address(p.address), backend) for p in row.addresses if p.network_id == network_id)
         return found
+
+
+def _ipv6_addresses(nodes: Mapping[str, NodeAddress]) -> dict[str, tuple[str, ...]]:
+    return {node_id: row.ipv6_addresses for node_id, row in nodes.items() if row.ipv6_addresses}
 
 
 def _is_lost(before: NodeAddress, after: NodeAddress | None) -> bool:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -54,6 +54,9 @@ class TaskNetworkConfig(Model, frozen=True):
         ports: the ports on all node addresses that are forwarded to it.
         stack: the stack of its service, if any.
         service_id: its service; empty in the records of releases up to 0.6.0.
+        ipv6_choices: the `ipv6` setting of each of its networks that has one. It is kept out of the links' rows,
+            because it may change, and a link whose row changes is created again.
+        node_lacks_ipv4: the node had only IPv6 to the outside when the task started.
     """
 
     task_id: str
@@ -69,6 +72,8 @@ class TaskNetworkConfig(Model, frozen=True):
     ports: tuple[NodePort, ...] = ()
     stack: str = ""
     service_id: str = ""
+    ipv6_choices: dict[str, bool] = msgspec.field(default_factory=dict)
+    node_lacks_ipv4: bool = False
 
     @property
     def networks(self) -> tuple[str, ...]:
@@ -85,6 +90,22 @@ class TaskNetworkConfig(Model, frozen=True):
         """The LAN router that is the task's default gateway instead of the node; empty if there is none."""
         lans = (link.row for link in self.links if link.row.is_lan and not link.row.internal)
         return next((row.gateway for row in lans if row.gateway), "")
+
+    @property
+    def has_ipv6(self) -> bool:
+        """Whether the task gets IPv6 through its node. It never does if its IPv4 does not leave through the node."""
+        if not self.way_out or self.enclosed or self.router:
+            return False
+        open_networks = (link.row.id for link in self.links if not link.row.internal)
+        choices = [self.ipv6_choices.get(network_id, self.node_lacks_ipv4) for network_id in open_networks]
+        return any(choices) if choices else self.node_lacks_ipv4
+
+
+def with_ipv6_choices(wiring: TaskNetworkConfig, rows: Mapping[str, NetworkRow]) -> TaskNetworkConfig:
+    """Return a task's configuration with the `ipv6` settings of those of its networks that are in `rows`."""
+    latest = {network_id: rows[network_id].ipv6 for network_id in wiring.networks if network_id in rows}
+    choices = {key: choice for key, choice in {**wiring.ipv6_choices, **latest}.items() if choice is not None}
+    return wiring if choices == wiring.ipv6_choices else msgspec.structs.replace(wiring, ipv6_choices=choices)
 
 
 def no_macvlan_parent(_name: str) -> str:
@@ -117,7 +138,7 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
             )
         one = given[target]
         parent = parent_of(one.row.config_from) if one.row.config_from else ""
-        row = msgspec.structs.replace(one.row, parent=parent) if parent else one.row
+        row = msgspec.structs.replace(one.row, parent=parent or one.row.parent, ipv6=None)
         links.append(NetworkLink(row=row, address=one.address, inner=f"eth{len(links)}", mac=macs[target]))
     enclosed = bool(links) and network.BRIDGE not in targets and all(link.row.internal for link in links)
     serves_names = any(port.target == DNS_PORT for port in assignment.version.ports)
@@ -137,6 +158,7 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
         bridged=assignment.local and (not targets or network.BRIDGE in targets),
         stack="" if assignment.local else assignment.version.labels.get(STACK_LABEL, ""),
         service_id="" if assignment.local else assignment.service_id,
+        ipv6_choices={key: joined.row.ipv6 for key, joined in given.items() if joined.row.ipv6 is not None},
     )
 
 
@@ -183,6 +205,7 @@ def plan_rewiring(old: TaskNetworkConfig, wanted: TaskNetworkConfig) -> TaskNetw
         name_port=old.name_port,
         shared=old.shared,
         ports=old.ports,
+        node_lacks_ipv4=old.node_lacks_ipv4,
     )
 
 

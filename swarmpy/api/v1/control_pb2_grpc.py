@@ -285,6 +285,11 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListNetworksRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListNetworksResponse.FromString,
                 _registered_method=True)
+        self.SetNetworkIpv6 = channel.unary_unary(
+                '/swarmpy.api.v1.Control/SetNetworkIpv6',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.SetNetworkIpv6Request.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.SetNetworkIpv6Response.FromString,
+                _registered_method=True)
         self.RemoveNetwork = channel.unary_unary(
                 '/swarmpy.api.v1.Control/RemoveNetwork',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.RemoveNetworkRequest.SerializeToString,
@@ -659,6 +664,12 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def SetNetworkIpv6(self, request, context):
+        """Missing associated documentation comment in .proto file."""
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RemoveNetwork(self, request, context):
         """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
@@ -979,6 +990,11 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.ListNetworks,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListNetworksRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.ListNetworksResponse.SerializeToString,
+            ),
+            'SetNetworkIpv6': grpc.unary_unary_rpc_method_handler(
+                    servicer.SetNetworkIpv6,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.SetNetworkIpv6Request.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.SetNetworkIpv6Response.SerializeToString,
             ),
             'RemoveNetwork': grpc.unary_unary_rpc_method_handler(
                     servicer.RemoveNetwork,
@@ -2381,6 +2397,33 @@ class Control:
             '/swarmpy.api.v1.Control/ListNetworks',
             swarmpy_dot_api_dot_v1_dot_control__pb2.ListNetworksRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.ListNetworksResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def SetNetworkIpv6(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Control/SetNetworkIpv6',
+            swarmpy_dot_api_dot_v1_dot_control__pb2.SetNetworkIpv6Request.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_control__pb2.SetNetworkIpv6Response.FromString,
             options,
             channel_credentials,
             insecure,

@@ -2155,6 +2155,7 @@ class NetworkSpec(_message.Message):
     CONFIG_ONLY_FIELD_NUMBER: _builtins.int
     CONFIG_FROM_FIELD_NUMBER: _builtins.int
     GIVEN_FIELD_NUMBER: _builtins.int
+    IPV6_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     driver: Global___NetworkDriver.ValueType
     subnet: _builtins.str
@@ -2165,6 +2166,8 @@ class NetworkSpec(_message.Message):
     config_only: _builtins.bool
     config_from: _builtins.str
     given: _builtins.str
+    ipv6: _builtins.bool
+    """unset: only on nodes without IPv4"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -2187,12 +2190,15 @@ class NetworkSpec(_message.Message):
         config_only: _builtins.bool = ...,
         config_from: _builtins.str = ...,
         given: _builtins.str = ...,
+        ipv6: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_ipv6", b"_ipv6", "ipv6", b"ipv6"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["attachable", b"attachable", "aux_addresses", b"aux_addresses", "config_from", b"config_from", "config_only", b"config_only", "driver", b"driver", "gateway", b"gateway", "given", b"given", "internal", b"internal", "ip_range", b"ip_range", "labels", b"labels", "name", b"name", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ipv6", b"_ipv6", "attachable", b"attachable", "aux_addresses", b"aux_addresses", "config_from", b"config_from", "config_only", b"config_only", "driver", b"driver", "gateway", b"gateway", "given", b"given", "internal", b"internal", "ip_range", b"ip_range", "ipv6", b"ipv6", "labels", b"labels", "name", b"name", "options", b"options", "subnet", b"subnet"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__ipv6: _TypeAlias = _typing.Literal["ipv6"]  # noqa: Y015
+    _WhichOneofArgType__ipv6: _TypeAlias = _typing.Literal["_ipv6", b"_ipv6"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ipv6) -> _WhichOneofReturnType__ipv6 | None: ...
 
 Global___NetworkSpec: _TypeAlias = NetworkSpec  # noqa: Y015
 
@@ -2283,6 +2289,7 @@ class NetworkRow(_message.Message):
     PARENT_FIELD_NUMBER: _builtins.int
     MACVLAN_MODE_FIELD_NUMBER: _builtins.int
     CONFIG_FROM_FIELD_NUMBER: _builtins.int
+    IPV6_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     name: _builtins.str
     subnet: _builtins.str
@@ -2295,6 +2302,7 @@ class NetworkRow(_message.Message):
     parent: _builtins.str
     macvlan_mode: _builtins.str
     config_from: _builtins.str
+    ipv6: _builtins.bool
     def __init__(
         self,
         *,
@@ -2310,12 +2318,15 @@ class NetworkRow(_message.Message):
         parent: _builtins.str = ...,
         macvlan_mode: _builtins.str = ...,
         config_from: _builtins.str = ...,
+        ipv6: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_ipv6", b"_ipv6", "ipv6", b"ipv6"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config_from", b"config_from", "encrypted", b"encrypted", "gateway", b"gateway", "id", b"id", "internal", b"internal", "local", b"local", "macvlan_mode", b"macvlan_mode", "mtu", b"mtu", "name", b"name", "parent", b"parent", "subnet", b"subnet", "vni", b"vni"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_ipv6", b"_ipv6", "config_from", b"config_from", "encrypted", b"encrypted", "gateway", b"gateway", "id", b"id", "internal", b"internal", "ipv6", b"ipv6", "local", b"local", "macvlan_mode", b"macvlan_mode", "mtu", b"mtu", "name", b"name", "parent", b"parent", "subnet", b"subnet", "vni", b"vni"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__ipv6: _TypeAlias = _typing.Literal["ipv6"]  # noqa: Y015
+    _WhichOneofArgType__ipv6: _TypeAlias = _typing.Literal["_ipv6", b"_ipv6"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__ipv6) -> _WhichOneofReturnType__ipv6 | None: ...
 
 Global___NetworkRow: _TypeAlias = NetworkRow  # noqa: Y015
 

@@ -23,7 +23,15 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.filters import matches_labels, matches_name
 from swarmpy.docker_json.network import NetworkView, network_document, network_row, service_documents
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.network import ENCRYPTED, INGRESS, Network, NetworkSpec, drop_docker_options
+from swarmpy.model.network import (
+    ENCRYPTED,
+    INGRESS,
+    IPV6_ON_LAN_IGNORED,
+    IPV6_RANGE_IGNORED,
+    Network,
+    NetworkSpec,
+    drop_docker_options,
+)
 from swarmpy.model.states import NetworkDriver
 from swarmpy.model.subnets import clear_host_bits
 from swarmpy.parsing.choices import parse_bool
@@ -51,6 +59,7 @@ CREATE_FLAGS: Final = (
     Flag("ingress", "", "Do nothing, for Docker Swarm setup scripts: published ports need no ingress network"),
     Flag("internal", "", "Block external access from the network"),
     Flag("ip-range", "SUBNET", "Allocate addresses from this part of the subnet (default: all of it)"),
+    Flag("ipv6", "", "Let containers reach IPv6 hosts through their node (default: only on nodes without IPv4)"),
     Flag("label", "KEY=VALUE", "Set a label", many=True),
     Flag("scope", "swarm|local", "Scope of the network (default: swarm, if the node is in one)"),
     Flag("opt", "KEY=VALUE", "Driver option: mtu, encrypted or parent", short="o", many=True),
@@ -80,7 +89,7 @@ def network() -> None:
 
 @network.command()
 @add_flags(CREATE_FLAGS)
-@unsupported_flags("ipam-driver=default ipam-opt= ipv4 ipv6")
+@unsupported_flags("ipam-driver=default ipam-opt= ipv4")
 @click.argument("name", metavar="NETWORK")
 @click.pass_obj
 def create(session: Session, /, name: str, **values: Any) -> None:
@@ -98,6 +107,10 @@ def create(session: Session, /, name: str, **values: Any) -> None:
     for requested in (*flags.items("subnet"), flags.text("ip-range") or ""):
         if (normalized := clear_host_bits(requested)) != requested:
             session.warn(f"Warning: {requested} has host bits set; using {normalized}")
+    for subnet in _ignored_subnets(flags):
+        session.warn(f"Warning: ignoring the subnet {subnet}: {IPV6_RANGE_IGNORED}")
+    if spec.ipv6 and spec.is_lan:
+        raise usage_error(f"--ipv6 does not apply to this driver: {IPV6_ON_LAN_IGNORED}")
     if flags.enabled("ingress") or name in _UNNEEDED_NETWORKS:
         if ENCRYPTED in spec.options:
             raise invalid("ingress traffic between nodes cannot be encrypted: use TLS in the service")
@@ -273,8 +286,13 @@ async def _list_networks(client: Client) -> list[NetworkView]:
     return await known_networks(client)
 
 
+def _ignored_subnets(flags: FlagValues) -> list[str]:
+    """Return the IPv6 subnets that accompany --ipv6, which Docker long required."""
+    return [subnet for subnet in flags.items("subnet") if ":" in subnet and flags.enabled("ipv6")]
+
+
 def _build_spec(name: str, flags: FlagValues) -> NetworkSpec:
-    subnets = flags.items("subnet")
+    subnets = [subnet for subnet in flags.items("subnet") if subnet not in _ignored_subnets(flags)]
     if len(subnets) > 1:
         raise usage_error("--subnet is given more than once: a network has one subnet")
     labels: dict[str, str] = {}
@@ -299,6 +317,7 @@ def _build_spec(name: str, flags: FlagValues) -> NetworkSpec:
         aux_addresses=aux_addresses,
         config_only=flags.enabled("config-only"),
         config_from=flags.text("config-from") or "",
+        ipv6=flags.optional_bool("ipv6"),
     )
 
 

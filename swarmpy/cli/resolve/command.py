@@ -60,7 +60,8 @@ def resolve(session: Session, name: str, ref: str | None, as_json: bool) -> int:
             session.echo(line)
         if explanation.difference:
             session.warn(f"Warning: {explanation.difference}")
-        return int(bool(explanation.difference) or not (found.answer.addresses or found.answer.others))
+        is_usable = found.answer.addresses or (found.answer.ipv6_addresses and found.asker.has_ipv6)
+        return int(bool(explanation.difference) or not (is_usable or found.answer.others))
 
     return session.run(work)
 
@@ -117,14 +118,16 @@ async def _resolve_from_task(client: Client, name: str, ref: str) -> DnsLookupRe
         name = full
         response, _ = await client.tasks.ask_name_server(task.id, encode_query(name))
     answer = parse_response(response)
+    networks, has_ipv6 = frozenset(one.network_id for one in task.networks), False
     if answer == DnsLookupResponse(NOERROR):  # the name exists, so it may have addresses of the other family
         response, _ = await client.tasks.ask_name_server(task.id, encode_query(name, "AAAA"))
         answer = answer._replace(ipv6_addresses=parse_response(response).ipv6_addresses)
-    networks = frozenset(one.network_id for one in task.networks)
+        specs = [network.spec for network in await client.networks.list() if network.id in networks]
+        has_ipv6 = any(spec.ipv6_choice and not spec.internal for spec in specs)
     return DnsLookupResult(
         name,
         answer,
-        DnsQueryOrigin(f"{service.name}.{task.place}", task.node_id, networks, uses_node_dns, service.stack),
+        DnsQueryOrigin(f"{service.name}.{task.place}", task.node_id, networks, uses_node_dns, service.stack, has_ipv6),
     )
 
 

@@ -145,8 +145,10 @@ def _explain_no_match(
         return
     if response.ipv6_addresses:
         yield (
-            f"Task networks have only IPv4, so {origin.title} cannot connect to this host. Use a name with an IPv4 "
-            "address, or run the service with `--network host` on a node that has IPv6."
+            f"{origin.title} connects to this host through its node's IPv6."
+            if origin.has_ipv6
+            else f"To let {origin.title} connect to this host, set `enable_ipv6: true` on one of its networks, or add "
+            "a network that was created with `--ipv6`. On a node without IPv4, that is the default."
         )
         return
     if (shadowed := match_name(name, swarm.subjects, origin.networks, swarm.networks)) is not None:

@@ -22,6 +22,7 @@ class DnsQueryOrigin(NamedTuple):
     networks: frozenset[str] = frozenset()
     is_near: bool = True
     stack: str = ""
+    has_ipv6: bool = False
 
     def sees(self, subject: DnsTarget) -> bool:
         """Return whether its stack lets it resolve a name. A container on no network sees only its own stack."""

@@ -16,7 +16,7 @@ _SIGNS: Final = {DeployAction.CREATE: "+", DeployAction.UPDATE: "~", DeployActio
 class PlannedChange(NamedTuple):
     """What a deploy would do to one object. `kind` is `service`, `network`, `secret`, `config` or `files`.
 
-    Only services have a `summary`, and only their updates have `keys`, with values masked already.
+    Only services and networks have a `summary`. Only updates of services have `keys`, with values masked already.
     """
 
     action: DeployAction

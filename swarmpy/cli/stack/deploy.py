@@ -14,7 +14,7 @@ from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payl
 from swarmpy.cli.stack.databases import UnsavedDatabases, check_data_directories
 from swarmpy.cli.stack.follower import DeployFollower
 from swarmpy.cli.stack.kept_images import KeptImages
-from swarmpy.cli.stack.networks import create_networks, list_stack_networks, unused_networks
+from swarmpy.cli.stack.networks import create_networks, drop_unsupported_ipv6, list_stack_networks, unused_networks
 from swarmpy.cli.stack.preparation import drop_disallowed_settings, keep_deployed_protection
 from swarmpy.cli.stack.report import DeployOutcome, conclude, print_next_runs, repeat_unset_variables
 from swarmpy.cli.stack.state import fetch_stack_state, take_ticket
@@ -138,6 +138,7 @@ class DeployCommand:
         if request.take_over is None:  # an adopted server has run with these mounts
             await check_data_directories(resolver, request.name, completed.services, existing)
         completed = keep_deployed_protection(session, completed, existing)
+        completed = drop_unsupported_ipv6(session, completed, self._cluster.feature_level)
         admitted = await admit_stack(
             session, client, request.name, completed, request.data, existing, resolver, prune=request.prune
         )

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model.network import Network
+from swarmpy.model import features
+from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import NetworkDriver
 from swarmpy.stack.convert import ConvertedStack
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 
 
 async def create_networks(session: Session, client: Client, desired: ConvertedStack) -> list[StackService]:
-    """Create missing networks, and return the services with network names replaced by IDs, as in stored specs.
+    """Create missing networks and set their IPv6. Return the services with network IDs for names, as in stored specs.
 
     Raises:
         SwarmError: NOT_FOUND if an external network does not exist. Nothing is created in that case.
@@ -37,7 +38,10 @@ async def create_networks(session: Session, client: Client, desired: ConvertedSt
         if found is None and one.spec is not None:
             session.echo(f"Creating network {one.name}")
             found = await client.networks.create(one.spec)
-        elif found is not None and one.spec not in (None, found.spec):
+        if found is not None and one.spec is not None and changes_ipv6(one.spec, found):
+            session.echo(f"Updating network {one.name}")
+            found = await client.networks.set_ipv6(found.id, one.spec.ipv6)
+        if one.name in existing and found is not None and one.spec not in (None, found.spec):
             is_local = found.spec.driver is NetworkDriver.BRIDGE
             problem = "only connects the tasks of one node," if is_local else "differs from the Compose file"
             session.warn(
@@ -46,6 +50,24 @@ async def create_networks(session: Session, client: Client, desired: ConvertedSt
         if found is not None:
             ids[one.name] = found.id
     return [with_network_ids(service, ids) for service in desired.services]
+
+
+def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:
+    """Return whether a deploy changes the IPv6 setting of an existing network, which must be the stack's own."""
+    is_own = existing.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
+    return is_own and spec.ipv6 != existing.spec.ipv6
+
+
+def drop_unsupported_ipv6(session: Session, desired: ConvertedStack, feature_level: int) -> ConvertedStack:
+    """Return the stack without its IPv6 settings if the managers cannot store them, so that it still deploys."""
+    if feature_level >= features.IPV6:
+        return desired
+    networks = []
+    for network in desired.networks:
+        if network.spec is not None and network.spec.ipv6:
+            session.warn(f"Warning: network {network.name} gets no IPv6 until the swarm is upgraded to 0.7.0 or later")
+        networks.append(replace(network, spec=network.spec and msgspec.structs.replace(network.spec, ipv6=None)))
+    return replace(desired, networks=networks)
 
 
 def check_external(desired: ConvertedStack, existing: Iterable[Network]) -> None:

@@ -14,7 +14,13 @@ from swarmpy.cli.stack.compose_defaults import apply_compose_defaults
 from swarmpy.cli.stack.data import apply_data, list_data, unused_data, with_payloads
 from swarmpy.cli.stack.databases import UnsavedDatabases, carried_paths, check_data_directories
 from swarmpy.cli.stack.kept_images import KeptImages
-from swarmpy.cli.stack.networks import list_stack_networks, unused_networks, with_network_ids
+from swarmpy.cli.stack.networks import (
+    changes_ipv6,
+    drop_unsupported_ipv6,
+    list_stack_networks,
+    unused_networks,
+    with_network_ids,
+)
 from swarmpy.cli.stack.preparation import data_warnings, drop_disallowed_settings, keep_deployed_protection
 from swarmpy.cli.stack.state import fetch_stack_state
 from swarmpy.model.states import ModeKind, enum_name
@@ -29,6 +35,7 @@ if TYPE_CHECKING:
     from swarmpy.model.network import Network
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.behavior import ServiceBehavior
+    from swarmpy.stack.convert import ConvertedStack
 
 
 class StackPlan(NamedTuple):
@@ -71,12 +78,14 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
         )
         await check_data_directories(resolver, name, completed.services, existing)
         completed = keep_deployed_protection(session, completed, existing)
+        completed = drop_unsupported_ipv6(session, completed, cluster.feature_level)
         built = {short for image in desired.images for short in image.services if checked.images.build}
         admitted = await admit_stack(
             session, client, name, completed, data, existing, resolver, prune=prune, unuploaded=built
         )
         networks = await client.networks.list()
         ids = {network.name: network.id for network in networks}
+        planned.extend(_network_changes(completed, networks))
         allowed = await drop_disallowed_settings(session, client, admitted)
         payloads = await apply_data(session, client, data, await list_data(client, data), (), planned)
         services = [with_payloads(with_network_ids(one, ids), payloads) for one in allowed.services]
@@ -98,14 +107,21 @@ def plan_stack(session: Session, request: DeployRequest, *, show_values: bool) -
 
     cluster, steps, networks, removed = session.run(work)
     names = {network.id: network.name for network in networks}
-    created = (one.name for one in request.desired.networks if one.name not in names.values())
     changes = [
-        *(PlannedChange(DeployAction.CREATE, "network", name) for name in created),
         *planned,
         *(change for step in steps for change in _service_change(cluster, step, names, show_values=show_values)),
         *(PlannedChange(DeployAction.REMOVE, kind, name) for kind, name in removed),
     ]
     return StackPlan(changes, steps, behaviors)
+
+
+def _network_changes(desired: ConvertedStack, networks: Sequence[Network]) -> Iterator[PlannedChange]:
+    existing = {network.name: network for network in networks}
+    for network in desired.networks:
+        if network.name not in existing:
+            yield PlannedChange(DeployAction.CREATE, "network", network.name)
+        elif network.spec is not None and changes_ipv6(network.spec, existing[network.name]):
+            yield PlannedChange(DeployAction.UPDATE, "network", network.name, "enable_ipv6 changes; no task restarts")
 
 
 def _summary(steps: Sequence[DeployStep]) -> str:

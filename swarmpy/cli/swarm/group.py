@@ -165,10 +165,19 @@ def _create_swarm(
 
     async def work(client: Client) -> tuple[Initialised, str]:
         initialized = await client.node.init(spec, **addresses)
+        await _warn_if_mesh_is_needed(session, client)
         return initialized, (await client.cluster.unlock_keys()).unlock_key if spec.autolock else ""
 
     with session.warn_if_slow("Waiting for this node's manager to start; the machine is slow or busy."):
         return session.run(work, connect=connect)
+
+
+async def _warn_if_mesh_is_needed(session: Session, client: Client) -> None:
+    if ":" in (address := (await client.node.info()).data_addr):
+        session.warn(
+            f"Warning: this node's address, {address}, is IPv6, so it can run containers only on the mesh: run "
+            "`swarmpy swarm update --mesh`"
+        )
 
 
 def _init_on_host(session: Session, flags: FlagValues, archives: Sequence[Path]) -> None:
@@ -209,12 +218,15 @@ def join(session: Session, /, remote: str, **values: Any) -> None:
     token = flags.text("token")
     if not token:
         raise usage_error("--token is required: run `swarmpy swarm join-token worker` on a manager to get one")
-    joined = session.run(
-        lambda client: client.node.join(
+
+    async def work(client: Client) -> NodeRole:
+        joined = await client.node.join(
             _with_default_port(remote), token, join_addr=flags.text("join-addr") or "", **_address_options(flags)
         )
-    )
-    session.echo(f"This node joined a swarm as a {enum_name(joined.role)}.")
+        await _warn_if_mesh_is_needed(session, client)
+        return joined.role
+
+    session.echo(f"This node joined a swarm as a {enum_name(session.run(work))}.")
 
 
 @swarm.command("join-token")

@@ -52,7 +52,7 @@ def _service_fields(struct: type) -> Fields:
 SPEC_FIELDS: Final[AllowList] = {
     **{struct: _service_fields(struct) for struct in FIELDS},
     NetworkSpec: Fields(
-        "internal attachable options given",
+        "internal attachable options given ipv6",
         checked="name labels driver subnet gateway ip_range aux_addresses config_only config_from",
         needs=node_access.network_needs,
     ),

@@ -14,7 +14,7 @@ _EXEMPTIONS = {
     },
     "it changes only where alerts go": {"Alerts": "AddReceiver RemoveReceiver TestReceiver Mute Unmute"},
     "the simulated nodes have no certificates, keys, networks or logs": {
-        "Control": "RotateRoot RotateUnlockKey CreateNetwork RemoveNetwork",
+        "Control": "RotateRoot RotateUnlockKey CreateNetwork SetNetworkIpv6 RemoveNetwork",
         "Routes": "ForceRenewal",
         "Logs": "PurgeLogs",
     },

@@ -35,6 +35,7 @@ from swarmpy.worker.machine.netfilter.expressions import (
 )
 
 IPV4: Final = 2
+IPV6: Final = 10
 INET: Final = 1
 SUBSYSTEM: Final = 10 << 8
 BATCH_BEGIN: Final = 0x10
@@ -79,6 +80,7 @@ class NftSetField(enum.Enum):
     """A field of a set's key or value: its nft data type number and its size in bytes."""
 
     ADDRESS = (7, 4)
+    IPV6_ADDRESS = (8, 16)
     PROTOCOL = (12, 1)
     PORT = (13, 2)
     MARK = (19, 4)  # used for any integer in host byte order; nft has no better type

@@ -99,12 +99,12 @@ def _rule(row: Attributes) -> NftRuleInfo:
     return NftRuleInfo(number(row[3]), first_comment, targets, tuple(compared), drops and not is_conditional)
 
 
-def count_rules(sock: Netfilter, table: str) -> int:
+def count_rules(sock: Netfilter, table: str, family: int = IPV4) -> int:
     """Return the number of rules in a table, or 0 if the table does not exist."""
-    return len(_list(sock, MessageType.GET_RULE, IPV4, text(1, table), f"list the rules of table {table}"))
+    return len(_list(sock, MessageType.GET_RULE, family, text(1, table), f"list the rules of table {table}"))
 
 
-def elements(sock: Netfilter, table: str, name: str) -> list[NftSetElement]:
+def elements(sock: Netfilter, table: str, name: str, family: int = IPV4) -> list[NftSetElement]:
     """Return the elements of a set or map, in no order.
 
     Raises:
@@ -112,7 +112,7 @@ def elements(sock: Netfilter, table: str, name: str) -> list[NftSetElement]:
     """
     payload = text(1, table) + text(2, name)
     found = sock.request(
-        SUBSYSTEM | MessageType.GET_ELEMENT, IPV4, payload, f"list set {name} of table {table}", flags=NLM_F_DUMP
+        SUBSYSTEM | MessageType.GET_ELEMENT, family, payload, f"list set {name} of table {table}", flags=NLM_F_DUMP
     )
     return [decode_element(raw) for part in found for _, raw in iter_attributes(parse(part).get(3, b""))]
 

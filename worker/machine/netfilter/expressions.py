@@ -19,13 +19,17 @@ FIRST_REGISTER: Final = 1
 FIRST_WORD: Final = 8  # register 1, counted in 4-byte words
 
 IFNAME_BYTES: Final = 16
+CT_INVALID: Final = 1
 CT_ESTABLISHED: Final = 2
 CT_RELATED: Final = 4
 CT_NEW: Final = 8
 CT_STATUS_DNAT: Final = 0x20
 FIB_SOURCE: Final = 1
 FIB_DESTINATION: Final = 2
+FIB_IN_INTERFACE: Final = 8
+FIB_OUT_INTERFACE: Final = 1
 FIB_ADDRESS_TYPE: Final = 3
+ROUTE_MSS: Final = 3
 LOCAL_ADDRESS: Final = 2
 CT_TIMEOUT_OBJECT: Final = 7
 TCP_OPTIONS: Final = 1
@@ -174,6 +178,26 @@ class ClampMss:
 
     def attributes(self) -> bytes:
         return u8(2, MSS_OPTION) + u32(3, 2) + u32(4, 2) + u32(6, TCP_OPTIONS) + u32(7, self.register)
+
+
+@dataclass(frozen=True)
+class LoadRouteMss:
+    """Loads the largest TCP segment size that the packet's routes allow in both directions, in host byte order."""
+
+    name: ClassVar[str] = "rt"
+
+    def attributes(self) -> bytes:
+        return u32(1, FIRST_REGISTER) + u32(2, ROUTE_MSS)
+
+
+@dataclass(frozen=True)
+class ToNetworkOrder:
+    """Converts the 2 bytes in the first register from host byte order."""
+
+    name: ClassVar[str] = "byteorder"
+
+    def attributes(self) -> bytes:
+        return u32(1, FIRST_REGISTER) + u32(2, FIRST_REGISTER) + u32(3, 1) + u32(4, 2) + u32(5, 2)
 
 
 @dataclass(frozen=True)

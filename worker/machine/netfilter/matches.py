@@ -32,6 +32,8 @@ TCP: Final = 6
 UDP: Final = 17
 PROTOCOLS: Final = {"tcp": TCP, "udp": UDP}
 LOOPBACK: Final = bytes((127,))
+_TCP_FLAGS_OFFSET: Final = 13
+_SYN: Final = b"\x02"
 
 Expressions = tuple[NftExpression, ...]
 
@@ -153,3 +155,8 @@ def type_of_service(value: int) -> Expressions:
 
 def protocol(number: int) -> Expressions:
     return LoadPacketMetadata(PacketMetadataKey.PROTOCOL), CompareRegister(bytes((number,)))
+
+
+def tcp_syn() -> Expressions:
+    flags = LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _TCP_FLAGS_OFFSET, 1)
+    return *protocol(TCP), flags, MaskRegister(_SYN), CompareRegister(_SYN)

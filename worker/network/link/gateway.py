@@ -142,10 +142,14 @@ class EgressLinkManager:
         name = names.host_end(self._config.key, task_id)
         # If the default route is via a LAN, route the node's address here: a macvlan cannot reach its parent.
         routed = _DEFAULT if default_route else IPv4Network(self._config.public_address)
+        existing = self._rtnl.get(name)
         index = configure(
             self._rtnl, veth, name, beyond=None if routed.is_loopback else routed, homes=homes, mesh=self.mesh
         )
         sysctl.write(_host_end_settings(name), missing_ok=True)
+        link = None if existing is None else messages.read_link(existing)
+        if link is None or link.index != index or not link.up:  # a link that is in use may have been given IPv6
+            sysctl.write({f"net/ipv6/conf/{name}/disable_ipv6": "1"}, missing_ok=True)
         self._rtnl.run(
             messages.new_address(index, IPv4Interface(gateway.address.ip), name),
             messages.set_link(index, f"bring {name} up", up=True),
@@ -334,5 +338,4 @@ def _host_end_settings(name: str) -> dict[str, str]:
         f"net/ipv4/conf/{name}/rp_filter": "1",
         f"net/ipv4/conf/{name}/send_redirects": "0",
         f"net/ipv4/conf/{name}/accept_redirects": "0",
-        f"net/ipv6/conf/{name}/disable_ipv6": "1",
     }

@@ -7,7 +7,7 @@ import socket
 import struct
 import sys
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network, IPv6Address, IPv6Interface, IPv6Network
 from typing import Final
 
 from swarmpy.worker.machine.netfilter.attributes import (
@@ -40,7 +40,7 @@ DEL_NEIGHBOUR: Final = 29
 GET_NEIGHBOUR: Final = 30
 
 LINK: Final = struct.Struct("=B3xiII")  # family, index, flags, change mask
-_ADDRESS: Final = struct.Struct("=BB2xI")  # family, prefix length, link index
+_ADDRESS: Final = struct.Struct("=BBBxI")  # family, prefix length, flags, link index
 _ROUTE: Final = struct.Struct("=BB2xBBBB4x")  # family, prefix length, table, protocol, scope, type
 _NEIGHBOUR: Final = struct.Struct("=B3xiHBB")  # family, index, state, flags, type
 _BODIES: Final = {GET_LINK: LINK, GET_ADDRESS: _ADDRESS, GET_ROUTE: _ROUTE, GET_NEIGHBOUR: _NEIGHBOUR}
@@ -80,7 +80,9 @@ _NEIGHBOUR_ADDRESS: Final = 1
 _NEIGHBOUR_LINK_ADDRESS: Final = 2
 _NEIGHBOUR_PORT: Final = 6
 
+_FAMILIES: Final = {4: socket.AF_INET, 6: socket.AF_INET6}
 _UP: Final = 0x1
+_NO_DUPLICATE_DETECTION: Final = 0x2
 _TABLE_MAIN: Final = 254
 _PROTOCOL_KERNEL: Final = 2
 _PROTOCOL_STATIC: Final = 4
@@ -221,7 +223,7 @@ def get_link(name: str) -> Request:
     return Request(data, f"look up the link {name}")
 
 
-def new_address(index: int, address: IPv4Interface, name: str) -> Request:
+def new_address(index: int, address: IPv4Interface | IPv6Interface, name: str) -> Request:
     """Return the request that adds an address to a link. An existing address is not an error."""
     data = _address(NEW_ADDRESS, NLM_F_CREATE | NLM_F_EXCL, index, address)
     return Request(data, f"add the address {address} to {name}", frozenset({errno.EEXIST}))
@@ -233,18 +235,19 @@ def delete_address(index: int, address: IPv4Interface, name: str) -> Request:
     return Request(data, f"remove the address {address} from {name}", frozenset({errno.EADDRNOTAVAIL}))
 
 
-def _address(kind: int, flags: int, index: int, address: IPv4Interface) -> bytes:
+def _address(kind: int, flags: int, index: int, address: IPv4Interface | IPv6Interface) -> bytes:
     own = address.ip.packed
-    body = _ADDRESS.pack(socket.AF_INET, address.network.prefixlen, index)
+    address_flags = _NO_DUPLICATE_DETECTION if address.version == 6 else 0
+    body = _ADDRESS.pack(_FAMILIES[address.version], address.network.prefixlen, address_flags, index)
     return netlink_request(kind, flags, body, attribute(_ADDRESS_LOCAL, own), attribute(_ADDRESS_PEER, own))
 
 
 def new_route(
-    destination: IPv4Network,
+    destination: IPv4Network | IPv6Network,
     index: int,
     name: str,
     *,
-    gateway: IPv4Address | None = None,
+    gateway: IPv4Address | IPv6Address | None = None,
     source: IPv4Address | None = None,
     mtu: int = 0,
     replace: bool = True,
@@ -264,7 +267,9 @@ def new_route(
     if mtu:
         attributes.append(nested(_ROUTE_PROPERTIES, _number(_PROPERTY_MTU, mtu)))
     scope = _SCOPE_LINK if gateway is None else _SCOPE_UNIVERSE
-    body = _ROUTE.pack(socket.AF_INET, destination.prefixlen, _TABLE_MAIN, _PROTOCOL_STATIC, scope, _UNICAST)
+    body = _ROUTE.pack(
+        _FAMILIES[destination.version], destination.prefixlen, _TABLE_MAIN, _PROTOCOL_STATIC, scope, _UNICAST
+    )
     data = netlink_request(NEW_ROUTE, NLM_F_CREATE | (NLM_F_REPLACE if replace else NLM_F_EXCL), body, *attributes)
     return Request(data, f"add the route to {destination} via {name}", frozenset(() if replace else {errno.EEXIST}))
 
@@ -317,9 +322,9 @@ def _forwarding(index: int, mac: str, attributes: list[bytes], flags: int, *, de
     return Request(data, f"add the forwarding entry for {mac}")
 
 
-def neighbour(index: int, address: IPv4Address, mac: str, *, delete: bool = False) -> Request:
-    """Return the request that adds or deletes a permanent ARP entry."""
-    body = _NEIGHBOUR.pack(socket.AF_INET, index, _PERMANENT, 0, 0)
+def neighbour(index: int, address: IPv4Address | IPv6Address, mac: str, *, delete: bool = False) -> Request:
+    """Return the request that adds or deletes a permanent ARP entry, or its IPv6 equivalent."""
+    body = _NEIGHBOUR.pack(_FAMILIES[address.version], index, _PERMANENT, 0, 0)
     who = attribute(_NEIGHBOUR_ADDRESS, address.packed)
     if delete:
         return Request(
@@ -359,7 +364,7 @@ def read_link(message: bytes) -> Link:
 
 def read_address(message: bytes) -> tuple[int, IPv4Interface]:
     """Parse an address message into the link index and the address."""
-    _, length, index = _ADDRESS.unpack_from(message, HEADER_BYTES)
+    _, length, _, index = _ADDRESS.unpack_from(message, HEADER_BYTES)
     row = _attributes(message, _ADDRESS)
     return index, IPv4Interface((row.get(_ADDRESS_LOCAL) or row[_ADDRESS_PEER], length))
 

@@ -32,7 +32,8 @@ def networking_unsupported_reason(data_address: str = "") -> str:
         return "this node cannot attach tasks to networks: its kernel does not support network namespaces"
     if ":" in data_address:
         return (
-            f"this node cannot attach tasks to networks: they require IPv4, but its data address is {data_address}; "
-            "start swarmpyd with an IPv4 --data-addr"
+            f"this node cannot attach tasks to networks: its data address, {data_address}, is not IPv4; on a server "
+            "with only IPv6, use the mesh (`swarmpy swarm init --mesh`, or `swarmpy swarm update --mesh` in an "
+            "existing swarm), and otherwise start swarmpyd with an IPv4 --data-addr"
         )
     return ""

@@ -27,10 +27,7 @@ from swarmpy.worker.machine.netfilter.expressions import (
     ClampMss,
     CompareRegister,
     LoadConstant,
-    LoadPacketBytes,
-    MaskRegister,
     NftSetLookup,
-    PacketHeaderLayer,
     Reject,
     SourceNat,
 )
@@ -38,7 +35,6 @@ from swarmpy.worker.machine.netfilter.matches import (
     LOAD_DESTINATION,
     LOAD_PORT,
     PROTOCOLS,
-    TCP,
     UDP,
     Expressions,
     destination,
@@ -54,6 +50,7 @@ from swarmpy.worker.machine.netfilter.matches import (
     protocol_port_key,
     source_port,
     source_within,
+    tcp_syn,
 )
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
@@ -73,8 +70,6 @@ SETS: Final = (
 )
 
 _LOOPBACK: Final = "lo\0"  # with the terminator, the match is exact
-_TCP_FLAGS: Final = 13
-_SYN: Final = b"\x02"
 _TCP_IP_HEADERS_BYTES: Final = 40
 
 
@@ -141,8 +136,7 @@ def _input(device: str) -> list[Expressions]:
 
 
 def _forward(layout: MeshLayout, device: str, tasks: str) -> list[Expressions]:
-    is_syn = (*protocol(TCP), LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _TCP_FLAGS, 1), MaskRegister(_SYN))
-    clamp = (*is_syn, CompareRegister(_SYN), LoadConstant((layout.mtu - _TCP_IP_HEADERS_BYTES).to_bytes(2, "big")))
+    clamp = (*tcp_syn(), LoadConstant((layout.mtu - _TCP_IP_HEADERS_BYTES).to_bytes(2, "big")))
     from_task = (*in_interface(tasks), *out_interface(device))
     return [
         (*out_interface(device), *clamp, ClampMss()),

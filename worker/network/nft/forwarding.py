@@ -15,7 +15,7 @@ from itertools import takewhile
 from typing import Final
 
 from swarmpy.worker.machine.netfilter import dump
-from swarmpy.worker.machine.netfilter.batch import IPV4, NftBaseChain, NftBatch
+from swarmpy.worker.machine.netfilter.batch import INET, IPV4, IPV6, NftBaseChain, NftBatch
 from swarmpy.worker.machine.netfilter.expressions import ACCEPT, Counter
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.link.names import COMMON_PREFIX
@@ -27,7 +27,8 @@ from swarmpy.worker.network.nft.openings import TASK_FORWARDING, FirewallOpening
 TABLE: Final = "filter"
 CHAIN: Final = "FORWARD"
 USER_CHAIN: Final = "DOCKER-USER"
-FAMILIES: Final = {"ip": IPV4, "inet": 1}
+FAMILIES: Final = {IPV4: {"ip": IPV4, "inet": INET}, IPV6: {"ip6": IPV6}}
+"""The families of the tables to inspect. Rules in `inet` tables, such as firewalld's, cover IPv6 too."""
 POLICY_DROP: Final = 0
 
 
@@ -40,6 +41,7 @@ class ForwardChainRules:
         prefix: the name prefix of the node's interfaces.
         legacy: the host's iptables-legacy tables.
         opening: the traffic to accept.
+        family: IPV4 for the chain of iptables, or IPV6 for that of ip6tables.
     """
 
     def __init__(
@@ -50,7 +52,9 @@ class ForwardChainRules:
         *,
         legacy: LegacyIptables,
         opening: FirewallOpening = TASK_FORWARDING,
+        family: int = IPV4,
     ) -> None:
+        self._family = family
         self._sock = sock
         self._mark = f"swarmpy_{key}"
         self._prefix = prefix
@@ -69,10 +73,10 @@ class ForwardChainRules:
         Raises:
             SwarmError: the kernel rejects the change.
         """
-        rules = dump.rules(self._sock, TABLE, self._chain)
+        rules = dump.rules(self._sock, TABLE, self._chain, self._family)
         is_complete = [rule.comment for rule in rules].count(self._mark) == len(self._matches)
         if self._iptables_chain() is not None and not is_complete:
-            batch = NftBatch()
+            batch = NftBatch(family=self._family)
             self._delete(batch, rules)
             above = next((rule.handle for rule in rules if USER_CHAIN in rule.goes_to), 0)
             for match in self._matches:
@@ -80,22 +84,22 @@ class ForwardChainRules:
             self._sock.commit(batch)
         return (
             *self._legacy.ensure(self._mark, self._prefix, self._opening),
-            *self._firewalld.ensure(),
+            *(self._firewalld.ensure() if self._family == IPV4 else ()),
             *self._blocking_chain_messages(),
         )
 
     def create_chain(self) -> None:
         """Create iptables' chain if it is missing, so that the rules can be in it before a firewall makes it drop."""
         if self._iptables_chain() is None:
-            batch = NftBatch()
+            batch = NftBatch(family=self._family)
             batch.add_table(TABLE)
             batch.add_chain(TABLE, self._chain, NftBaseChain("filter", self._opening.hook, 0))
             self._sock.commit(batch)
 
     def remove(self) -> None:
         """Remove the rules, if any."""
-        batch = NftBatch()
-        self._delete(batch, dump.rules(self._sock, TABLE, self._chain))
+        batch = NftBatch(family=self._family)
+        self._delete(batch, dump.rules(self._sock, TABLE, self._chain, self._family))
         self._sock.commit(batch)
         self._legacy.remove(self._mark, self._opening)
         self._firewalld.remove()
@@ -106,15 +110,17 @@ class ForwardChainRules:
                 batch.delete_rule(TABLE, self._chain, rule.handle)
 
     def _iptables_chain(self) -> dump.NftChainInfo | None:
-        return next((row for row in dump.chains(self._sock) if (row.table, row.name) == (TABLE, self._chain)), None)
+        chains = dump.chains(self._sock, self._family)
+        return next((row for row in chains if (row.table, row.name) == (TABLE, self._chain)), None)
 
     def _blocking_chain_messages(self) -> Iterator[str]:
         """Yield a message for each other chain that drops by default, and has no rules for our interfaces."""
         keywords = ("iifname", "oifname") if self._opening.includes_outgoing else ("iifname",)
         missing = "; ".join(f'{keyword} "{self._prefix}*" accept' for keyword in keywords)
-        for family, number in FAMILIES.items():
+        for family, number in FAMILIES[self._family].items():
             for row in dump.chains(self._sock, number):
-                if row.hook != self._opening.hook or (family, row.table, row.name) == ("ip", TABLE, self._chain):
+                is_iptables = (number, row.table, row.name) == (self._family, TABLE, self._chain)
+                if row.hook != self._opening.hook or is_iptables:
                     continue
                 rules = dump.rules(self._sock, row.table, row.name, number)
                 reachable = [*takewhile(lambda rule: not rule.drops_all, rules)]

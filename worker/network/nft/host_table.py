@@ -12,7 +12,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.netfilter import dump
-from swarmpy.worker.machine.netfilter.batch import NftBatch, NftSetElement
+from swarmpy.worker.machine.netfilter.batch import IPV4, NftBatch, NftSetElement
 from swarmpy.worker.machine.netfilter.expressions import interface
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.network.nft.host_rules import (
@@ -290,9 +290,9 @@ class HostNftTable:
         self._is_known = False
 
 
-def delete_table(sock: Netfilter, table: str) -> None:
+def delete_table(sock: Netfilter, table: str, family: int = IPV4) -> None:
     """Delete a table, if it exists."""
-    batch = NftBatch()
+    batch = NftBatch(family=family)
     batch.add_table(table)  # so that the delete cannot fail
     batch.delete_table(table)
     sock.commit(batch)

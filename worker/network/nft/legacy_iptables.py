@@ -13,6 +13,8 @@ from swarmpy.worker.network.nft.openings import TASK_FORWARDING, FirewallOpening
 
 IN_USE: Final = Path("/proc/thread-self/net/ip_tables_names")
 PROGRAMS: Final = (("iptables-legacy",), ("/usr/sbin/iptables-legacy",), ("iptables",), ("/usr/sbin/iptables",))
+IPV6_IN_USE: Final = IN_USE.with_name("ip6_tables_names")
+IPV6_PROGRAMS: Final = tuple((program.replace("iptables", "ip6tables"),) for (program,) in PROGRAMS)
 COMMAND_TIMEOUT_S: Final = 10
 USER_CHAIN: Final = "DOCKER-USER"
 

@@ -229,3 +229,16 @@ async def test_lan_network_reserves_node_addresses() -> None:
         await set_feature_level(made, features.MACVLAN - 1)
         error = await expect_error(create(made, "late", subnet="192.168.2.0/24", **lan))
         assert "cannot store macvlan networks yet" in error.message
+
+
+async def test_ipv6_can_change_once_all_managers_know_it() -> None:
+    async with api() as made:
+        await set_feature_level(made, features.IPV6 - 1)
+        created = await create(made, "front", subnet="10.1.0.0/24")
+        early = pb.SetNetworkIpv6Request(request_id="early", ref="front", ipv6=True)
+        assert (await expect_error(made.servicer.SetNetworkIpv6(early, None))).code is Code.FAILED_PRECONDITION
+        await set_feature_level(made, features.IPV6)
+        for number, ipv6 in enumerate((True, False, None)):
+            request = pb.SetNetworkIpv6Request(request_id=f"set-{number}", ref="front", ipv6=ipv6)
+            await made.servicer.SetNetworkIpv6(request, None)
+            assert (await get(made, "front")).spec == msgspec.structs.replace(created.spec, ipv6=ipv6)

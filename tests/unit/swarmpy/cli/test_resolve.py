@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dnslib
+import msgspec
 import pytest
 
 from swarmpy.cli.resolve.explanation import DnsClusterView, DnsLookupResponse, explain_response
@@ -204,4 +205,9 @@ def test_a_host_with_only_ipv6_addresses_is_named_as_the_cause(manager, cluster,
     task = cluster.run_task(cluster.find(cluster.services, "web", "service"), 1)
     outcome = manager(f"swarmpy resolve db.test --from {task.id}")
     assert outcome.status == 1
-    assert outcome.out.startswith("db.test: only IPv6 addresses (2001:db8::5)\nTask networks have only IPv4")
+    assert outcome.out.startswith("db.test: only IPv6 addresses (2001:db8::5)\nTo let web.1 connect to this host, set")
+
+    network = manager("swarmpy network create --ipv6 outside").out.strip()
+    cluster.put(msgspec.structs.replace(task, networks=(NetworkAddress(network, "10.0.1.2"),)))
+    outcome = manager(f"swarmpy resolve db.test --from {task.id}")
+    assert (outcome.status, outcome.out.splitlines()[1]) == (0, "web.1 connects to this host through its node's IPv6.")

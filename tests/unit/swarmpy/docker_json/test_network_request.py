@@ -112,8 +112,20 @@ def test_ignored_settings_are_echoed(driver: str) -> None:
 def test_ipv6_ranges_are_ignored() -> None:
     both = JsonObject({"Name": "a", "IPAM": {"Config": [{"Subnet": "fd00::/64"}, {"Subnet": "10.5.0.0/24"}]}})
     assert parse_network_request(both).subnet == "10.5.0.0/24"
-    assert network_warnings(both) == ["IPv6 is not supported: the network has only IPv4 addresses"]
+    assert [warning.partition(":")[0] for warning in network_warnings(both)] == ["the IPv6 subnet has no effect"]
     assert network_warnings(JsonObject(COMPOSE)) == []
+
+
+@pytest.mark.parametrize(("requested", "ipv6"), [(True, True), (False, None)])
+def test_only_enabling_ipv6_is_a_choice(requested: bool, ipv6: bool | None) -> None:
+    body = JsonObject({"Name": "a", "EnableIPv6": requested})
+    assert (parse_network_request(body).ipv6, network_warnings(body)) == (ipv6, [])
+
+
+def test_a_network_that_an_earlier_release_created_with_ipv6_has_it() -> None:
+    network = Network(id="n1", spec=NetworkSpec(name="a", given='{"EnableIPv6": true}'))
+    assert to_network_row(network).ipv6
+    assert network_document(cluster_network_view(network))["EnableIPv6"]
 
 
 @pytest.mark.parametrize(

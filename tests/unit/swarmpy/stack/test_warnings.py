@@ -189,13 +189,13 @@ def test_keys_that_are_unsafe_to_ignore_are_rejected(service: str, sentence: str
         ("{ipam: {config: [{subnet: 10.1.0.0/24}, {subnet: 10.2.0.0/24}]}}", "networks.n.ipam.config[1] is ignored"),
         (
             "{ipam: {config: [{subnet: 'fd00::/64'}, {subnet: 10.2.0.0/24}]}}",
-            "ipam.config[0] is ignored: swarmpy networks are IPv4",
+            "ipam.config[0] is ignored: containers reach IPv6 hosts through their node",
         ),
         (
             "{ipam: {config: [{subnet: 10.1.1.0/22}]}}",
             "ipam.config[0].subnet is treated as 10.1.0.0/22, which contains 10.1.1.0/22",
         ),
-        ("{enable_ipv6: true}", "networks.n.enable_ipv6 is ignored"),
+        ("{driver: macvlan, driver_opts: {parent: eth0}, enable_ipv6: true}", "enable_ipv6 does not turn on IPv6"),
     ],
 )
 def test_unsupported_network_settings_warn(network: str, remark: str) -> None:
@@ -238,10 +238,21 @@ def test_empty_variable_is_filled_as_in_docker(written: str) -> None:
     assert from_dot_env.services[0].spec.task.container.env == ("A=", "B=", "C")
 
 
-def test_disabling_ipv6_does_not_warn() -> None:
-    option = "driver_opts: {com.docker.network.enable_ipv6: 'false'}"
-    assert read("networks: [n]", f"networks: {{n: {{{option}}}}}").remarks == ()
-    assert len(read("networks: [n]", f"networks: {{n: {{{option.replace('false', 'true')}}}}}").remarks) == 1
+@pytest.mark.parametrize(
+    ("keys", "ipv6"),
+    [
+        ("driver: overlay", None),
+        ("enable_ipv6: true", True),
+        ("enable_ipv6: false", False),
+        ("driver_opts: {com.docker.network.enable_ipv6: 'true'}", True),
+        ("driver_opts: {com.docker.network.enable_ipv6: 'false'}", False),
+    ],
+)
+def test_ipv6_is_read_without_a_warning(keys: str, ipv6: bool | None) -> None:
+    found = read("networks: [n]", f"networks: {{n: {{{keys}}}}}")
+    spec = found.networks[0].spec
+    assert spec is not None
+    assert (found.remarks, spec.ipv6, spec.options) == ((), ipv6, {})
 
 
 @pytest.mark.parametrize("kind", ["secrets", "configs"])

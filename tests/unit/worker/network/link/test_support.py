@@ -10,5 +10,5 @@ def test_networks_need_an_ipv4_address() -> None:
     said = networking_unsupported_reason("fd00::1")
     assert (
         said == networking_unsupported_reason()
-        or "its data address is fd00::1; start swarmpyd with an IPv4 --data-addr" in said
+        or "fd00::1, is not IPv4; on a server with only IPv6, use the mesh" in said
     )

@@ -1,0 +1,138 @@
+"""The host's side of the tasks' IPv6: its nftables table, forwarding, and the rules in other firewalls.
+
+Nothing is changed until a task needs IPv6. From then on, it stays until the node is torn down or the host reboots.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import TYPE_CHECKING
+
+import structlog
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.worker.machine.netfilter import dump
+from swarmpy.worker.machine.netfilter.batch import IPV6, MessageType, NftBatch, NftSetElement
+from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.network.link import ipv6, names
+from swarmpy.worker.network.link.paths import NodeNetworkConfig
+from swarmpy.worker.network.link.veth import VethPair
+from swarmpy.worker.network.nft.forwarding import ForwardChainRules
+from swarmpy.worker.network.nft.host_table import PREFIX, delete_table
+from swarmpy.worker.network.nft.ipv6_rules import SETS, Ipv6Layout, build_table, set_keys
+from swarmpy.worker.network.nft.legacy_iptables import IPV6_IN_USE, IPV6_PROGRAMS, LegacyIptables
+from swarmpy.worker.network.snapshot import PrivatePort
+
+if TYPE_CHECKING:  # a node's teardown loads this module, and needs no model of tasks
+    from swarmpy.worker.network.wiring import TaskNetworkConfig
+
+_log = structlog.get_logger()
+
+
+def prepare_ip6tables(sock: Netfilter, key: str) -> None:
+    """Accept the tasks' IPv6 in the chain of ip6tables before a firewall makes it drop, if this node has used IPv6."""
+    if any(row.name == PREFIX + key for row in dump.tables(sock, IPV6)):
+        rules = _firewall_rules(sock, key)
+        rules.create_chain()
+        rules.ensure()
+
+
+def _firewall_rules(sock: Netfilter, key: str) -> ForwardChainRules:
+    legacy = LegacyIptables(IPV6_PROGRAMS, IPV6_IN_USE)
+    return ForwardChainRules(sock, key, names.prefix(key), legacy=legacy, family=IPV6)
+
+
+class Ipv6Egress:
+    """Connects a node's tasks to IPv6 hosts. A task for which that fails still runs, with only IPv4.
+
+    Args:
+        sock: a netfilter socket in the host's network namespace.
+        tunnel_ports: the UDP ports on which nodes receive VXLAN traffic.
+
+    Attributes:
+        problems: messages about what kept tasks from IPv6 at the last `sync`.
+    """
+
+    def __init__(self, sock: Netfilter, config: NodeNetworkConfig, tunnel_ports: tuple[int, ...] = ()) -> None:
+        self._sock, self._config, self._tunnel_ports = sock, config, tunnel_ports
+        self._table, self._prefix = PREFIX + config.key, names.prefix(config.key)
+        self._firewalls = _firewall_rules(sock, config.key)
+        self._ports: Collection[PrivatePort] | None = None
+        self._is_needed = self._comment() is not None or ipv6.is_forwarding_for_tasks()
+        self._is_ready = False
+        self.problems: tuple[str, ...] = ()
+
+    def update_task(self, wiring: TaskNetworkConfig, veth: VethPair) -> None:
+        """Turn IPv6 on or off on a task's egress link."""
+        outer = names.host_end(self._config.key, wiring.task_id)
+        if wiring.has_ipv6 and not self._is_ready and ipv6.is_available():
+            self._is_needed = True
+            self.sync()
+        if wiring.has_ipv6 and self._is_ready:
+            try:
+                ipv6.connect(veth, outer, ipv6.task_address(veth.address.ip, is_preferred=wiring.node_lacks_ipv4))
+            except SwarmError as error:
+                _log.warning("task_ipv6_unavailable", task=wiring.task_id, error=error.message)
+            else:
+                return
+        ipv6.disconnect(veth, outer)
+
+    def set_task_ports(self, ports: Collection[PrivatePort]) -> None:
+        """Set the private ports of the whole cluster, which this node's tasks must not reach.
+
+        Raises:
+            SwarmError: the kernel rejects the change.
+        """
+        is_changed, self._ports = ports != self._ports, ports
+        if is_changed and self._is_ready:
+            self._ensure_table()
+
+    def sync(self) -> None:
+        """Set up or repair the host, if a task has needed IPv6. The table comes first, since it limits forwarding."""
+        if not self._is_needed:
+            return
+        try:
+            self._ensure_table()
+            ipv6.enable_forwarding()
+            self._is_ready = True
+            self.problems = self._firewalls.ensure()
+        except SwarmError as error:
+            self.problems = (f"tasks cannot use IPv6: {error.message}",)
+
+    def remove(self) -> None:
+        """Remove the table and the rules, and turn forwarding off unless another node on this machine needs it."""
+        if not self._is_needed:
+            return
+        tables = {row.name for row in dump.tables(self._sock, IPV6) if row.name.startswith(PREFIX)}
+        if tables <= {self._table}:
+            ipv6.restore_forwarding()
+        delete_table(self._sock, self._table, IPV6)
+        self._firewalls.remove()
+
+    def _ensure_table(self) -> None:
+        """Create, repair or update the table. Until the private ports are known, it keeps those that it has."""
+        layout = Ipv6Layout(self._prefix, self._tunnel_ports, ipv6.is_router(), ipv6.routing_interfaces())
+        existing = {nft_set.name: self._keys(nft_set.name) for nft_set in SETS}
+        wanted = existing if self._ports is None else set_keys(self._ports, str(self._config.data_address))
+        batch = build_table(self._table, layout)
+        rules = sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
+        if self._comment() == layout.comment() and dump.count_rules(self._sock, self._table, IPV6) == rules:
+            batch = NftBatch(family=IPV6)
+        else:
+            existing = dict.fromkeys(existing, frozenset())
+        for name, keys in wanted.items():
+            batch.delete_elements(self._table, name, map(NftSetElement, sorted(existing[name] - keys)))
+            batch.add_elements(self._table, name, map(NftSetElement, sorted(keys - existing[name])))
+        self._sock.commit(batch)
+
+    def _comment(self) -> str | None:
+        """Return the table's comment, or None if the table does not exist."""
+        return next((row.comment for row in dump.tables(self._sock, IPV6) if row.name == self._table), None)
+
+    def _keys(self, name: str) -> frozenset[bytes]:
+        try:
+            return frozenset(element.key for element in dump.elements(self._sock, self._table, name, IPV6))
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+            return frozenset()
