@@ -276,7 +276,9 @@ def for_task_without_data(
     *,
     waits: bool,
 ) -> IssueAdvice:
-    """Replace the fix for a task that cannot run where its data is, since the usual ones would start it elsewhere.
+    """Return advice for a task that cannot run on the node with its data.
+
+    It replaces the fix in `found`, because the usual fixes would start the task elsewhere, without its data.
 
     Args:
         node: the node with the data; None if it was removed.

@@ -40,7 +40,7 @@ def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
 
 
 def restore_advice(view: StoreView, volumes: Iterable[str], now: float) -> IssueAdvice | None:
-    """Return how to get a replica's lost volumes back from their backups, and at what cost; None if they have none."""
+    """Return advice on restoring a replica's lost volumes, and on which writes that loses; None without backups."""
     statuses = [status for name in sorted(volumes) if (status := view.get(BACKUPS, name)) and status.latest]
     if not statuses:
         return None
@@ -83,9 +83,9 @@ def _problems(view: StoreView, status: BackupStatus, now: float) -> Iterator[tup
 
 
 def _retry(view: StoreView, status: BackupStatus) -> tuple[str, tuple[Remedy, ...]]:
-    """Return the fix that leads to the next backup, and its remedies.
+    """Return advice on how to get the next backup made, and the commands that the advice quotes.
 
-    No remedy takes a target from an unrelated or a newer swarm: only a person can know which is the right one.
+    No command takes over a target from an unrelated or a newer swarm: only a person can know which swarm should own it.
     """
     if status.is_barred:
         accept = remedies.accept_backups(status.volume)

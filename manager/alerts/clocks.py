@@ -13,7 +13,7 @@ from swarmpy.model.node import Node
 
 
 def clock_issues(view: StoreView, offsets_s: Mapping[str, float]) -> Iterator[ClusterIssue]:
-    """Yield an issue for each node that disagrees with most nodes or, in a swarm of two, with the leader.
+    """Yield an issue for each node whose clock differs from most nodes' or, in a swarm of two, from the leader's.
 
     Args:
         offsets_s: how far each node's clock is ahead of the leader's, by node id.
@@ -28,7 +28,7 @@ def clock_issues(view: StoreView, offsets_s: Mapping[str, float]) -> Iterator[Cl
 def with_client_clock_issue(
     view: StoreView, issues: list[ClusterIssue], client_time: float, now: float
 ) -> list[ClusterIssue]:
-    """Add an issue if the leader disagrees with the client. A swarm of one node has no other clock to compare with."""
+    """Add an issue if the leader's clock differs from the client's. A single-node swarm has no other reference."""
     if not client_time or abs(now - client_time) < MAX_CLIENT_OFFSET_S:
         return issues
     leaders = (node for node in view.all(NODES) if node.manager is not None and node.manager.leader)

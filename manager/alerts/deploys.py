@@ -12,7 +12,7 @@ from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 
 
 def deploy_issues(view: StoreView) -> Iterator[ClusterIssue]:
-    """Yield an issue for each service that went forward again in its stack's latest deploy."""
+    """Yield an issue for each service whose rollback failed in its stack's latest deploy."""
     latest: dict[str, StackDeploy] = {}
     for deploy in sorted(view.all(STACK_DEPLOYS), key=lambda deploy: deploy.number):
         latest[deploy.stack] = deploy
@@ -34,7 +34,10 @@ def deploy_issues(view: StoreView) -> Iterator[ClusterIssue]:
 
 
 def adoption_issues(view: StoreView) -> Iterator[ClusterIssue]:
-    """Yield an issue for each adoption that may have left its site down, with the way forward and the way back."""
+    """Yield an issue for each unfinished Compose adoption that may have left the application down.
+
+    The fix explains both how to finish the adoption and how to return to Compose.
+    """
     for attempt in view.all(ADOPTION_ATTEMPTS):
         adoption, stack = view.get(ADOPTIONS, attempt.id), attempt.id
         if not attempt.problem or adoption is None or (node := view.get(NODES, adoption.node_id)) is None:

@@ -14,7 +14,10 @@ from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 
 
 def zone_issues(view: StoreView, certificates: HostCertificates, now: float) -> Iterator[ClusterIssue]:
-    """Yield only warnings. A service that has no valid certificate has a critical issue of its own."""
+    """Yield warnings about the DNS provider and the wildcard certificates.
+
+    They are never critical, since a service without a valid certificate has a critical issue of its own.
+    """
     zone = edge_settings(view).acme_dns.zone
     row = view.get(DNS_ZONES, zone)
     if row is not None and (failure := row.failure) is not None:

@@ -125,7 +125,7 @@ def find_issues(
         route_problems: the problems of each node that has reported on its routes, by node id.
         silent_nodes: for how many seconds the autoscaler has lacked stats that it needs, by node id.
         loop_failures: the state of this manager's auxiliary loops.
-        peer_faults, clock_offsets: by node id, its broken paths, and how many seconds its clock is ahead of this one.
+        peer_faults, clock_offsets: by node id, its broken network paths, and its clock's lead in seconds.
         denied_pulls, vanished_images: see `RegistryLoginMonitor`'s methods of these names.
         delivery_errors: why the last attempt to send to an alert receiver failed, by receiver id.
     """
@@ -144,7 +144,7 @@ def find_issues(
         _record_serving_nodes(findings, view, route_problems or {}, has_edge=has_edge)
     waits: list[TaskWait] = []
     for service in view.all(SERVICES):
-        if is_helper(service.name):  # its failure is that of its service's update or restore
+        if is_helper(service.name):  # a helper's failure is reported with its service's update or restore
             continue
         _record(findings, "service", service, _check_data(view, service, now))
         _record(findings, "service", service, _check_starts(view, service))
@@ -206,7 +206,7 @@ def _with_stack(view: StoreView, issue: ClusterIssue) -> ClusterIssue:
 
 
 def _record_outages(findings: DetectedIssues, view: StoreView, down: Mapping[str, Node]) -> None:
-    """Name the affected services in the issue of each failed node. It is as severe as the issues that it causes."""
+    """Add the affected services to each failed node's issue, and raise its severity to that of the issues it causes."""
     caused: dict[str, list[ClusterIssue]] = {}
     for issue in findings.issues:
         if (awaited := findings.awaited_nodes.get(issue.key)) is not None:
@@ -335,7 +335,7 @@ def _check_tasks(
     if (unconfirmed := find_unconfirmed(waits)) is not None:
         summary, absence = "waits for its silent node", node_absence(unconfirmed.node)
         found, since = for_unconfirmed(view, unconfirmed), absence.since if absence else 0.0
-        # It has no `awaited_node`, since the node's alert would then replace this one, and lack its command.
+        # Do not set `awaited_node`: the node's alert would then replace this alert, whose command the admin needs.
         yield _IssueDetails(Condition.CONFIRMATION_AWAITED, Severity.CRITICAL, summary, found, since)
     if service.spec.mode.kind.is_job:
         yield from _check_job(view, service, now)
@@ -352,7 +352,7 @@ def _check_replicas(
 ) -> _Checks:
     tasks = view.find(TASKS, "service_id", service.id)
     count = count_replicas(service, tasks, down, now)
-    if count.stuck is not None and not waits_for_missing_data(count.stuck.task):  # which has an issue of its own
+    if count.stuck is not None and not waits_for_missing_data(count.stuck.task):  # missing data has its own issue
         severity = Severity.WARNING if count.ready else Severity.CRITICAL
         summary = f"has {count.ready} of {count.desired} replicas ready"
         if count.ready >= count.desired:

@@ -27,7 +27,8 @@ _MENTION: Final = re.compile(r"(?<![A-Za-z0-9])@(?=\w)|@(?=everyone|here)")
 _MARKDOWN: Final = re.compile(r"\]\(|`|\*\*|__|~~|\|\||(?<!\S)[*_]\S")
 """The start of a link, an image or formatting, which those services render even if told not to."""
 _MAX_PLAIN_SUBJECT_LENGTH: Final = 900
-"""A line of an email has at most 998 characters, and only an encoded subject can be folded within a word."""
+"""A longer subject is encoded. An email's line has at most 998 characters, and only an encoded subject can be folded
+within a word."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +107,7 @@ def _lines(message_id: str, alert: Alert, status: str, cluster: Cluster, quote: 
 
 
 def _mail(message_id: str, alert: Alert, status: str, receiver: AlertReceiver, cluster: Cluster) -> MailMessage:
-    """Return a plain-text email in 7-bit ASCII. A test goes to all recipients, and an alert to its own."""
+    """Return a plain-text email in 7-bit ASCII. A test goes to all recipients, and an alert to its own recipient."""
     lines, (name, sender) = _lines(message_id, alert, status, cluster, str), parse_sender(receiver.sender)
     recipients = (alert.recipient,) if alert.recipient else receiver.recipients
     subject, domain = sanitize_text(lines[0]), sender.partition("@")[2]

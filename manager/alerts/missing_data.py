@@ -22,7 +22,7 @@ from swarmpy.reasons import Reason
 def for_missing_data(view: StoreView, service: Service, now: float) -> IssueAdvice | None:
     """Explain the first replica of a service that waits for data which its node lacks; None if there is none.
 
-    A replica that only follows the writers of a shared volume is left to their issue.
+    A replica that only reads a shared volume is skipped, since the issue of the volume's writers covers it.
     """
     if not service.spec.task.container.mounts and not service.image_volumes:
         return None
@@ -56,7 +56,7 @@ def _advice(view: StoreView, replica: str, claims: Sequence[VolumeClaim], now: f
 
 
 def _steps(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> Iterator[tuple[str, Remedy | None]]:
-    """Yield the ways to get the data back, best first, each with its command if it is one."""
+    """Yield the ways to get the data back, best first. Each is a description, with a command if there is one."""
     volumes, other = sorted({claim.source for claim in claims}), claims[0].other_copy
     holder = None if other is None else view.get(NODES, other.node_id)
     held = sorted({one.source for one in claims if holder and one.other_copy and one.other_copy.node_id == holder.id})

@@ -15,14 +15,14 @@ from swarmpy.model.upgrade import UpgradeState
 
 LONG_WAIT_S: Final = 600.0
 UNFINALIZED_UPGRADE_S: Final = 3600.0
-"""An upgrade waits for longer, because an admin first checks the services."""
+"""How long an upgrade may wait to be finalized before that is an issue. An admin first has to check the services."""
 
 
 def operation_issues(view: StoreView, others: Collection[ClusterIssue], now: float) -> Iterator[ClusterIssue]:
-    """Yield the long waits that `others` do not report.
+    """Yield an issue for each operation that has waited for long, unless an issue in `others` already reports it.
 
-    An issue reports an operation's wait if it offers one of the operation's own remedies. Of several operations that
-    wait for each other, only the one at the head is reported.
+    Another issue counts as reporting the wait if it offers one of the operation's own remedies. If several operations
+    wait in a chain, only the first in the chain is reported.
     """
     offered = {remedy.command for issue in others for remedy in issue.remedies}
     operations = list_operations(view, now)
@@ -34,9 +34,11 @@ def operation_issues(view: StoreView, others: Collection[ClusterIssue], now: flo
 
 
 def _has_waited_long(operation: Operation, now: float) -> bool:
-    """A reboot's wait for its turn does not count, since that grows with the length of the queue.
+    """Return whether an operation has waited long enough to be an issue.
 
-    Nor does a deploy's wait, since the service that it waits for has its own issues.
+    A reboot's wait for other reboots does not count, since it grows with the length of the queue.
+
+    A deploy's wait does not count either, since the service that it waits for has its own issues.
     """
     if operation.kind == OperationKind.DEPLOY:
         return False
@@ -72,7 +74,7 @@ def _issue(view: StoreView, operation: Operation) -> ClusterIssue:
 
 
 def _owner(view: StoreView, operation: Operation) -> tuple[str, str, str]:
-    """Return the kind, id and name of the object whose users see the issue, and whose mutes cover it."""
+    """Return the kind, id and name of the object that an operation's issue belongs to, for visibility and mutes."""
     for service in view.find(SERVICES, "name", operation.service):
         return "service", service.id, service.name
     if (node := view.get(NODES, operation.node_id)) is not None:

@@ -23,7 +23,7 @@ from swarmpy.model.wishes import explain_placement_mismatch
 
 MAX_AFFECTED_SERVICES: Final = 500
 OUTAGE_CONDITIONS: Final = (Condition.NODE_DOWN, Condition.PROGRAM_UNUSABLE)
-"""The issues of a node that name the affected services. Their alerts replace those of the services."""
+"""The node conditions whose issues list the affected services. Their alerts replace the services' own alerts."""
 
 
 def services_on(view: StoreView, node: Node) -> list[Service]:

@@ -18,7 +18,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.CLOCK_WRONG: 120.0,
     Condition.STATS_MISSING: 300.0 - STATS_GRACE_S,
     Condition.REPLICAS_MISSING: 120.0,
-    Condition.CONFIRMATION_AWAITED: 30.0,  # a short cut needs no admin
+    Condition.CONFIRMATION_AWAITED: 30.0,  # a brief network outage needs no admin
     Condition.REPEATED_CRASHES: 0.0,
     Condition.REPEATED_OOM_KILLS: 0.0,
     Condition.UPDATE_FAILED: 0.0,
@@ -37,7 +37,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.USER_PORT_FAILED: 60.0,
     Condition.FIREWALL_BLOCKS_TASK_TRAFFIC: 60.0,
     Condition.FIREWALL_NOT_IN_FORCE: 60.0,
-    Condition.PROGRAM_UNUSABLE: 30.0,  # longer than a package takes to be replaced
+    Condition.PROGRAM_UNUSABLE: 30.0,  # longer than a package upgrade takes
     Condition.PEERS_UNREACHABLE: 30.0,
     Condition.MTU_BLACK_HOLE: 30.0,
     Condition.CONTROL_LOOP_FAILED: 0.0,

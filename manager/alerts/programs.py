@@ -43,7 +43,10 @@ def find_program_issues(view: StoreView, node: Node) -> Iterator[tuple[Condition
 
 
 def has_fault(node: Node, use: ProgramUse) -> bool:
-    """Return whether a program for this use is unusable. Its issue then replaces those of the consequences."""
+    """Return whether a node's program for this use is unusable.
+
+    The problems that this causes get no separate issues.
+    """
     return bool(faults_for(node.description.program_faults, (use,)))
 
 

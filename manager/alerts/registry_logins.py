@@ -26,10 +26,11 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S: Final = 10.0
 RECHECK_INTERVAL_S: Final = 3600.0
-"""Long, because some registries lock an account after a series of failed logins."""
+"""The time between checks. It is long because some registries lock an account after a series of failed logins."""
 DIGEST_INTERVAL_S: Final = 6 * 3600.0
 MAX_DIGESTS_PER_POLL: Final = 10
-"""Spreads out a new leader's requests, and limits how long a silent registry delays the checks of logins."""
+"""The most digests to check in one poll. This spreads out a new leader's requests, and limits how long an unresponsive
+registry delays the login checks."""
 TIMEOUT_S: Final = 60.0
 
 LoginCheck: TypeAlias = Callable[[RegistryAuth, Collection[str]], Awaitable[Collection[str]]]
@@ -64,12 +65,13 @@ class RegistryLoginMonitor:
         return {service_id: self._is_denied.get(pull) for service_id, pull in self._pulls() if pull.auth}
 
     def vanished_images(self) -> Mapping[str, bool | None]:
-        """Return, by the id of each service with a digest, whether its registry has deleted that; None if unknown."""
+        """Return whether the registry has deleted each service's image digest, by service id; None if unknown."""
         return {service_id: self._is_vanished.get(pull) for service_id, pull in self._pulls() if can_vanish(pull.image)}
 
     async def run(self) -> None:
         self._is_denied = {}
-        # An earlier leader may have started alerts for these digests, so only a response may decide on them.
+        # Start as unknown. An earlier leader may have raised alerts for these digests, and only a registry's response
+        # may end them.
         self._is_vanished = dict.fromkeys(pull for _, pull in self._pulls())
         logins_due_s: dict[_Pull, float] = {}
         digests_due_s: dict[_Pull, float] = {}
@@ -150,7 +152,7 @@ async def _registry_client(state_dir: Path, auth: RegistryAuth | None = None) ->
     from swarmpy.registry.node_settings import read_registry_settings
     from swarmpy.registry.transport import RegistryRetryPolicy
 
-    # Deployers choose the registry, so it must not be any plain HTTP port of the leader.
+    # Deployers choose the registry's address, so do not let it reach plain HTTP ports on the leader's loopback.
     settings = replace(await asyncio.to_thread(read_registry_settings, state_dir), trusts_loopback=False)
     keychain = FixedKeychain({auth.registry: _credentials(auth)} if auth else {})
     return RegistryClient(settings, keychain, retry_policy=RegistryRetryPolicy(attempts=2))

@@ -20,7 +20,8 @@ DISK_CRITICAL: Final = 0.95
 MEMORY_LEFT_WARNING: Final = 0.15
 MEMORY_LEFT_RECOVERED: Final = 0.20
 MAX_COUNTED_MEMORY_BYTES: Final = 8 << 30
-"""The fractions above apply to at most this much, since a large database server is meant to use nearly all memory."""
+"""The thresholds for low memory are fractions of at most this much, since a large database server is meant to use
+nearly all of its memory."""
 CONDITIONS: Final = (Condition.DISK_USAGE, Condition.MEMORY_USAGE)
 
 
@@ -32,7 +33,7 @@ class Shortage(NamedTuple):
 
 
 def find_shortages(view: StoreView, node: Node, report: StatsReport) -> Iterator[Shortage | Condition]:
-    """Yield a node's shortages. A bare `Condition` is undecided."""
+    """Yield a node's shortages. A bare `Condition` means that it is not known whether that shortage exists."""
     yield from _check_disk(view, node, report)
     yield from _check_memory(view, node, report)
 

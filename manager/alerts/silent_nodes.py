@@ -1,4 +1,4 @@
-"""The issues of tasks that wait for a silent node, for the network's sake or because they are the only copy. Pure."""
+"""Issues for tasks that wait for a silent node: a partition is suspected, or the task must never run twice. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from swarmpy.model.task_waits import TaskWait
 from swarmpy.security.server_certificates import format_time
 
 MAX_NAMED_NODES: Final = 100
-"""The most nodes in one command. Once it has run, the issue names the next ones."""
+"""The most nodes to name in the suggested command. After it has run, the issue names the next nodes."""
 SWARM: Final = "swarm"
 
 
@@ -47,7 +47,7 @@ def network_issues(view: StoreView, waits: Iterable[TaskWait]) -> Iterator[Clust
 
 
 def find_unconfirmed(waits: Iterable[TaskWait]) -> TaskWait | None:
-    """Return the wait of a service's only copy, unless the service is scaled to zero."""
+    """Return the wait of an at-most-one task whose node must be confirmed off, unless its service is scaled to 0."""
     unconfirmed = (wait for wait in waits if wait.ruling.fate is TaskFate.AWAITS_CONFIRMATION)
     return next((wait for wait in unconfirmed if wait.service.desired_replicas), None)
 

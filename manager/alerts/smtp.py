@@ -23,7 +23,8 @@ from swarmpy.security.tls_client import client_context
 
 CONNECT_TIMEOUT_S: Final = 15.0
 SESSION_TIMEOUT_S: Final = 45.0
-"""Mail servers delay their greeting to deter spammers, and scan a message before they accept it."""
+"""The time limit for sending one email. It is long because mail servers delay their greeting to deter spammers, and
+scan a message before they accept it."""
 REFUSED_RETRY_S: Final = 300.0
 """The delay after a 5xx reply. Servers ban an address that fails to log in a few times within ten minutes."""
 _ADDRESS_TIMEOUT_S: Final = 5.0
@@ -55,12 +56,12 @@ def _connect(server: MailServer) -> socket.socket:
     try:
         return socket.create_connection((server.host, server.port), _ADDRESS_TIMEOUT_S, all_errors=True)
     except ExceptionGroup as group:
-        # A blocked port times out. The host's other addresses may fail only because this node has no IPv6.
+        # Prefer a timeout, which suggests a blocked port. Other addresses may fail only because this node has no IPv6.
         raise max(group.exceptions, key=lambda error: isinstance(error, TimeoutError)) from None
 
 
 class _ReplyReader(io.BufferedReader):
-    """Ends after `_MAX_REPLY_LINES`. smtplib limits the length of a line, but would store any number of them."""
+    """A reader that reports EOF after `_MAX_REPLY_LINES`, since smtplib does not limit the number of lines."""
 
     _lines = 0
 
@@ -115,7 +116,10 @@ class _Session:
         self._smtp.file = _ReplyReader(self._smtp.sock.makefile("rb", buffering=0))
 
     def _log_in(self) -> None:
-        """Make one attempt. `SMTP.login` would try each mechanism, and cannot send a password that is not ASCII."""
+        """Log in with a single attempt.
+
+        `SMTP.login` would try every mechanism, and cannot send a non-ASCII password.
+        """
         username, password = self._server.username, self._server.password
         mechanisms = self._smtp.esmtp_features.get("auth", "").upper().split()
         if "PLAIN" in mechanisms:
@@ -159,7 +163,10 @@ class _Session:
 
 
 def ehlo_name(hostname: str, own_address: str) -> str:
-    """Return the name with which a node greets: its address, unless it has a qualified name. Servers reject others."""
+    """Return the name for EHLO: the hostname if it is fully qualified, else the IP address.
+
+    Servers reject other names.
+    """
     if "." in hostname and not hostname.startswith("localhost") and is_mail_address(f"root@{hostname}"):
         return hostname
     return f"[IPv6:{own_address}]" if ":" in own_address else f"[{own_address}]"

@@ -14,7 +14,7 @@ OVERDUE_S: Final = 60.0
 
 
 def undelivered_issue(view: StoreView, receiver: AlertReceiver, error: str, now: float) -> ClusterIssue | None:
-    """Return an issue if one of a receiver's messages has waited a minute. `error` is that of the last attempt."""
+    """Return an issue if one of a receiver's messages has waited a minute. `error` is the last attempt's error."""
     queued = (alert for alert in view.find(ALERTS, "receiver_id", receiver.id) if alert.queued_messages)
     since = min((alert.ended_at if alert.is_start_sent else alert.started_at for alert in queued), default=now)
     if now - since < OVERDUE_S:

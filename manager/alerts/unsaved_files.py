@@ -44,7 +44,10 @@ def unacknowledged_paths(service: Service, reported: Sequence[ReportedFiles]) ->
 
 
 def unsaved_databases(view: StoreView, reports: Mapping[str, StatsReport], stack: str) -> list[UnsavedDatabase]:
-    """Return the unacknowledged databases of those services of a stack that are in `view`, running tasks' first."""
+    """Return the unacknowledged databases that a stack's visible services have written outside any volume.
+
+    The databases of running tasks come first.
+    """
     reported = reported_by_service(view, reports)
     databases = {
         UnsavedDatabase(service.name, path, files.volume)
@@ -83,7 +86,7 @@ def _save_commands(view: StoreView, reported: ReportedFiles) -> Iterator[tuple[s
     if files.volume:
         yield "volume", "export", "--node", remedies.node_ref(view, node), "-o", f"{files.volume}.tar", files.volume
         return
-    # The whole directory, since a database has its latest writes in a journal beside it.
+    # Copy the whole directory, since a database keeps its latest writes in a journal file beside it.
     for number, path in enumerate(files.paths if files.directory == "/" else [files.directory], 1):
         yield (
             "service",

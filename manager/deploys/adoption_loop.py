@@ -1,4 +1,4 @@
-"""The control loop that returns an abandoned adoption's site to Compose, or reports why it must not."""
+"""The control loop that restarts the Compose project after an abandoned `stack deploy --adopt`, if that is safe."""
 
 from __future__ import annotations
 
@@ -26,11 +26,13 @@ if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
 
 SILENCE_S: Final = 120.0
-"""How long an attempt may stay in one state before the leader asks its node. A new leader starts from zero."""
+"""How long an adoption attempt may stay in one state before the leader checks with its node. A new leader restarts this
+timer."""
 INTERVAL_S: Final = 20.0
-"""The time between two checks. It is also what a client gets to continue once its node has finished a long copy."""
+"""The time between two checks. A client also gets this long to continue after its node has finished a long copy."""
 _CALL_TIMEOUT_S: Final = 90.0
-"""How long the start of a project may take before that is reported. The node continues it, and the call is repeated."""
+"""How long a Compose project may take to start before a problem is reported. The node keeps starting the project, and
+the call is repeated."""
 
 _Write: TypeAlias = Callable[[Transaction], None]
 
@@ -38,7 +40,10 @@ _log = structlog.get_logger()
 
 
 class _State(NamedTuple):
-    """An open attempt. A client's write changes the adoption's version, and so ends the work on the state before."""
+    """The state of an unfinished adoption attempt.
+
+    Any write by the client changes `adoption_version`, which cancels the leader's work on the previous state.
+    """
 
     stack: str
     phase: AttemptPhase
@@ -54,7 +59,7 @@ def _open_states(view: StoreView) -> dict[_State, Adoption]:
 
 
 class AdoptionMonitor:
-    """Runs one task for each open attempt, so that a slow node delays no other.
+    """Runs one asyncio task for each unfinished adoption attempt, so that a slow node does not delay the others.
 
     Args:
         connect: opens the calls to a node, given its id.
@@ -113,7 +118,8 @@ class AdoptionMonitor:
     async def _give_up(self, node: NodeClient, adoption: Adoption) -> _Write:
         survey = await node.adoptions.survey(SurveyQuery(adoption.id))
         project = survey.projects.get(adoption.project)
-        may_be_copying = not survey.has_docker and project is not None and project.is_running  # on a node of 0.6.0
+        # A node of release 0.6.0 does not report that it is busy, so assume that it may still be copying.
+        may_be_copying = not survey.has_docker and project is not None and project.is_running
         if adoption.project in survey.busy or may_be_copying:
             return _phase(adoption, AttemptPhase.STARTED)
         if not survey.has_docker:

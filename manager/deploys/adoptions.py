@@ -1,4 +1,4 @@
-"""Every change of an adoption's attempt, which decides what happens if its client never returns. Pure.
+"""The phases of an attempt to adopt a Compose project. They decide what happens if the client never returns. Pure.
 
     STARTED      each write of the adoption's row by a client
       KEPT       a deploy of the stack is committed, or a task has used a copy
@@ -39,9 +39,9 @@ def set_phase(tx: Transaction, stack: str, phase: AttemptPhase, problem: str = "
 
 
 def check_not_given_up(view: StoreView, deploy: StackDeploy) -> None:
-    """Raise OUT_OF_SEQUENCE if a deploy's command may have seen copies that the leader has since given up.
+    """Raise OUT_OF_SEQUENCE if the leader has given up the stack's adoption since this deploy's command started.
 
-    No deploy may start beside the returning project either, unless an issue reports that it cannot return.
+    Also raise while the Compose project is being restarted, unless an issue reports that the restart has failed.
     """
     attempt = attempt_of(view, deploy.stack)
     is_returning = attempt.phase is AttemptPhase.RETURNING and not attempt.problem
@@ -62,7 +62,7 @@ def is_over(view: StoreView, adoption: Adoption) -> bool:
 
 
 def reason_to_keep(view: StoreView, adoption: Adoption, copies: Mapping[str, VolumeCopy | None]) -> str:
-    """Return why the Compose project must not start by itself; empty if it may.
+    """Return why the leader must not restart the Compose project automatically; empty if it may.
 
     Args:
         copies: each adopted volume as its node has reported it. The node remembers a use that a restored swarm, or one
@@ -82,7 +82,7 @@ def reason_to_keep(view: StoreView, adoption: Adoption, copies: Mapping[str, Vol
 
 
 def give_up(tx: Transaction, adoption: Adoption) -> None:
-    """Forbid an attempt's deploy, and any use of its copies. Only then may the Compose project start."""
+    """Give up an adoption: forbid its deploy, and any use of its copied volumes. Only then may Compose restart."""
     if adoption.copied_at:
         give_up_volumes(tx, adoption.volumes)
     tx.update(ADOPTIONS, replace(adoption, copied_at=0.0))
