@@ -102,7 +102,14 @@ nav:
       - project/CHANGELOG.md
       - project/SECURITY.md
       - project/tests/GUARANTEES.md
-      - project/CONTRIBUTING.md
+      - Contributing:
+          - project/CONTRIBUTING.md
+          - contributing/decisions.md
+          - contributing/recipes.md
+          - contributing/testing.md
+          - contributing/scenarios.md
+          - contributing/documentation.md
+          - contributing/releasing.md
       - Manager design: project/manager/DESIGN.md
       - Raft design: project/manager/raft/DESIGN.md
       - Access control design: project/manager/access/DESIGN.md

@@ -1,4 +1,4 @@
-"""The paths and names in the DESIGN files and in CONTRIBUTING.md exist in the source.
+"""The paths and names in the DESIGN files and in the contributor's guide exist in the source.
 
 A path must be relative to a directory that contains its page, or to one that is named in an enclosing heading or
 earlier in the same paragraph, list item or table row. A file of that name somewhere else does not count.
@@ -17,7 +17,8 @@ import pytest
 
 ROOT = Path(__file__).resolve().parent.parent
 PRODUCT = ("swarmpy", "manager", "worker", "proto")
-PAGES = [ROOT / "CONTRIBUTING.md", *sorted(page for top in PRODUCT for page in (ROOT / top).rglob("DESIGN.md"))]
+CONTRIBUTOR_PAGES = [ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs/contributing").glob("*.md"))]
+PAGES = [*CONTRIBUTOR_PAGES, *sorted(page for top in PRODUCT for page in (ROOT / top).rglob("DESIGN.md"))]
 
 # Paths that exist only at run time, most of them in a node's state directory. Each covers everything below it.
 RUNTIME_PATHS = (
@@ -165,7 +166,7 @@ def missing_names(page: Path, text: str, source: Source) -> list[str]:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_paths_and_names_exist(page):
-    assert missing_names(page, page.read_text(), source_for(with_tests=page.parent == ROOT)) == []
+    assert missing_names(page, page.read_text(), source_for(with_tests=page in CONTRIBUTOR_PAGES)) == []
 
 
 @pytest.mark.parametrize(
