@@ -41,10 +41,10 @@ if TYPE_CHECKING:
 
 @dataclass
 class StackReview:
-    """The result of a dry run: the stack as the managers would store it for `user`, and why they would not.
+    """The result of a dry run: the stack as the managers would store it for `user`, and their objections.
 
-    `refusals` need more permissions, and `errors` another file or a change of the swarm. `unuploaded` has the
-    short names of the services whose images a plan has built, and the swarm need not have.
+    `refusals` are problems that more permissions would fix. `errors` need a change to the file or to the swarm.
+    `unuploaded` has the short names of the services whose images a plan has built but not uploaded.
     """
 
     stack: ConvertedStack
@@ -77,7 +77,7 @@ async def admit_stack(
     prune: bool,
     unuploaded: Collection[str] = (),
 ) -> ConvertedStack:
-    """Return a checked stack, which now has its images, as the managers would store it for this user.
+    """Run the managers' checks again after the build, and return the stack as they would store it for this user.
 
     Raises:
         SwarmError: with the file and line of every problem.
@@ -122,7 +122,8 @@ async def review_stack(
             review.add(one, await _check(client, one.spec))
 
     async def check_data(one: StackConfigOrSecret) -> SpecCheck:
-        # The data is valid and may be large, so it is sent only to compare it with that of another stack.
+        # The data has been validated and may be large, so send a placeholder. The real data is needed only if the
+        # object belongs to another stack, to compare the two.
         row = known.get((one.kind.noun, one.name))
         is_foreign = row is not None and row.spec.labels.get(STACK_LABEL) != name
         return await _check(client, one.spec if is_foreign else msgspec.structs.replace(one.spec, data=b"-"))
@@ -140,7 +141,8 @@ async def review_stack(
             review.refusals += await _check_quota(client, quota_on(identity.grants, name), admitted, existing, prune)
     missing = [*written, *(one for one in data if (one.kind.noun, one.name) not in known)]
     for one in missing:
-        # One that is refused to the user may only be hidden.
+        # An external object may exist but be hidden from this user. So if anything was refused, report only missing
+        # objects that belong to this stack.
         if one.spec is None and (not review.refusals or one.name.startswith(f"{name}_")):
             review.errors += _missing_external(one, name, is_admin=is_admin)
     return review
@@ -210,7 +212,7 @@ async def _check_services(
     *,
     prune: bool,
 ) -> list[StackService]:
-    """Add the check of every step that writes a service, and return the services as they would be stored."""
+    """Check each service that the deploy would write, add the results to `review`, and return the stored forms."""
     admitted = dict(services)
     replaced = [one.name for one in existing if prune or one.name in services]
     for step in plan_deploy(list(services.values()), existing, prune=False):

@@ -1,4 +1,4 @@
-"""The secrets that hold the parts of a stack's uploaded files: which have changed, and sending those."""
+"""The secrets that hold the parts of a stack's uploaded files: finding the changed parts, and sending them."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ async def send_parts(
 
 
 async def restorable_parts(client: Client, request: DeployRequest, secrets: Collection[str]) -> set[str]:
-    """Return those of the named secrets that hold files which a rollback of the stack's services would need."""
+    """Return the names among `secrets` that hold uploaded files which a rollback of the stack would need."""
     if not secrets or not await client.secrets.list(
         SecretFilter(labels={STACK_LABEL: request.name, ARCHIVE_LABEL: ""})
     ):

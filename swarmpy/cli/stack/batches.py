@@ -15,7 +15,10 @@ T = TypeVar("T")
 
 MAX_CALLS: Final = 64
 MAX_BYTES: Final = MAX_CONFIG_BYTES
-"""The size of the largest single call. More would make calls time out on a slow link that can carry them one by one."""
+"""The size limit of a batch, which equals that of the largest single call.
+
+With larger batches, calls could time out on a slow link that could carry them one at a time.
+"""
 
 
 async def call_for_each(
@@ -36,7 +39,7 @@ async def call_for_each(
 
 
 def _batches(data: Iterable[StackConfigOrSecret]) -> Iterator[list[StackConfigOrSecret]]:
-    """Split the declarations. A name that is declared twice starts a new batch, because its writes would conflict."""
+    """Split secrets and configs into batches. A repeated name starts a new batch, because its writes would conflict."""
     batch, batch_bytes = list["StackConfigOrSecret"](), 0
     for one in data:
         size_bytes = 0 if one.spec is None else len(one.spec.data)

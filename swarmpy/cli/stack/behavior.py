@@ -37,7 +37,7 @@ def print_behaviors(session: Session, stack: str, behaviors: Sequence[ServiceBeh
 
 
 class StackBehavior:
-    """Describes the services of one plan or deploy. With Docker's defaults, the swarm decides nothing to describe."""
+    """Describes the behavior of the services of one plan or deploy. With Docker's defaults, it reports nothing."""
 
     def __init__(
         self, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
@@ -64,7 +64,10 @@ class StackBehavior:
         return list(self._describe(self._expected).values())
 
     async def changes(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:
-        """Return the behavior of the services for which these steps change it. New ones count if any has data."""
+        """Return the behavior of each service that these steps change.
+
+        New services are included if any of them has data.
+        """
         await self.predict(steps, existing)
         return self._changed(existing, self._expected)
 
@@ -106,7 +109,8 @@ class StackBehavior:
     def _has_data(self, service: Service) -> bool:
         spec = service.effective_spec
         declared = self._declared.get(service.name)
-        # No node reports the volumes of such a service, so no correction would follow.
+        # If the image's volumes are unknown and the service gets no image volumes, assume that it has data. No node
+        # reports its volumes later, so a wrong guess would never be corrected.
         may_lose_data = declared is None and not spec.mode.kind.is_job and not can_keep_volumes(service.spec)
         unkept = may_lose_data or unnamed_data_paths(service.spec.task, declared or ())
         is_written = writable_mounts(spec.task) or writable_archives(spec.task.container)

@@ -53,7 +53,7 @@ async def resolve_bind_mounts(
     project = Project(request.images.directory, working_directory(session.environ), Path.home(), session.environ)
     planner = _MountPlanner(client, cluster, request, project, await _fetch_deployed(client, binds, existing))
     uploaded, start_nodes = [], dict[str, frozenset[str]]()
-    notes = StackDiagnostics()  # not for --strict, since these mounts may work
+    notes = StackDiagnostics()  # kept apart so that --strict ignores them: these mounts may work
     for bind, decision in await planner.decide(binds):
         if decision.upload:
             uploaded.append(bind)
@@ -63,7 +63,8 @@ async def resolve_bind_mounts(
             notes.warn(bind.node, bind.path, decision.warning)
         if decision.node_ids:
             spec = bind.service.spec
-            node_ids = decision.node_ids & listed_in(spec, START_NODES_LABEL) or decision.node_ids  # an adoption's
+            # Prefer the nodes that an adoption has chosen for the service, if they have the path.
+            node_ids = decision.node_ids & listed_in(spec, START_NODES_LABEL) or decision.node_ids
             start_nodes[spec.name] = node_ids & start_nodes.get(spec.name, node_ids)
     for warning in format_warnings(notes.warnings):
         session.warn(f"Warning: {warning}")
@@ -83,7 +84,10 @@ async def resolve_bind_mounts(
 async def _fetch_deployed(
     client: Client, binds: Sequence[BindMount], existing: Sequence[Service]
 ) -> dict[str, Deployed]:
-    """Return the deployed state of the services with these mounts, by name. Tasks matter only with a bind mount."""
+    """Return the deployed state of the services in `binds`, by name.
+
+    Tasks are fetched only for services with mounts.
+    """
     deployed = {one.name: Deployed(one) for one in existing}
     found = {bind.service.spec.name: deployed.get(bind.service.spec.name, Deployed()) for bind in binds}
     ids = tuple(one.service.id for one in found.values() if one.service and one.service.spec.task.container.mounts)
@@ -95,7 +99,10 @@ async def _fetch_deployed(
 
 
 class _MountPlanner:
-    """Decides on each bind mount, and asks the nodes only about those that the deployed services do not settle."""
+    """Decides whether to keep or upload each bind mount.
+
+    It queries the nodes only if the deployed spec leaves that open.
+    """
 
     def __init__(
         self,

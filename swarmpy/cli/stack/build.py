@@ -155,7 +155,7 @@ class StackBuild:
     ) -> str:
         """Return the reference of a built image, after uploading it unless one of `current` has the same content."""
         sent_bytes: dict[str, int] = {}
-        total = ""  # it is known once all layers are packed
+        total = ""  # the total size, which is known once all layers are packed
 
         def show(blob: ImageBlob, done_bytes: int) -> None:
             sent_bytes[blob.digest] = done_bytes

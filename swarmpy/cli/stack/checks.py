@@ -60,7 +60,8 @@ async def check_stack(
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
     group_labels = await check_shared_volumes(session, client, cluster, after.services, existing, found)
     notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
-    if not existing and not request.take_over:  # an adoption's plan has compared the addresses that Docker really gave
+    # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
+    if not existing and not request.take_over:
         notes += stale_address_warnings(request.desired, {}, USUAL_ADDRESSES, cluster.spec)
     for note in notes:
         session.warn(f"Note: {note}")
@@ -73,8 +74,9 @@ async def check_stack(
 
 
 def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> None:
-    """Raise one error with the problems of both, if there are any."""
-    # A bind mount with an error has not been replaced, and needs no permission once it is fixed.
+    """Raise a single error that lists the problems in `review` and in `found`, if there are any."""
+    # Drop a refusal at a place that already has an error. Such a bind mount was not replaced by an upload, and needs no
+    # permission once it is fixed.
     places = {one.place for one in found.errors}
     refusals = [one for one in review.refusals if one.place not in places]
     if refusals or review.errors:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 async def apply_compose_defaults(
     client: Client, cluster: Cluster, resolver: ServiceImageResolver, stack: ConvertedStack, existing: Iterable[Service]
 ) -> ConvertedStack:
-    """Return the stack with its images pinned and, on a swarm with safe defaults, with those of Compose."""
+    """Return the stack with its images pinned. If the swarm has safe defaults, also apply Compose's defaults."""
     is_safe = cluster.spec.has_safe_defaults
     nodes_decide = is_safe and await _has_image_volumes(client, cluster)
     by_name = {service.name: service for service in existing}

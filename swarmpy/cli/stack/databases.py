@@ -44,7 +44,8 @@ async def check_data_directories(
     for service in services:
         before = deployed.get(service.spec.name)
         spec = with_image_volumes(service.spec, inherited_paths(service.spec, before.image_volumes if before else ()))
-        # The lookups count against a registry's rate limit, so other services and other changes are spared them.
+        # Image lookups count against a registry's rate limit, so make them only for changes that may move PostgreSQL's
+        # data.
         if may_move_data(before.effective_spec if before else None, spec) and (new := await find(spec)):
             problem = find_problem(spec.name, await find(before.effective_spec) if before else None, new)
             errors += locate(service, [Problem("task.container.mounts", problem)] if problem else [])
@@ -61,7 +62,7 @@ def new_engine_volumes(cluster: Cluster, deployed: Service | None, spec: Service
 
 
 def carried_paths(cluster: Cluster, step: DeployStep) -> list[str]:
-    """Return the paths whose files an update moves from the old tasks into new volumes. They must stop first."""
+    """Return the paths whose files an update moves from the old tasks into new volumes. Those tasks must stop first."""
     if step.action is not DeployAction.UPDATE or not step.spec or step.spec.update.order is UpdateOrder.START_FIRST:
         return []
     old_mounts = step.service.spec.task.container.mounts if step.service else ()
@@ -72,7 +73,8 @@ def carried_paths(cluster: Cluster, step: DeployStep) -> list[str]:
 class UnsavedDatabases:
     """The databases that one deploy leaves behind, as far as the nodes have reported them.
 
-    They stop no deploy, even with `--strict`: the remedy is itself a deploy, and the node keeps the old task's files.
+    They never block a deploy, even with `--strict`: the fix is itself a deploy, and the node keeps the old task's
+    files.
     """
 
     def __init__(self, session: Session, client: Client, cluster: Cluster, stack: str) -> None:
@@ -93,7 +95,10 @@ class UnsavedDatabases:
         self._lost = [database for database in running if not database.path.startswith(carried[database.service])]
 
     async def look_after(self) -> None:
-        """Add those that were found only when their task stopped, since a node searches about once a minute."""
+        """Add the databases that were found only when their task stopped.
+
+        A node scans running tasks only once a minute.
+        """
         self._lost += (database for database in await self._fetch() if database.volume and database not in self._before)
 
     def print_warnings(self) -> None:

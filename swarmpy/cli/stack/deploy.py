@@ -37,7 +37,10 @@ if TYPE_CHECKING:
 
 
 class DeployCommand:
-    """One deploy. Nothing changes before `_prepare`, and no service before the deploy is submitted."""
+    """Runs one deploy.
+
+    Nothing is changed before `_prepare`, and no service is changed before the deploy is submitted.
+    """
 
     def __init__(self, board: StatusBoard, client: Client, cluster: Cluster, request: DeployRequest) -> None:
         self._board, self._session, self._client, self._request = board, board.session, client, request
@@ -135,7 +138,7 @@ class DeployCommand:
         completed = await apply_compose_defaults(
             client, self._cluster, resolver, await kept.apply(built, existing), existing
         )
-        if request.take_over is None:  # an adopted server has run with these mounts
+        if request.take_over is None:  # skipped for an adoption, whose server already ran with these mounts
             await check_data_directories(resolver, request.name, completed.services, existing)
         completed = keep_deployed_protection(session, completed, existing)
         completed = drop_unsupported_ipv6(session, completed, self._cluster.feature_level)

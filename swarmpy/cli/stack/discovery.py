@@ -56,7 +56,8 @@ async def check_discovery(
         blamed = own.get(proxy.spec.name) or next(iter(backends), None)
         if blamed is None or blamed.node is None:
             continue
-        # Across stacks, or with two such proxies, the labels may be meant for another proxy.
+        # This is an error only for the stack's own single proxy. Across stacks, or with two proxies of one product, the
+        # labels may be meant for another proxy.
         is_only_one = sum(one.product == proxy.product and one.spec.name in own for one in proxies) == 1
         if backends and proxy.spec.name in own and is_only_one and not problem.may_work:
             found.error(blamed.node, f"services.{blamed.short}", problem.message)
@@ -85,7 +86,10 @@ def _kept_with(observer: ServiceSpec, specs: Sequence[ServiceSpec]) -> Collectio
 
 
 def _sees_one_of_several_nodes(spec: ServiceSpec, nodes: Sequence[Node]) -> bool:
-    """Return whether a service may expect to see all containers. One on a manager may read the swarm's state."""
+    """Return whether a service that mounts Docker's socket may wrongly expect to see the containers of all nodes.
+
+    A service that is constrained to managers does not count, since it probably reads the swarm's state.
+    """
     if not mounts_docker_socket(spec) or spec.mode.kind.is_global or reads_services(spec):
         return False
     return not spec.task.placement.constraints or any(

@@ -80,7 +80,7 @@ async def _fetch_rollout(client: Client, deploy: StackDeploy, service: Service) 
 
 
 async def describe_sites(session: Session, client: Client, stack: str, failed: Collection[str]) -> list[str]:
-    """Return whether the stack's other services with a URL are up after some have `failed`; nothing if unknown."""
+    """Return lines that say whether the stack's other services with a URL are up; none if that is unknown."""
     lines = []
     try:
         others = [service for service in await list_stack_services(client, stack) if service.name not in failed]

@@ -1,4 +1,4 @@
-"""Showing a deploy that the leader carries out. The managers decide its result; watchers only show its progress."""
+"""Displays a deploy that the leader runs. The managers decide its result; the watchers here only show its progress."""
 
 from __future__ import annotations
 
@@ -179,7 +179,7 @@ class DeployFollower:
                 f"the deploy {self._run.waits_for}: run `swarmpy service {action} {self._run.awaited[0]}`, and the "
                 "managers continue it"
             )
-        # Not earlier, since a service whose tasks have all started may still fail the deploy.
+        # Report convergence only now, since a service whose tasks have all started may still fail the deploy.
         print_converged(self._board, (self._results[name] for name in changed if name in self._results))
         listed = await self._client.services.list(ServiceFilter(labels={STACK_LABEL: self._stack}))
         found = {one.service.name: one for one in listed}
@@ -198,7 +198,7 @@ class DeployFollower:
         return DeployOutcome([service for service in services if service.name in changed], reachable, results)
 
     async def _explained(self, error: SwarmError) -> SwarmError:
-        """Return the error with what has become of the deploy."""
+        """Return `error`, extended with the outcome of the deploy."""
         deploy, run = self._deploy, self._run
         if deploy is None:
             return error

@@ -188,7 +188,8 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     from swarmpy.cli.stack.request import DeployOptions, read_request
 
     progress = session.with_streams(session.err, session.err) if as_json else session
-    board = StatusBoard(progress, quiet=False, live=False)  # not entered, so that a plan has no lines about its pace
+    # The board is never entered, so that a plan prints no periodic status lines.
+    board = StatusBoard(progress, quiet=False, live=False)
     found = plan_stack(progress, read_request(board, DeployOptions(**flags), upload=False), show_values=show_values)
     if as_json:
         show_json(session, found.as_document())

@@ -33,8 +33,8 @@ async def find_missing_images(
 ) -> list[StackDiagnostic]:
     """Look up the images, and return an error for each new one that no node could get.
 
-    A lookup that fails for another reason is only a warning, later: the nodes may reach a registry that we cannot.
-    A plan does not check logins, since it cannot know whether the deploy will send them.
+    If a lookup fails for another reason, the deploy only warns later, since the nodes may reach a registry that this
+    machine cannot. A plan does not check registry logins, since it cannot know whether the deploy will send them.
     """
     deployed = {one.name: one.spec for one in existing}
     in_use = {without_digest(spec.task.container.image) for spec in deployed.values()}
@@ -66,8 +66,8 @@ async def find_missing_images(
 async def is_missing(client: Client, image: str, error: SwarmError, *, has_build: bool) -> bool:
     """Return whether a failed lookup means that the tasks cannot start.
 
-    Docker Hub denies access to a repository that does not exist. That counts for a name without an owner, which cannot
-    be private, and for an image that the file builds.
+    Docker Hub responds with "access denied" for a repository that does not exist. So a denial counts as missing for a
+    name without an owner, which cannot be private, and for an image that the file builds.
     """
     if error.code is Code.NOT_FOUND or (error.code in DENIED_CODES and has_build):
         return not await may_be_on_a_node(client, image, if_forbidden=False)

@@ -38,7 +38,7 @@ class StackImages:
     """Sets the images and Git commits of a stack's services.
 
     Attributes:
-        directory: that of the stack file.
+        directory: the directory of the stack file.
         builder: the value of `--builder`.
         upload: False for a plan, which only computes the references that new images would have.
         source: the commit of `directory`.
@@ -60,7 +60,10 @@ class StackImages:
         return self.board.session
 
     async def expect(self, client: Client, cluster: Cluster, desired: ConvertedStack) -> ConvertedStack:
-        """Return the stack as `provide` will, for checks, but with a placeholder for each image that is not built."""
+        """Return the stack as `provide` would, but with placeholders for images that are not built yet.
+
+        Used for checks.
+        """
         unbuilt = {short: image.name for image in desired.images for short in image.services}
         kept = await self._keep(client, cluster, desired) if unbuilt and not self.build else {}
 

@@ -56,9 +56,10 @@ class KeptImages:
         return replace(stack, services=services)
 
     async def pin_new_tasks(self, steps: Iterable[DeployStep]) -> list[DeployStep]:
-        """Give a kept tag without a digest the digest that the nodes have, if its tasks are replaced anyway.
+        """Pin each kept tag that has no digest to the digest on the nodes, if the service's tasks are replaced anyway.
 
-        A node would otherwise check the tag for the new tasks. Pinning it any earlier would restart the service.
+        Without a digest, a node would pull the tag's current image for the new tasks. Pinning the tag any earlier would
+        restart the service.
         """
         pinned = []
         for step in steps:
@@ -88,7 +89,9 @@ class KeptImages:
         if not is_from_tag(old, tag) or not (keeps or "@" in old):
             return ""
         if "@" not in old:
-            if is_official(tag):  # any other may have been loaded on the nodes, and be replaced there
+            # Pin only official images. Any other image may have been loaded on the nodes by hand, and may be replaced
+            # there.
+            if is_official(tag):
                 self._unpinned.add(spec.name)
                 self._note(service, f"has no digest, so it is unknown whether a newer {tag} exists", "the current one")
             return old
@@ -107,7 +110,10 @@ class KeptImages:
         return old if keeps else ""
 
     async def _repeat_issues(self, stack: ConvertedStack, deployed: Mapping[str, Service]) -> None:
-        """Repeat the leader's issues about digests that stay without a lookup: by the file, or by `--resolve-image`."""
+        """Warn of the leader's "image vanished" issues for services whose digest this deploy keeps without a lookup.
+
+        That happens if the file names the digest, or if `--resolve-image` leaves it unchanged.
+        """
         unchanged = set()
         for spec in (service.spec for service in stack.services if service.spec.name in deployed):
             before = deployed[spec.name].spec

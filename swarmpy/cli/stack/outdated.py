@@ -113,7 +113,7 @@ def _short(digest: str) -> str:
 
 
 def _tag(service: Service) -> str:
-    """Return the image's name in a form that all its spellings share; empty if it has no tag that can move."""
+    """Return the normalized name and tag of a service's image; empty if it has no tag that can move."""
     from dataclasses import replace
 
     from swarmpy.model.swarm_image import is_swarm_image

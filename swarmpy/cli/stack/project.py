@@ -95,7 +95,7 @@ def _listed_files(variables: Mapping[str, str]) -> list[str]:
 
 
 def _check_unread_files(session: Session, name: str, listed: Sequence[str]) -> None:
-    """Name the files that Compose would read as well. They usually hold settings for development, such as debuggers.
+    """Warn about files that Compose would also read. They usually hold development settings, such as debuggers.
 
     Raises:
         click.UsageError: Compose would read the `listed` files instead of this one.

@@ -27,7 +27,7 @@ _MAX_URLS: Final = 3
 
 
 class DeployOutcome(NamedTuple):
-    """A deploy that has not failed: the services that it changed, those whose URLs to list, and their last progress."""
+    """The result of a deploy that has not failed: changed services, services whose URLs to list, and final progress."""
 
     changed: Sequence[Service] = ()
     reachable: Sequence[Service] = ()

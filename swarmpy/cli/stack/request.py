@@ -86,7 +86,7 @@ class DeployOptions:
 
 @dataclass(frozen=True)
 class MovingIn:
-    """The options that concern a stack's past under Compose.
+    """The options for migrating a stack from Docker Compose.
 
     Attributes:
         projects: the stack's possible project names: its own name, and the name that Compose derives from its files.
@@ -117,7 +117,7 @@ class DeployRequest:
         resolver_factory: creates the `ServiceImageResolver` that resolves image digests and credentials.
         upgrade_command: see `DeployOptions`.
         has_resolve_flag: the user has passed `--resolve-image`, which overrides each service's `pull_policy`.
-        unset_variables: those that the files use, and for which they got an empty string.
+        unset_variables: the variables that the files use but that are not set, and so became empty strings.
         whole: all services of the files if only some were chosen, and otherwise empty.
         ticket: the start of the deploy, if it had to be marked before the secrets' commands ran.
         takes_new_images: the user has passed `--resolve-image always`.
@@ -148,7 +148,7 @@ class DeployRequest:
 def read_request(board: StatusBoard, options: DeployOptions, *, upload: bool) -> DeployRequest:
     """Read the Compose files, and get the data of their secrets and configs. For `upload`, see `StackImages`.
 
-    Call it before entering `board`, which would draw over the prompts of commands.
+    Call it before entering `board`, which would draw over the prompts of secret commands.
     """
     session, name = board.session, options.name
     loaded, source = load_project(session, options.files, options.profiles)
@@ -160,7 +160,8 @@ def read_request(board: StatusBoard, options: DeployOptions, *, upload: bool) ->
         board, name, loaded.directory, options.build, options.builder, upload, options.quiet, source, whole
     )
     policy = parse_choice(options.resolve_image or "always", ResolveImagePolicy)
-    # A command may wait for a password for minutes, and a deploy that starts meanwhile must win.
+    # Take the ticket before running secret commands. They may wait minutes for a password, and a deploy that starts
+    # meanwhile must win.
     ticket = session.run(_take_ticket) if upload and any(one.command for one in desired.data) else None
     data = run_secret_commands(
         board.direct_session, desired.data, is_allowed=options.allow_commands, quiet=options.quiet

@@ -42,7 +42,7 @@ async def review_request(
     existing: Sequence[Service],
     resolver: ServiceImageResolver,
 ) -> StackReview:
-    """Return the problems of a deploy, and print its warnings. They are not for `--strict`: nodes may yet join."""
+    """Return the problems of a deploy, and print its warnings. `--strict` ignores these, since nodes may still join."""
     expected = await request.images.expect(client, cluster, request.desired)
     _check_renames(session, cluster, request, expected.services, existing)
     _mention_leftovers(session, request, existing)
@@ -78,7 +78,10 @@ def _check_renames(
     chosen: Sequence[StackService],
     existing: Sequence[Service],
 ) -> None:
-    """Raise before the managers' dry run, which would report the same rename again, or only its ports."""
+    """Raise an error for unsafe renames of services, and print the warnings about other renames.
+
+    This runs before the managers' dry run, which would report the same rename again, or only as a port conflict.
+    """
     declared, deployed = [one.spec for one in request.whole or chosen], [one.effective_spec for one in existing]
     is_safe = cluster.spec.has_safe_defaults
     found = list(check_renames(chosen, declared, deployed, prune=request.prune, has_safe_defaults=is_safe))
@@ -103,7 +106,7 @@ def _mention_leftovers(session: Session, request: DeployRequest, existing: Seque
 def _check_images(
     request: DeployRequest, services: Sequence[StackService], nodes: Sequence[Node]
 ) -> Iterator[StackDiagnostic]:
-    """Yield the services whose image is not going to be built, or only for platforms that their nodes do not have."""
+    """Yield an error for each service whose image will not be built, or only for platforms that its nodes lack."""
     builds = {short: image.build for image in request.desired.images for short in image.services}
     for service in filter(has_placeholder, services):
         problem = ""

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 TIMEOUT_S: Final = 60.0
 TERMINAL_TIMEOUT_S: Final = 300.0
-"""On a terminal, the command may be waiting for a password."""
+"""The timeout for a secret's command on a terminal, where the command may be waiting for a password."""
 
 _POLL_INTERVAL_S: Final = 0.1
 _CHUNK_BYTES: Final = 1 << 16
@@ -49,7 +49,8 @@ def run_secret_commands(
         if one.command is None:
             found.append(one)
             continue
-        program = printable(one.command.arguments[0])  # arguments may hold a token, and this line ends up in CI's log
+        # Print only the program: its arguments may hold a token, and this line ends up in CI logs.
+        program = printable(one.command.arguments[0])
         if not quiet:
             session.warn(f"Running {program} for secret {one.name}")
             session.err.flush()
@@ -80,7 +81,7 @@ def _location(secret: StackConfigOrSecret) -> str:
 
 
 def read_output(session: Session, command: SecretCommand, timeout_s: float | None = None) -> bytes:
-    """Run a command, and return its standard output as a secret's data. Its standard error is ours.
+    """Run a command, and return its standard output as a secret's data. Its standard error is passed through.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, with a message that follows the program's name.
@@ -122,7 +123,7 @@ def read_output(session: Session, command: SecretCommand, timeout_s: float | Non
 
 
 def _without_final_newline(output: bytes) -> bytes:
-    """Remove the newline that a program prints after a text. Binary data and SSH keys need their last byte."""
+    """Remove the trailing newline from a command's output, except from binary data and SSH keys, which need it."""
     is_binary = b"\0" in output or output.decode(errors="replace").encode() != output
     if is_binary or output.endswith(_SSH_KEY_END):
         return output

@@ -101,7 +101,7 @@ def _deployed_members(group: SharingServices, existing: Sequence[Service]) -> li
 
 
 async def _reserved_by_others(client: Client, groups: Sequence[SharingServices]) -> dict[str, Resources]:
-    """Return, by node id, what the visible services outside the groups reserve. It matters only if a group reserves."""
+    """Return what visible services outside the groups reserve, by node id; empty if the groups reserve nothing."""
     from swarmpy.client import TaskFilter
 
     members = [spec for group in groups for spec in group.specs]

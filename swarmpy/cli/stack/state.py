@@ -20,7 +20,10 @@ if TYPE_CHECKING:
 
 
 async def take_ticket(client: Client, cluster: Cluster) -> DeployTicket | None:
-    """Mark the start of a deploy's command, unless a manager is too old for that. Call this before anything slow."""
+    """Return a ticket that records when this deploy started; None if a manager is too old.
+
+    Call it before anything slow.
+    """
     return await client.deploys.ticket() if cluster.feature_level >= features.STACK_DEPLOYS else None
 
 

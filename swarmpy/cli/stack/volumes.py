@@ -40,7 +40,7 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
     remove_stacks(session, names, detach=False, gives_up_missing_data=True)
     is_removed = session.run(lambda client: _remove_all(session, client, volumes))
 
-    # The tasks that have just stopped may have left their unsaved files in new volumes.
+    # List the volumes again: nodes may have put the unsaved files of the tasks that just stopped into new volumes.
     seen = {(one.node.id, one.name) for one in found}
     later, is_still_complete = session.run(lambda client: _find(session, client, names, warns=is_complete))
     rescued = [one for one in later if (one.node.id, one.name) not in seen and one.name not in users]

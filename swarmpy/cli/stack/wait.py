@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 
 async def wait_for_deploy(board: StatusBoard, client: Client, name: str) -> None:
-    """Follow the latest deploy of a stack, and end as its own command would have."""
+    """Follow the latest deploy of a stack, and end with the same result as its `stack deploy` command."""
     deploy = next(iter(await client.deploys.list(name)), None)
     if deploy is None:
         raise not_found(f"no `swarmpy stack deploy` is recorded for stack {name}: see `swarmpy stack ls`")

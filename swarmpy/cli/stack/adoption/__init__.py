@@ -1,1 +1,1 @@
-"""Moving in from Docker Compose: the guards of a first deploy, `stack deploy --adopt`, and what later deploys keep."""
+"""Migration from Docker Compose: the checks of a first deploy, `stack deploy --adopt`, and what later deploys keep."""

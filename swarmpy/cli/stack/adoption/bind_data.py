@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     pass
 
 _STACK_FILES: Final = ("*compose*.y*ml", ".env*")
-"""Files that a project's directory has for Compose. They may differ on this machine without being data."""
+"""Compose's own files in a project directory. They may differ between the node and this machine without being data."""
 
 
 def data_reason(
@@ -22,7 +22,9 @@ def data_reason(
     source: str,
     covered: Sequence[str],
 ) -> str:
-    """Return why a writable bind mount holds data; empty if it has only what a deploy sends, or is the node's own.
+    """Return why a writable bind mount seems to hold data.
+
+    The result is empty if the mount has only files that a deploy sends, or is outside the project and has no database.
 
     Args:
         local_fingerprints: see `LocalProject.fingerprints`.
@@ -43,7 +45,7 @@ def data_reason(
     names = uncovered(name for name in differing if not _is_stack_file(name))
     if not names:
         return ""
-    where = f" in {abbreviate(names)}" if any(names) else ""  # a single file has the empty name
+    where = f" in {abbreviate(names)}" if any(names) else ""  # a mount of a single file lists it under the name ""
     return f"differs from this machine's{where}"
 
 
@@ -52,9 +54,12 @@ def _is_stack_file(name: str) -> bool:
 
 
 def frozen_code_error(bind: BindMount, key: str, reason: str, *, is_file: bool) -> str:
-    """Explain a mount that is both edited and written to. As a volume, it would ignore the edits of later deploys."""
+    """Return the error for a mount that has both files that the user edits and data that the service writes.
+
+    Such a mount cannot simply become a volume, because later deploys would then not update the edited files.
+    """
     if is_file:
-        return f"{key} on the node {reason}: make them equal or, if the service writes it, remove this machine's"
+        return f"{key} on the node {reason}: make both copies equal, or remove the local one if it is data"
     return (
         f"the mount of {key} has files that you deploy, but on the node it {reason}. If all its data is in "
         f"subdirectories, add a named volume for each, such as `- uploads:{bind.target}/uploads`, and have the node's "

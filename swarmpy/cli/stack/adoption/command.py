@@ -158,7 +158,7 @@ class _Adoption:
             raise precondition("\n".join(refusal))
 
     async def _check_peers(self, client: Client) -> list[str]:
-        """Return the lines of a refusal, if the adoption would part containers that share a network of Docker's."""
+        """Return the lines of an error if the adoption would separate containers that share a Docker network."""
         request, options = self._request, self._request.moving_in
         peers = NetworkPeers(self._project, [network.name for network in request.desired.networks])
         if self._project.members is None:
@@ -173,7 +173,7 @@ class _Adoption:
         return list(map(printable, peers.refusal(options.command, directory, existing)))
 
     async def _check_addresses(self, client: Client) -> None:
-        """Check what depends on where the containers are: the addresses that they trust, and a proxy's discovery."""
+        """Check what moving the containers may break: trusted IP addresses, and a proxy's service discovery."""
         request, project, found = self._request, self._project, StackDiagnostics()
         own = (member for member in project.members or () if member.project == project.name)
         addresses = [address for member in own for address in member.addresses] or USUAL_ADDRESSES
@@ -199,7 +199,7 @@ class _Adoption:
         return "\n".join((format_effects(heading, map(printable, steps)), *warnings))
 
     async def rehearse(self, client: Client) -> None:
-        """Do all that precedes the takeover, so that the adoption itself is quick, and unlikely to be refused."""
+        """Run all steps before the takeover, so that the adoption itself is quick and unlikely to be refused."""
         if self._start is Start.COPY:
             await self._provide_images(client)
         request = await self._adopted_request(client)
@@ -233,7 +233,8 @@ class _Adoption:
         for service in services:
             if self._start is Start.DEPLOY and service.short in images:
                 adopted = with_image(service.spec, images[service.short].image)
-                if last := (await client.services.check(adopted)).data_image:  # the data may have run a later image
+                # A later image may have run on the data since it was copied. If so, keep that image.
+                if last := (await client.services.check(adopted)).data_image:
                     images[service.short] = replace(images[service.short], image=last)
         desired = kept.with_images(dataclasses.replace(request.desired, services=services), images)
         return dataclasses.replace(request, desired=kept.on_node(desired, record.node_id), take_over=self._take_over)
@@ -251,7 +252,8 @@ class _Adoption:
     async def _take_over(self, client: Client) -> None:
         """Stop the project and copy its data. The deploy calls this after its checks, and before its first change."""
         if self._start is Start.DEPLOY:
-            # The deploy has its ticket now, so the managers refuse it if they give the copies up after this check.
+            # The deploy already has its ticket. So if the managers abandon the copied data after this check, they also
+            # refuse the deploy.
             if await client.adoptions.get(self._record.id) != self._record:
                 raise SwarmError(Code.OUT_OF_SEQUENCE, model.GIVEN_UP_MESSAGE)
             return
@@ -278,7 +280,9 @@ async def _check_swarm(client: Client) -> Cluster:
         raise SwarmError(Code.PERMISSION_DENIED, "--adopt stops containers outside the swarm: ask an admin to run it")
     cluster = (await client.cluster.get()).cluster
     if cluster.feature_level < features.ADOPTIONS:
-        raise precondition("--adopt needs an upgrade of all managers, which is finalized: see `swarmpy swarm upgrade`")
+        raise precondition(
+            "--adopt needs a newer release on all managers: run `swarmpy swarm upgrade`, and finalize it"
+        )
     if not cluster.spec.has_safe_defaults:
         raise precondition("--adopt needs the safe defaults: run `swarmpy swarm update --defaults safe`")
     return cluster

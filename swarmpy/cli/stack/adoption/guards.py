@@ -1,4 +1,4 @@
-"""The refusal of a new service that would write to another container's data, or start empty beside Docker's."""
+"""Refuses a new service that would write to another container's data, or start empty although Docker has its data."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ if TYPE_CHECKING:
 
 
 class NewData(NamedTuple):
-    """A node's `path` or a `volume` that a new service would be the stack's first to use, and its field in the spec."""
+    """A host `path` or a `volume` that a new service mounts and the stack has not used yet.
+
+    `field` locates the mount.
+    """
 
     service: StackService
     field: str
@@ -71,7 +74,7 @@ def new_data(services: Sequence[StackService], existing: Sequence[Service]) -> I
 def _anonymous_data(
     request: DeployRequest, services: Sequence[StackService], survey: Survey
 ) -> Iterator[tuple[NewData, str, DockerObject]]:
-    """Yield the image volumes whose counterpart in Docker is an anonymous volume with files, and the id of its node."""
+    """Yield each image volume whose data Docker has in an anonymous volume, with the id of that node."""
     for node_id, node_survey in survey.nodes.items():
         projects = [name for name in request.moving_in.projects if name in node_survey.projects]
         for project, service in itertools.product(projects, services):

@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 
 class ImageProvider:
-    """Gives a node the images that its Docker engine has. `show` reports each step to the user."""
+    """Copies the images of a node's Docker engine to the node's own store. `show` reports each step to the user."""
 
     def __init__(
         self, session: Session, client: Client, request: DeployRequest, node_id: str, show: Callable[[str], None]
@@ -79,7 +79,8 @@ class ImageProvider:
             try:
                 await node.adoptions.pull_image(model.ImagePull(pinned, request.name, auth))
             except SwarmError as error:
-                # A registry's rate limit is retryable. A full disk is not, and Docker's copy would not fit either.
+                # After a registry's rate limit (which is retryable), Docker's copy can be used instead. A full disk is
+                # fatal, since Docker's copy would not fit either.
                 if error.code is Code.RESOURCE_EXHAUSTED and not (error.retryable and has_copy):
                     raise
                 outcome = "Docker's copy is uploaded instead" if has_copy else "Docker has no copy"
@@ -101,7 +102,7 @@ class ImageProvider:
 
 
 def _pinned_references(named: str, docker_image: model.DockerImage) -> list[str]:
-    """Return the file's `image` with each digest under which its registry may have Docker's image."""
+    """Return the image name `named`, pinned to each digest that Docker has recorded for it from that repository."""
     if not named:
         return []
     name = parse_reference(named)

@@ -94,7 +94,10 @@ def _as_volume(bind: BindMount, paths: Sequence[AdoptedPath], directory: Path) -
 
 
 def on_node(stack: ConvertedStack, node_id: str, where: Callable[[ServiceSpec], bool] = bool) -> ConvertedStack:
-    """Return the stack with the advice to start its services on a node; with `where`, only those that it selects."""
+    """Return the stack with a label that asks the scheduler to start its services on a node.
+
+    `where` selects services.
+    """
     specs = (service.spec for service in stack.services)
     return with_labels(stack, {spec.name: {START_NODES_LABEL: node_id} for spec in specs if where(spec)})
 
@@ -148,9 +151,9 @@ def candidate_images(request: DeployRequest, adoption: Adoption) -> dict[str, Ad
 def keeps_image(image: AdoptedImage, service: StackService, deployed: Service | None, tag_digest: str) -> bool:
     """Return whether a deploy leaves a service on its adopted image. `tag_digest` is empty if no registry has the tag.
 
-    Compose had not pulled what the tag pointed to during the adoption, so only a later move of the tag counts.
+    The tag may have moved before the adoption without Compose pulling it. So only a move after the adoption counts.
     """
-    if deployed is None:  # the stack was removed, and its data may have run a later image since
+    if deployed is None:  # The stack was removed, and a later image may have run on its data since the adoption.
         return not tag_digest and is_swarm_image(image.image)
     if deployed.spec.task.container.image != image.image or (tag_digest and service.pull_policy is PullPolicy.ALWAYS):
         return False
@@ -181,7 +184,8 @@ async def apply_adoption(
         if service.spec.name in deployed
     }
     desired = _without_builds(request.desired, pulled_services(candidates, running))
-    built = {short for image in desired.images for short in image.services}  # a `build` keeps its last image anyway
+    # A service with `build` keeps its last image anyway.
+    built = {short for image in desired.images for short in image.services}
     for service in () if request.takes_new_images else desired.services:
         if service.short not in candidates or service.short in built:
             continue

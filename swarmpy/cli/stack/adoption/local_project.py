@@ -85,7 +85,8 @@ def read_settings(request: DeployRequest, environ: Mapping[str, str]) -> dict[st
     contents = {f"config {config.name}": config.spec.data for config in configs}
     binds = (bind for service in request.desired.services for bind in bind_mounts(service))
     for bind in (bind for bind in binds if bind.relative_source and not project.directory.is_relative_to(bind.source)):
-        with contextlib.suppress(SwarmError):  # it is data, or the deploy reports why it cannot be sent
+        # Skip a source that cannot be read: it holds data, or else the deploy reports why it cannot be sent.
+        with contextlib.suppress(SwarmError):
             for entry in project.read(MountSource(Path(bind.source), bind.mount.read_only)).entries:
                 contents[project.display(Path(bind.source, os.fsdecode(entry.path)))] = entry.data
     return {name: data.decode(errors="replace") for name, data in contents.items()}

@@ -118,7 +118,7 @@ class NetworkPeers:
         return shlex.join(["swarmpy", "network", "create", *flags, *(["--internal"] * network.is_internal), name])
 
     def _files(self, project: str, directory: str) -> Iterator[str]:
-        """Yield where this machine has a project's files, if its projects lie beside each other as the node's do."""
+        """Yield the local paths of a project's Compose files, assuming the same directory layout as on the node."""
         member, own_directory = self._members(project)[0], next((own.directory for own in self._own), "")
         for file in member.files:
             path = posixpath.join(member.directory, file)

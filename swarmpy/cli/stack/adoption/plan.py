@@ -115,7 +115,7 @@ class _Planner:
         for container in self._project.containers:
             if not container.is_running:
                 continue
-            if container.is_one_off:  # if it was run with --rm, a stop would delete it with its volumes
+            if container.is_one_off:  # If the container was run with --rm, stopping it would delete it and its volumes.
                 error = f"the one-off container {container.name} is running: wait for it, or stop it"
                 self._plan.errors.append(error)
             elif container.service not in known:
@@ -125,7 +125,7 @@ class _Planner:
                 )
 
     def _old_containers(self) -> Iterator[model.OldContainer]:
-        """Yield the containers as they were before the first attempt, which may have stopped and updated them."""
+        """Yield the containers as they were before the first adoption attempt, which may have changed them."""
         interrupted = self._stored.containers if self._stored and not self._stored.copied_at else ()
         before = {container.id: container for container in interrupted}
         ranks = {short: len(after) for short, after in all_dependencies(self._local.services).items()}
@@ -205,7 +205,7 @@ class _Planner:
             )
 
     def _directory_at(self, container: model.ComposeContainer, target: str) -> str:
-        """Return the node's directory that a container has at a path inside a bind mount; empty if it has no files."""
+        """Return the host directory behind `target`, a container path inside a bind mount; empty if it has no files."""
         around = (mount for mount in container.mounts if target.startswith(f"{mount.target}/"))
         outer = max(around, key=lambda mount: len(mount.target), default=None)
         if outer is None or (contents := self._project.paths.get(outer.source)) is None:
@@ -262,8 +262,8 @@ class _Planner:
     def _plan_driver_volume(self, new: Mount, docker_name: str, volume: model.DockerVolume | None) -> None:
         """Plan a volume with a driver or options.
 
-        A volume that binds a directory is treated as that directory. With `${PWD}`, the file names a path of this
-        machine instead of the node's.
+        A volume that binds a directory is treated as that directory. If the file's `device` uses `${PWD}`, it expands
+        to a path on this machine, not on the node.
         """
         device = volume.device if volume else ""
         contents, named = self._project.paths.get(device), normalize_path(new.driver_options.get("device", ""))
@@ -324,7 +324,7 @@ class _Planner:
                     self._step(f"leave {path} in place, since it has no database; the new tasks write to it")
 
     def _covered(self, bind: BindMount) -> list[str]:
-        """Return the paths inside a bind mount that a Compose mount hides too, or that get their own volume."""
+        """Return the paths inside a bind mount that another Compose mount also covers, or that get their own volume."""
         targets = {mount.target for container in self._containers(bind.service) for mount in container.mounts}
         volumes = filter(_is_plain_volume, bind.service.spec.task.container.mounts)
         targets.update(normalize_path(mount.target) for mount in volumes)

@@ -29,5 +29,6 @@ def may_have_served(spec: ServiceSpec, seen: Iterable[Task], last: Iterable[Task
         return any(task.pid or task.state is TaskState.RUNNING or task.exit_code is not None for task in seen)
     if ports or spec.routes:
         return any(task.is_endpoint and not task.serves_no_port for task in seen)
-    # Any program but a database may fetch work, even if it listens: a queue's worker often has a port for metrics.
+    # Any program except a database may pull work from elsewhere. Having a port does not rule that out: a queue worker
+    # often has one for metrics.
     return not spec.mode.kind.is_job and not is_database(spec) and any(task.is_endpoint for task in last)

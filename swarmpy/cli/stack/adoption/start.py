@@ -42,19 +42,19 @@ def choose_start(
         return Start.COPY
     if missing := sorted(set(stored.volumes) - survey.present):
         raise precondition(
-            f"the adopted volume {missing[0]} is gone, but others are left: restore it, or {_start_over(stored)}"
+            f"the adopted volume {missing[0]} is gone, but the others remain: restore it, or {_start_over(stored)}"
         )
     return Start.DEPLOY
 
 
 def check_still_stopped(stored: model.Adoption, project: model.ComposeProject) -> None:
-    """Raise FAILED_PRECONDITION if both copies of the data may have new writes."""
+    """Raise FAILED_PRECONDITION if the Compose project has run since its data was copied, so the copies may differ."""
     if any(container.is_running or container.started_at > stored.copied_at for container in project.containers):
         raise _diverged(stored)
 
 
 def check_same_project(stored: model.Adoption, project: str, node_id: str) -> None:
-    """Raise FAILED_PRECONDITION if the user's flags, which may be empty, name other data than was copied."""
+    """Raise FAILED_PRECONDITION if `project` or `node_id` is given, and differs from that of the stored adoption."""
     if project not in ("", stored.project) or node_id not in ("", stored.node_id):
         raise precondition(
             f"stack {stored.id} has the data of another project or node: choose another name for the stack, or "
@@ -65,14 +65,14 @@ def check_same_project(stored: model.Adoption, project: str, node_id: str) -> No
 def _diverged(stored: model.Adoption) -> SwarmError:
     return precondition(
         f"the Compose project {stored.project} has run since its data was copied, so both copies may have new "
-        f"writes: to keep the swarm's, stop the project and deploy without --adopt; or {_start_over(stored)}"
+        f"writes: to keep the swarm's copy, stop the project and deploy without --adopt; or {_start_over(stored)}"
     )
 
 
 def _start_over(stored: model.Adoption) -> str:
     return (
-        f"delete the swarm's copies with `swarmpy stack rm --volumes {stored.id}`, and any of external volumes with "
-        "`swarmpy volume rm`, and adopt Docker's data again"
+        f"delete the swarm's copies with `swarmpy stack rm --volumes {stored.id}`, and any copies of external volumes "
+        "with `swarmpy volume rm`, and adopt Docker's data again"
     )
 
 
@@ -101,6 +101,6 @@ def choose_project(
     others = sorted({name for projects in surveyed.values() for name in projects})
     fix = f"name one of {', '.join(others)} with --from-project NAME"
     if not others:
-        fix = "its server must be a node of this release, on which root runs Docker"
+        fix = "its server must be a node of this release, with Docker running as root"
     where = f"node {nodes[node_id].name} has no" if node_id else "no node has a"
     raise not_found(f"{where} Compose project {names[0]}: {fix}; if it is down, run `docker compose create` there")

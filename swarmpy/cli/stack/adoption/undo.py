@@ -38,9 +38,12 @@ class AdoptionUndo:
         self._seen: defaultdict[str, list[Task]] | None = defaultdict(list)  # by service id; None if any were missed
 
     async def watch_tasks(self) -> None:
-        """Record the tasks that become ready, since a stopped task does not show that it was. Run until cancelled."""
+        """Record the tasks that become ready, until cancelled.
+
+        A stopped task does not show whether it was ever ready.
+        """
         assert self._seen is not None
-        with contextlib.suppress(SwarmError):  # any task may then have served
+        with contextlib.suppress(SwarmError):  # if the watch fails, assume below that any task may have served
             async with contextlib.aclosing(self._client.watch(kinds=(ObjectKind.TASK,))) as stream:
                 async for changes in stream:
                     for task in (change.object for change in changes.changes):
