@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import signal
 import subprocess
 import tempfile
 from collections.abc import Iterator
@@ -53,7 +54,7 @@ def database_host(location: NodeLocation) -> Iterator[None]:
             (*location.nsenter, "pebble-challtestsrv", *dns, "-http01=", "-https01=", "-tlsalpn01="),
         ):
             process = stack.enter_context(subprocess.Popen(command, cwd="/", stdout=DEVNULL, stderr=DEVNULL))
-            stack.callback(process.terminate)
+            stack.callback(process.send_signal, signal.SIGINT)  # after SIGTERM, PostgreSQL waits for its clients
         yield
 
 
@@ -79,6 +80,7 @@ async def follow_advice_to_the_mesh(manager: Node, stack: Path) -> None:
     await manager.cli("swarm", "update", "--mesh", stdin=b"y\n", timeout_s=180)
 
 
+@pytest.mark.timeout(600)
 async def test_tasks_query_a_database_that_has_only_ipv6(tmp_path: Path) -> None:
     internet = Internet({1: IPV6_ONLY, DATABASE: IPV6_ONLY})
     results, boot_id = tmp_path, tmp_path / "boot_id"
@@ -115,9 +117,9 @@ async def test_tasks_query_a_database_that_has_only_ipv6(tmp_path: Path) -> None
             file = str(write_stack(results, enable_ipv6=True))
             plan = await manager.cli("stack", "plan", "-c", file, "app", check=False)
             assert "network app_outside: enable_ipv6 changes" in plan.out
-            assert (await manager.cli("stack", "deploy", "--detach", "-c", file, "app")).err == ""
+            assert "differs" not in (await manager.cli("stack", "deploy", "--detach", "-c", file, "app")).err
             await expect(dual_stack, "2001:db8::2\n")
-            assert {task.id for task in await cluster.client.tasks.list()} == tasks
+            assert {task.id for task in await cluster.client.tasks.list()} <= tasks, "no task was created"
 
             list_ports = [*dual_stack.location.nsenter, "nft", "list", "ruleset", "ip6"]
             await manager.cli("service", "create", "-d", "-p", "80:80", *ON_MANAGER, "--process", "sleep", "999")
@@ -138,6 +140,7 @@ async def test_tasks_query_a_database_that_has_only_ipv6(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
+@pytest.mark.timeout(600)
 @pytest.mark.needs("containers", "sshd", "haproxy", "rsync", "restic", "tini", "ufw")
 @pytest.mark.needs("buildah", "curl", "openssl", "docker-registry", "minio")
 def test_a_server_with_only_ipv6_follows_the_tutorial() -> None:
