@@ -112,7 +112,8 @@ async def test_tasks_get_the_clients_address_which_no_one_can_forge():
         await cli("swarm", "update", *(f"--route-proxy-protocol-from={cidr}" for cidr in ranges))
         for number, location in ((1, first.location), (2, second.location), (BALANCER, balancer)):
             add_addresses(location, number)
-        await cli("service", "create", "-d", "--name=forger", "--mode=global", IMAGE, *SLEEP)
+        await cli("network", "create", "--driver=overlay", "--ipv6", "dual")
+        await cli("service", "create", "-d", "--name=forger", "--mode=global", "--network=dual", IMAGE, *SLEEP)
         containers = [swarm.netns_path(task) for task in await swarm.running("forger", 2)]
         for address in ("10.84.0.1", "fd84::1"):
             await until_seen("308", balancer.netns, address, 10080, FORGED)
@@ -120,7 +121,8 @@ async def test_tasks_get_the_clients_address_which_no_one_can_forge():
         assert await seen_client(first.location.netns, "127.0.0.1", 10080, FORGED) == "closed"
         on_mesh = (await first.client.node.info()).data_addr
         for netns in (*containers, second.location.netns):
-            for address in (first.address, "10.84.0.1"):
+            for address in (first.address, "10.84.0.1", "fd84::1"):
+                await until_seen("308", netns, address, 80)  # so the path works, and only the port refuses it
                 assert await seen_client(netns, address, 10080, FORGED) == "closed"
             assert await seen_client(netns, on_mesh, 10080, FORGED) in ("closed", "refused")  # by the mesh's own guard
 

@@ -229,6 +229,7 @@ NEWER_COMMANDS: Final = {
         "backup target add main /nonexistent",
     ),
     9: ("swarm update --defaults safe", "swarm update --route-large-headers=false"),
+    11: ("swarm update --route-proxy-protocol-from 192.0.2.7",),
 }
 """Commands by the feature level that they need."""
 
