@@ -5,6 +5,7 @@ import contextlib
 import socket
 import subprocess
 import sys
+from functools import partial
 
 import pytest
 
@@ -50,6 +51,13 @@ async def seen_client(netns, address, port, header=b""):
         return "closed"
 
 
+async def wait_until_seen(swarm, expected, netns, address, port, header=b""):
+    async def is_seen():
+        return await seen_client(netns, address, port, header) == expected
+
+    await swarm.until(is_seen, what=f"a request to port {port} of {address} results in {expected}")
+
+
 def add_addresses(location, number):
     """Give a host addresses on a second IPv4 network and on an IPv6 network, as a cloud's private network would."""
     for arguments in ((f"10.84.0.{number}/24",), (f"fd84::{number}/64", "nodad")):
@@ -73,12 +81,7 @@ async def test_tasks_get_the_clients_address_which_no_one_can_forge():
     async with OverlaySwarm(2, mesh=True) as swarm:
         cli, (first, second) = swarm.manager.cli, swarm.nodes
         balancer, client = swarm.hosts.locate(BALANCER), swarm.hosts.locate(CLIENT)
-
-        async def until_seen(expected, netns, address, port, header=b""):
-            async def is_seen():
-                return await seen_client(netns, address, port, header) == expected
-
-            await swarm.until(is_seen, what=f"a request to port {port} of {address} results in {expected}")
+        until_seen = partial(wait_until_seen, swarm)
 
         app = ("--route=web.test:8000", "--tls=internal", "--process", sys.executable, "-c", REPORT_CLIENT)
         await cli("service", "create", "-d", "--name=web", "--constraint=node.role==manager", *app)
