@@ -146,7 +146,7 @@ def find_engine(spec: ServiceSpec) -> Engine | None:
 
 def official_postgres_base(spec: ServiceSpec) -> str:
     """Return the `database_base` that the tag of an official PostgreSQL image implies; empty for other images."""
-    major = re.search(r":(\d+)[^/]*$", spec.task.container.image.partition("@")[0])
+    major = re.match(r"(\d+)", _split_tag(spec.task.container.image)[1])
     if major is None or not _is_official(spec, POSTGRES):
         return ""
     directory = f"{POSTGRES_HOME}/{major[1]}/docker" if int(major[1]) >= 18 else POSTGRES_OLD_DATA
@@ -187,7 +187,14 @@ def _repository(spec: ServiceSpec) -> str:
     """Return the name of a service's image without its tag. An uploaded image has the name from the stack file."""
     image = spec.task.container.image
     image = spec.labels.get(IMAGE_LABEL, image) if is_swarm_image(image) else image
-    return re.sub(r"(:[^/]*|@.*)$", "", image)
+    return _split_tag(image)[0]
+
+
+def _split_tag(image: str) -> tuple[str, str]:
+    """Return an image's repository and its tag, which may be empty. A colon before a slash starts a registry's port."""
+    owner, slash, last = image.partition("@")[0].rpartition("/")
+    name, _, tag = last.partition(":")
+    return f"{owner}{slash}{name}", tag
 
 
 def _is_official(spec: ServiceSpec, engine: Engine) -> bool:
