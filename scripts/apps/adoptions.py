@@ -113,7 +113,7 @@ class AdoptionSuite:
         cases = {"-".join(("abandoned", *step.lower().split())): partial(_abandon_at, step) for step in steps}
         cases |= {
             "abandoned-frozen": partial(_freeze_at, "Copying the last"),
-            "abandoned-failing": partial(_abandon_failing),
+            "abandoned-failing": _abandon_failing,
         }
         async with self._host("abandoned") as host:
             limit, ports = asyncio.Semaphore(len(cases)), itertools.count(_FIRST_PORT)
@@ -359,6 +359,7 @@ async def _adopt_with_fault(step: str, fault: _Fault, move: Move) -> int | None:
         cwd=shell.directory,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
+        start_new_session=True,  # a suspended process gets SIGHUP if the shell that started its group exits
     )
     assert process.stdout is not None
     has_struck = False

@@ -60,7 +60,8 @@ class Shell:
                 start_new_session=True,
             )
             try:
-                await asyncio.wait_for(process.communicate(stdin), timeout_s)
+                async with asyncio.timeout(timeout_s):  # Python 3.11's `wait_for` can swallow a cancellation
+                    await process.communicate(stdin)
                 own_status, ending = process.returncode, f"exited with {process.returncode}"
             except TimeoutError:
                 own_status, ending = None, f"did not return within {timeout_s:g} s"
