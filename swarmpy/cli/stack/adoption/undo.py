@@ -61,9 +61,10 @@ class AdoptionUndo:
         """
         client, node = self._client, self._node_name
         stored = await client.adoptions.get(record.id)
-        is_given_up = stored is not None and stored.version != record.version and not stored.copied_at
-        if stored is not None and is_given_up and not await list_stack_services(client, record.id):
-            # This command may have stopped the project after the managers had started it again.
+        if stored is not None and stored.version != record.version:
+            if stored.copied_at or await list_stack_services(client, record.id):
+                return f"The adoption has changed meanwhile, so nothing was undone. To finish it, run: {self._repeat}"
+            # The managers have given this attempt up, but it may have stopped the project again since.
             record = await client.adoptions.store(stored)
         elif may_be_copied or start is Start.DEPLOY:
             latest = max(await client.deploys.list(record.id), key=lambda deploy: deploy.number, default=None)

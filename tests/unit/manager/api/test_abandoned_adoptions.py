@@ -7,6 +7,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.cli.stack.adoption.start import Start
+from swarmpy.cli.stack.adoption.undo import AdoptionUndo
 from swarmpy.errors import Code, precondition
 from swarmpy.manager.alerts.deploys import adoption_issues
 from swarmpy.manager.deploys.adoption_loop import INTERVAL_S, SILENCE_S, AdoptionMonitor
@@ -182,3 +184,11 @@ async def test_no_attempt_is_stored_while_a_manager_may_run_the_last_release(rig
     await rig.copied()
     await rig.shop.run()
     assert not rig.api.store.view().all(ADOPTION_ATTEMPTS)
+
+
+async def test_a_client_that_wakes_up_leaves_a_later_attempt_alone(rig):
+    first = await rig.client.adoptions.store(RECORD)
+    await rig.wait(LONG_S)
+    await rig.client.adoptions.store(replace(await rig.client.adoptions.get("shop"), copied_at=2.0))
+    outcome = await AdoptionUndo(None, rig.client, "a", "again").run(first, Start.COPY, may_be_copied=False)
+    assert "nothing was undone" in outcome
