@@ -170,7 +170,7 @@ class _Journey:
         for name, deploy in zip(_SITES, deploys, strict=True):
             file = self._laptop.directory / name / "compose.yaml"
             route = f'    x-swarmpy: {{routes: ["{name}.example.com:8000"]}}\n'
-            file.write_text(file.read_text().replace("    container_name:", f"{route}    container_name:"))
+            file.write_text(file.read_text().replace("    labels:", f"{route}    labels:"))
             if f"in use by service proxy_{self._proxy}" not in await self._type(deploy):
                 raise CommandError(f"`{deploy.text}` does not name the holder of the ports")
         if await self._passes(explain):

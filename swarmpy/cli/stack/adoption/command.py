@@ -237,7 +237,8 @@ class _Adoption:
                 if last := (await client.services.check(adopted)).data_image:
                     images[service.short] = replace(images[service.short], image=last)
         desired = kept.with_images(dataclasses.replace(request.desired, services=services), images)
-        return dataclasses.replace(request, desired=kept.on_node(desired, record.node_id), take_over=self._take_over)
+        desired = kept.with_container_names(kept.on_node(desired, record.node_id), record, ())
+        return dataclasses.replace(request, desired=desired, take_over=self._take_over)
 
     async def _provide_images(self, client: Client) -> None:
         """Give the node the images that Docker has, and note them in the record."""

@@ -1,9 +1,10 @@
-"""The lasting effects of an adoption on later deploys: volumes in place of directories, kept images, and its node."""
+"""The lasting effects of an adoption on later deploys: its volumes, images, container names and node."""
 
 from __future__ import annotations
 
 import os
 import posixpath
+import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -17,10 +18,12 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model import features
 from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.network import PREDEFINED
 from swarmpy.model.shared_volumes import START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.validate.names import check_alias
 from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
 from swarmpy.shipping.project_files import printable
 from swarmpy.stack.discovery import is_marked_for_a_proxy, mounts_docker_socket
@@ -91,6 +94,31 @@ def _as_volume(bind: BindMount, paths: Sequence[AdoptedPath], directory: Path) -
                     bind.mount, type=MountType.VOLUME, source=path.volume, options=options, labels=labels
                 )
     return None
+
+
+def with_container_names(stack: ConvertedStack, adoption: Adoption, existing: Sequence[Service]) -> ConvertedStack:
+    """Return the stack with aliases such as `blog-web-1`, by which a proxy's configuration may name a container.
+
+    A deployed service gets no name that it lacks, since that would replace the tasks of an earlier release's adoption.
+    """
+    deployed = {service.name: service.spec.task.networks for service in existing}
+
+    def named(service: StackService) -> StackService:
+        spec, pattern = service.spec, rf"{re.escape(adoption.project)}[-_]{re.escape(service.short)}[-_]\d+"
+        names = [old.name for old in adoption.containers if re.fullmatch(pattern, old.name)]
+        if spec.name in deployed:
+            names = [name for name in names if any(name in network.aliases for network in deployed[spec.name])]
+        names = [name for name in names if not any(check_alias("", name))]
+        networks = tuple(
+            msgspec.structs.replace(network, aliases=tuple(dict.fromkeys((*network.aliases, *names))))
+            if network.target not in PREDEFINED
+            else network
+            for network in spec.task.networks
+        )
+        task = msgspec.structs.replace(spec.task, networks=networks)
+        return replace(service, spec=msgspec.structs.replace(spec, task=task))
+
+    return replace(stack, services=list(map(named, stack.services)))
 
 
 def on_node(stack: ConvertedStack, node_id: str, where: Callable[[ServiceSpec], bool] = bool) -> ConvertedStack:
@@ -209,4 +237,4 @@ async def apply_adoption(
             )
     whole = [with_volumes(service, adoption.paths, directory) for service in request.whole]
     desired = on_node(with_images(replace(desired, services=services), images), adoption.node_id, _needs_common_node)
-    return replace(request, desired=desired, whole=whole)
+    return replace(request, desired=with_container_names(desired, adoption, existing), whole=whole)

@@ -1,7 +1,6 @@
 services:
   web:
     image: example/wiki:1
-    container_name: shop
     restart: unless-stopped
     environment:
       DATABASE_URL: postgresql://postgres:secret@db/postgres?connect_timeout=3

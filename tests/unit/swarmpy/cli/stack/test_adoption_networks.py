@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.cli.stack.adoption.peers import NetworkPeers
 from swarmpy.cli.stack.request import MovingIn
-from swarmpy.model.adoption import Adoption, ComposeProject, DockerNetwork, NetworkMember
+from swarmpy.model.adoption import Adoption, ComposeProject, DockerNetwork, NetworkMember, OldContainer
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Capability
 from swarmpy.model.shared_volumes import START_NODES_LABEL
@@ -125,3 +125,15 @@ async def test_an_adopted_proxy_and_its_site_need_no_constraint(shop):  # noqa: 
     assert shop.service().spec.routes
     nodes = [shop.service(f"shop_{name}").spec.labels.get(START_NODES_LABEL) for name in ("proxy", "web", "other")]
     assert nodes == ["b2", "b2", None]
+
+
+@pytest.mark.parametrize(("was_deployed", "expected"), [(False, ("web", "old-web-1", "old_web_2")), (True, ("web",))])
+async def test_a_service_keeps_the_names_of_its_containers(shop, was_deployed, expected):  # noqa: F811  # a fixture
+    shop.write()
+    if was_deployed:  # by a release that kept no names
+        await shop.run()
+    containers = tuple(OldContainer(name, name) for name in ("old-web-1", "old_web_2", "old-web-admin-1"))
+    await shop.api.admin.adoptions.store(Adoption("shop", "old", "a", containers=containers, copied_at=1.0))
+    await shop.run()
+    assert shop.service().spec.task.networks[0].aliases == expected
+    assert "up to date" in await shop.run()
