@@ -110,6 +110,7 @@ class AdoptionSuite:
     async def _abandon(self) -> None:
         """Run the cases whose client never returns. They run at once, since they mostly wait for the leader."""
         steps = (*STEPS[:-1], "Creating network", STEPS[-1])
+        cases: dict[str, Callable[[Move], Awaitable[None]]]
         cases = {"-".join(("abandoned", *step.lower().split())): partial(_abandon_at, step) for step in steps}
         cases |= {
             "abandoned-frozen": partial(_freeze_at, "Copying the last"),
