@@ -20,6 +20,7 @@ from swarmpy.manager.alerts.policy import next_to_send
 from swarmpy.manager.alerts.routing import alerts_in_queue
 from swarmpy.manager.alerts.smtp import send_mail
 from swarmpy.manager.alerts.transport import DeliveryError, Endpoint, Sender
+from swarmpy.manager.alerts.undelivered import DeliveryFailure
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store
@@ -28,6 +29,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
 from swarmpy.model.cluster import Cluster
+from swarmpy.model.issues import Condition
 from swarmpy.security import sealing
 
 HEARTBEAT_INTERVAL_S: Final = 60.0
@@ -78,11 +80,11 @@ class AlertDelivery:
         if receiver_id not in self._senders:
             return 0.0, ""
         sender, _ = self._senders[receiver_id]
-        return sender.last_success_at, sender.last_error
+        return sender.last_success_at, sender.failure.reason
 
-    def errors(self) -> dict[str, str]:
+    def errors(self) -> dict[str, DeliveryFailure]:
         """Return each receiver's last error, by id."""
-        return {receiver_id: sender.last_error for receiver_id, (sender, _) in self._senders.items()}
+        return {receiver_id: sender.failure for receiver_id, (sender, _) in self._senders.items()}
 
     async def run(self) -> None:
         try:
@@ -134,12 +136,15 @@ class AlertSender:
         self._sender, self._check_health = sender, check_health
         self.last_success_at = 0.0
         self._errors = dict.fromkeys(receiver.queues, "")
+        self._dropped_at: dict[str, float] = {}
+        self._refused_login: tuple[DeliveryError, float] | None = None  # and the monotonic time of the next attempt
         self._sending = asyncio.Lock()  # mail servers limit the concurrent connections of an account
 
     @property
-    def last_error(self) -> str:
+    def failure(self) -> DeliveryFailure:
         """The distinct errors of the queues whose last attempt failed."""
-        return "; ".join(dict.fromkeys(filter(None, self._errors.values())))
+        reason = "; ".join(dict.fromkeys(filter(None, self._errors.values())))
+        return DeliveryFailure(reason, min(self._dropped_at.values(), default=None))
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -180,14 +185,25 @@ class AlertSender:
             # A retry would fail too, and would block the messages behind this one.
             _log.warning("alert_message_dropped", receiver=self._receiver.name, id=message.id, reason=error.reason)
             self._errors[recipient] = f"{error.reason}; message {message.id} was dropped"
+            if alert.issue.condition != Condition.ALERTS_UNDELIVERED:  # otherwise that issue could renew itself forever
+                self._dropped_at.setdefault(recipient, self._clock.now())
         await self._record_sent(alert)
         if self._receiver.kind is ReceiverKind.SLACK:
             await self._clock.sleep(SLACK_INTERVAL_S)
 
     async def _send(self, recipient: str, message: Message | None) -> None:
         async with self._sending:
-            await self._sender.send(unseal_endpoint(get_cluster(self._store.view()), self._receiver), message)
+            # One failed login counts for all recipients, because servers ban a client that fails many in a row.
+            if self._refused_login is not None and self._clock.monotonic() < self._refused_login[1]:
+                raise self._refused_login[0]
+            try:
+                await self._sender.send(unseal_endpoint(get_cluster(self._store.view()), self._receiver), message)
+            except DeliveryError as error:
+                if error.is_about_login:
+                    self._refused_login = (error, self._clock.monotonic() + error.retry_after_s)
+                raise
         self.last_success_at, self._errors[recipient] = self._clock.now(), ""
+        self._dropped_at.pop(recipient, None)
 
     async def _record_sent(self, alert: Alert) -> None:
         """Store that a message was delivered, retrying until the write succeeds, so that it is not sent twice."""

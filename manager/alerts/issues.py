@@ -31,7 +31,7 @@ from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
 from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.alerts.tokens import token_issues
-from swarmpy.manager.alerts.undelivered import undelivered_issue
+from swarmpy.manager.alerts.undelivered import DeliveryFailure, undelivered_issue
 from swarmpy.manager.alerts.unsaved_files import for_unsaved_files, reported_by_service
 from swarmpy.manager.certificates.needs import HostCertificates
 from swarmpy.manager.certificates.status import certificate_statuses
@@ -116,7 +116,7 @@ def find_issues(
     clock_offsets: Mapping[str, float] | None = None,
     denied_pulls: Mapping[str, bool | None] | None = None,
     vanished_images: Mapping[str, bool | None] | None = None,
-    delivery_errors: Mapping[str, str] | None = None,
+    delivery_errors: Mapping[str, DeliveryFailure] | None = None,
 ) -> DetectedIssues:
     """Return the cluster's issues at the Unix time `now`, in one pass over its nodes, services and tasks.
 
@@ -167,9 +167,11 @@ def find_issues(
     return findings
 
 
-def _record_receivers(findings: DetectedIssues, view: StoreView, errors: Mapping[str, str], now: float) -> None:
+def _record_receivers(
+    findings: DetectedIssues, view: StoreView, errors: Mapping[str, DeliveryFailure], now: float
+) -> None:
     for receiver in view.all(ALERT_RECEIVERS):
-        if (issue := undelivered_issue(view, receiver, errors.get(receiver.id, ""), now)) is None:
+        if (issue := undelivered_issue(view, receiver, errors.get(receiver.id, DeliveryFailure()), now)) is None:
             continue
         if issue.cause:
             findings.issues.append(issue)

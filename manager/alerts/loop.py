@@ -16,6 +16,7 @@ from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
 from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.alerts.policy import IssueTimers, issues_to_start
 from swarmpy.manager.alerts.routing import alerts_in_queue, apply_mutes, issues_for
+from swarmpy.manager.alerts.undelivered import DeliveryFailure
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
@@ -51,7 +52,7 @@ class AlertLoop:
         clock_offsets: Callable[[], Mapping[str, float]],
         denied_pulls: Callable[[], Mapping[str, bool | None]],
         vanished_images: Callable[[], Mapping[str, bool | None]],
-        delivery_errors: Callable[[], Mapping[str, str]],
+        delivery_errors: Callable[[], Mapping[str, DeliveryFailure]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._reports, self._route_problems, self._silent_nodes = reports, route_problems, silent_nodes

@@ -6,10 +6,12 @@ import asyncio
 import base64
 import contextlib
 import io
+import itertools
 import os
 import smtplib
 import socket
 import ssl
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
@@ -30,6 +32,7 @@ REFUSED_RETRY_S: Final = 300.0
 _ADDRESS_TIMEOUT_S: Final = 5.0
 _QUIT_TIMEOUT_S: Final = 2.0
 _MAX_REPLY_LINES: Final = 1000
+_LOGIN: Final = "the login"
 
 
 async def send_mail(endpoint: Endpoint, message: MailMessage, timeout_s: float = SESSION_TIMEOUT_S) -> str:
@@ -53,11 +56,21 @@ async def send_mail(endpoint: Endpoint, message: MailMessage, timeout_s: float =
 
 
 def _connect(server: MailServer) -> socket.socket:
-    try:
-        return socket.create_connection((server.host, server.port), _ADDRESS_TIMEOUT_S, all_errors=True)
-    except ExceptionGroup as group:
-        # Prefer a timeout, which suggests a blocked port. Other addresses may fail only because this node has no IPv6.
-        raise max(group.exceptions, key=lambda error: isinstance(error, TimeoutError)) from None
+    found = socket.getaddrinfo(server.host, server.port, type=socket.SOCK_STREAM)
+    errors = []
+    for address in alternate_families([str(entry[4][0]) for entry in found]):
+        try:
+            return socket.create_connection((address, server.port), _ADDRESS_TIMEOUT_S)
+        except OSError as error:
+            errors.append(error)
+    # Prefer a timeout, which suggests a blocked port. Other addresses may fail only because this node has no IPv6.
+    raise max(errors, key=lambda error: isinstance(error, TimeoutError))
+
+
+def alternate_families(addresses: Sequence[str]) -> list[str]:
+    """Order addresses so that IPv6 and IPv4 alternate. Some clouds drop mail traffic over only one of them."""
+    positions = {False: itertools.count(), True: itertools.count()}
+    return sorted(addresses, key=lambda address: next(positions[":" in address]))
 
 
 class _ReplyReader(io.BufferedReader):
@@ -125,12 +138,12 @@ class _Session:
         if "PLAIN" in mechanisms:
             reply = self._smtp.docmd("AUTH PLAIN", _base64(_plain_login(self._server)))
         elif "LOGIN" in mechanisms:
-            self._expect(334, "the login", self._smtp.docmd("AUTH LOGIN"))
-            self._expect(334, "the login", self._smtp.docmd(_base64(username)))
+            self._expect(334, _LOGIN, self._smtp.docmd("AUTH LOGIN"))
+            self._expect(334, _LOGIN, self._smtp.docmd(_base64(username)))
             reply = self._smtp.docmd(_base64(password))
         else:
             raise DeliveryError("the mail server offers neither AUTH PLAIN nor AUTH LOGIN; a relay may need no login")
-        self._expect(235, "the login", reply)
+        self._expect(235, _LOGIN, reply)
 
     def _submit(self, message: MailMessage) -> None:
         try:
@@ -158,6 +171,7 @@ class _Session:
         return DeliveryError(
             f"the mail server {verb} {what}: {code} {ValueMasker(secrets).mask(reply)}",
             is_permanent=is_final and is_about_content,
+            is_about_login=what == _LOGIN,
             retry_after_s=REFUSED_RETRY_S if is_final else 0.0,
         )
 
@@ -183,9 +197,10 @@ def _base64(text: str) -> str:
 def _describe_failure(error: OSError, server: MailServer) -> str:
     match error:
         case TimeoutError():
+            hint = "; for a port with TLS from the start, add smtps://" if server.scheme == STARTTLS else ""
             return (
                 f"the mail server timed out on port {server.port}; cloud providers often block ports 25 and 465, "
-                "and some also 587, so use whichever of 587 and 2525 is open, or a webhook"
+                f"and some also 587, so use whichever of 587 and 2525 is open, or a webhook{hint}"
             )
         case socket.gaierror():
             return "the DNS lookup of the mail server failed"

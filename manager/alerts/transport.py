@@ -36,13 +36,23 @@ class DeliveryError(Exception):
 
     Args:
         is_permanent: the receiver rejects this particular message.
+        is_about_login: the mail server refuses the login, which all of a receiver's recipients share.
         retry_after_s: the minimum delay before the next attempt, or 0.
         body: the start of the receiver's reply, if there was one. It is not for the log.
     """
 
-    def __init__(self, reason: str, *, is_permanent: bool = False, retry_after_s: float = 0.0, body: str = "") -> None:
+    def __init__(
+        self,
+        reason: str,
+        *,
+        is_permanent: bool = False,
+        is_about_login: bool = False,
+        retry_after_s: float = 0.0,
+        body: str = "",
+    ) -> None:
         super().__init__(reason)
         self.reason, self.is_permanent, self.retry_after_s, self.body = reason, is_permanent, retry_after_s, body
+        self.is_about_login = is_about_login
 
 
 class Sender(Protocol):

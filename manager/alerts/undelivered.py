@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Final, NamedTuple
 
 from swarmpy.manager.store.tables import ALERTS
 from swarmpy.manager.store.view import StoreView
@@ -13,10 +13,21 @@ KIND: Final = "receiver"
 OVERDUE_S: Final = 60.0
 
 
-def undelivered_issue(view: StoreView, receiver: AlertReceiver, error: str, now: float) -> ClusterIssue | None:
-    """Return an issue if one of a receiver's messages has waited a minute. `error` is the last attempt's error."""
+class DeliveryFailure(NamedTuple):
+    """Why a receiver's last attempt failed, and when it first dropped a message, unless it has accepted one since."""
+
+    reason: str = ""
+    dropped_at: float | None = None
+
+
+def undelivered_issue(
+    view: StoreView, receiver: AlertReceiver, failure: DeliveryFailure, now: float
+) -> ClusterIssue | None:
+    """Return an issue if one of a receiver's messages has waited a minute, or was dropped that long ago."""
     queued = (alert for alert in view.find(ALERTS, "receiver_id", receiver.id) if alert.queued_messages)
     since = min((alert.ended_at if alert.is_start_sent else alert.started_at for alert in queued), default=now)
+    if failure.dropped_at is not None:
+        since = min(since, failure.dropped_at)
     if now - since < OVERDUE_S:
         return None
     return ClusterIssue(
@@ -26,9 +37,9 @@ def undelivered_issue(view: StoreView, receiver: AlertReceiver, error: str, now:
         object_id=receiver.id,
         name=receiver.name,
         summary=f"alert receiver {receiver.name} does not get its messages",
-        cause=error,
-        fix=f"the messages are kept and retried; check with `swarmpy alert test {receiver.name}`, and if its settings "
-        "are wrong, add another receiver and remove this one",
+        cause=failure.reason,
+        fix=f"check with `swarmpy alert test {receiver.name}`. If its settings are wrong or a message was dropped, add "
+        "another receiver, which gets all current problems, and remove this one",
         since=since,
         condition=Condition.ALERTS_UNDELIVERED.value,
     )

@@ -75,7 +75,10 @@ def _check_login(server: MailServer) -> None:
         raise invalid(f"a password is never sent without TLS: leave out either {UNENCRYPTED}:// or the login")
     for text in (server.username, server.password):
         if not text.isprintable() or len(text.encode()) > MAX_CREDENTIAL_BYTES:
-            raise invalid(f"the user and the password must each be one line of at most {MAX_CREDENTIAL_BYTES} bytes")
+            raise invalid(
+                f"the user and the password must each be one line of at most {MAX_CREDENTIAL_BYTES} bytes, without "
+                "invisible characters; text that is copied from a web page may contain a no-break space"
+            )
 
 
 def parse_sender(text: str) -> tuple[str, str]:

@@ -75,6 +75,7 @@ async def test_a_refusal_has_the_reply_and_only_rejected_content_is_given_up(exi
         error = await failure(exim, exim.address(port), **options)
         assert reason in error.reason
         assert (error.is_permanent, error.retry_after_s) == (is_permanent, delay_s)
+        assert error.is_about_login == ("the login" in reason)
     assert exim.messages() == []
     error = await failure(exim, exim.address(), to=["ops", "unknown"])
     assert error.reason == "the mail server rejected the mail to unknown@example.test: 550 no such user"

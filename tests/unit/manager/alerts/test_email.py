@@ -16,14 +16,14 @@ from hypothesis import strategies as st
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.messages import MailMessage, alert_message
-from swarmpy.manager.alerts.smtp import REFUSED_RETRY_S, ehlo_name, send_mail
+from swarmpy.manager.alerts.smtp import REFUSED_RETRY_S, alternate_families, ehlo_name, send_mail
 from swarmpy.manager.alerts.transport import DeliveryError, Endpoint
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS, CLUSTERS
 from swarmpy.model import features
 from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.mail import parse_mail_server
+from swarmpy.model.mail import MAX_RECIPIENTS, parse_mail_server
 from swarmpy.model.task import sanitize_text
 from tests.support.ports import free_port
 from tests.support.store import FakeProposer, put, running_store
@@ -105,6 +105,7 @@ def test_any_login_survives_the_stored_url(username, password):
         ({"url": "smtp+plain://a%40b:hunter2@mail"}, "never sent without TLS"),
         ({"url": "smtp://:hunter2@mail"}, "both a user and a password"),
         ({"url": "smtp://a%40b:hunter2%00@mail"}, "one line"),
+        ({"url": "smtp://a%40b:hunter2%C2%A0x@mail"}, "no-break space"),
         ({"url": "smtp://apikey:hunter2@mail"}, "--from"),
         ({"url": "smtp+plain://mail", "sender": ANNA, "ca_pem": "x"}, "no effect without TLS"),
         ({"sender": f"a\r\nBcc: {BEN} <{ANNA}>"}, "sender"),
@@ -200,6 +201,51 @@ async def test_a_rejected_login_is_an_issue_that_other_receivers_get_and_that_ou
     assert rig.subjects(ANNA)[0] == "[CRITICAL] node node1 is down"
 
 
+async def test_a_rejected_login_is_not_repeated_for_each_recipient(rig):
+    recipients = [f"user{number}@example.test" for number in range(MAX_RECIPIENTS)]
+    await rig.add_email(recipients=recipients)
+    refusal = DeliveryError("535 wrong password", retry_after_s=REFUSED_RETRY_S, is_about_login=True)
+    rig.refusals = dict.fromkeys(recipients, refusal)
+    async with rig.leading():
+        await rig.set_node(DOWN, for_s=2 * REFUSED_RETRY_S + 50)
+        assert [later - at for at, later in itertools.pairwise(rig.tries)] == [REFUSED_RETRY_S] * 2
+        rig.refusals.clear()
+        await rig.clock.advance(REFUSED_RETRY_S)
+    assert sorted(recipient for recipient, _ in rig.inbox) == recipients
+
+
+async def test_a_dropped_message_is_an_issue_until_a_later_message_is_accepted(rig):
+    await rig.add_email()
+    await rig.add()
+    rig.refusals[ANNA] = DeliveryError("554 the sender is not verified", is_permanent=True)
+    async with rig.leading():
+        await rig.set_node(DOWN, for_s=70)
+        (issue,) = rig.undelivered()
+        assert issue.cause.startswith("554 the sender is not verified")
+        await rig.clock.advance(1500)
+        assert rig.sent("summary") == ["node node1 is down", "alert receiver email does not get its messages"]
+        rig.refusals.clear()
+        await rig.set_node(UP, for_s=10)
+        assert rig.undelivered() == []
+
+
+async def test_dropping_the_message_about_a_dropped_message_is_no_new_issue(rig):
+    await rig.add_email()
+    accept = rig.send
+
+    async def reject_resolved(endpoint, message):
+        if message.id.endswith("resolved"):
+            raise DeliveryError("550 looks like spam", is_permanent=True)
+        return await accept(endpoint, message)
+
+    rig.send = reject_resolved
+    async with rig.leading():
+        await rig.set_node(DOWN, for_s=10)
+        await rig.set_node(UP, for_s=1400)
+        assert rig.undelivered() == []
+    assert rig.subjects(ANNA)[1:] == ["[WARNING] alert receiver email does not get its messages"]
+
+
 async def test_a_mute_covers_emails(rig):
     await rig.add_email()
     await rig.api.Mute(pb.MuteRequest(request_id="r", kind="cluster", duration_s=60), None)
@@ -223,6 +269,11 @@ def test_a_node_greets_with_a_qualified_name_or_its_address(hostname, address, n
     assert ehlo_name(hostname, address) == name
 
 
+def test_ipv4_is_tried_second_however_many_ipv6_addresses_a_server_has():
+    addresses = ["2001:db8::1", "2001:db8::2", "2001:db8::3", "192.0.2.1", "192.0.2.2"]
+    assert alternate_families(addresses) == ["2001:db8::1", "192.0.2.1", "2001:db8::2", "192.0.2.2", "2001:db8::3"]
+
+
 @asynccontextmanager
 async def server_that_says(greeting):
     """Yield the endpoint of a server that only greets, and then wait until the client has disconnected."""
@@ -242,7 +293,7 @@ async def server_that_says(greeting):
 
 async def test_a_timeout_names_the_blocked_ports_and_closes_the_connection():
     async with server_that_says(b"220-never ends\r\n") as endpoint:
-        with pytest.raises(DeliveryError, match=r"often block ports 25 and 465.* 587 and 2525"):
+        with pytest.raises(DeliveryError, match=r"often block ports 25 and 465.* 587 and 2525.* smtps://"):
             await send_mail(endpoint, MESSAGE, timeout_s=0.05)
 
 
