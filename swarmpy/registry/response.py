@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -147,6 +148,11 @@ def _to_registry_error(host: str, what: str, error: Exception) -> RegistryError:
             return RegistryError(Code.DEADLINE_EXCEEDED, message, again=True)
         case aiohttp.ClientConnectorError():
             message = f"cannot reach the registry {host}: {error.strerror or error}"
+            if error.errno == errno.ENETUNREACH:
+                message += (
+                    "; if this server has only IPv6 and the registry only IPv4, use your provider's NAT64, "
+                    "a registry mirror, or `swarmpy stack deploy --build`"
+                )
             return RegistryError(Code.UNAVAILABLE, message, again=True)
         case aiohttp.ClientPayloadError():
             return RegistryError(Code.UNAVAILABLE, f"{host} interrupted the transfer of {what}", again=True)

@@ -117,7 +117,12 @@ async def test_tasks_query_a_database_that_has_only_ipv6(tmp_path: Path) -> None
             file = str(write_stack(results, enable_ipv6=True))
             plan = await manager.cli("stack", "plan", "-c", file, "app", check=False)
             assert "network app_outside: enable_ipv6 changes" in plan.out
+            (record,) = (dual_stack.state_dir / "run" / "wiring").iterdir()
+            record.unlink()
+            record.mkdir()  # so that writing it fails, as on a full disk
             assert "differs" not in (await manager.cli("stack", "deploy", "--detach", "-c", file, "app")).err
+            await until(lambda: "task_ipv6_change_failed" in dual_stack.log(), what="the node cannot save the change")
+            record.rmdir()
             await expect(dual_stack, "2001:db8::2\n")
             assert {task.id for task in await cluster.client.tasks.list()} <= tasks, "no task was created"
 

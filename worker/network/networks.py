@@ -71,6 +71,7 @@ if TYPE_CHECKING:
 
 HOST_RESOLV_CONF: Final = Path("/etc/resolv.conf")
 REPAIR_DELAY_S: Final = 1.0
+IPV6_RETRY_S: Final = 5.0
 _log = structlog.get_logger()
 
 
@@ -266,8 +267,11 @@ class NodeNetworks:
                     try:
                         self._records.save(wiring)
                         await self._thread.submit(partial(_repair_task_links, wiring))
-                    except SwarmError as error:  # the next update, or reopening the thread, tries again
+                    except SwarmError as error:  # the disk is full, or the thread was closed and repairs on reopening
                         _log.warning("task_ipv6_change_failed", task=task_id, error=error.message)
+                        await self._clock.sleep(IPV6_RETRY_S)
+                        self._ipv6_check_needed.set()
+                        break
 
     def _plan_wiring(self, assignment: Assignment) -> TaskNetworkConfig:
         """Plan a task's links. The endpoints have newer settings of its networks than the assignment."""

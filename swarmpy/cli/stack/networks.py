@@ -38,24 +38,35 @@ async def create_networks(session: Session, client: Client, desired: ConvertedSt
         if found is None and one.spec is not None:
             session.echo(f"Creating network {one.name}")
             found = await client.networks.create(one.spec)
-        if found is not None and one.spec is not None and changes_ipv6(one.spec, found):
-            session.echo(f"Updating network {one.name}")
-            found = await client.networks.set_ipv6(found.id, one.spec.ipv6)
-        if one.name in existing and found is not None and one.spec not in (None, found.spec):
-            is_local = found.spec.driver is NetworkDriver.BRIDGE
-            problem = "only connects the tasks of one node," if is_local else "differs from the Compose file"
-            session.warn(
-                f"Warning: network {one.name} {problem} and is left unchanged: to recreate it, remove the stack first"
-            )
+        elif found is not None and one.spec is not None:
+            await _update_network(session, client, one.spec, found)
         if found is not None:
             ids[one.name] = found.id
     return [with_network_ids(service, ids) for service in desired.services]
 
 
+async def _update_network(session: Session, client: Client, spec: NetworkSpec, existing: Network) -> None:
+    """Apply the IPv6 setting, which is the only one that can change, and warn about any other difference."""
+    name = existing.name
+    if changes_ipv6(spec, existing):
+        session.echo(f"Updating network {name}")
+        await client.networks.set_ipv6(existing.id, spec.ipv6)
+    elif spec.ipv6 is None and existing.spec.ipv6:
+        session.echo(f"Network {name} keeps IPv6, which a rollback may need; `enable_ipv6: false` turns it off")
+    if msgspec.structs.replace(spec, ipv6=existing.spec.ipv6) != existing.spec:
+        is_local = existing.spec.driver is NetworkDriver.BRIDGE
+        problem = "only connects the tasks of one node," if is_local else "differs from the Compose file"
+        session.warn(f"Warning: network {name} {problem} and is left unchanged: to recreate it, remove the stack first")
+
+
 def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:
-    """Return whether a deploy changes the IPv6 setting of an existing network, which must be the stack's own."""
+    """Return whether a deploy changes the IPv6 setting of an existing network, which must be the stack's own.
+
+    A file without the setting leaves IPv6 on. The tasks that run until the deploy succeeds may need it, and so may the
+    version that a rollback restores.
+    """
     is_own = existing.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
-    return is_own and spec.ipv6 != existing.spec.ipv6
+    return is_own and spec.ipv6 != existing.spec.ipv6 and not (spec.ipv6 is None and existing.spec.ipv6)
 
 
 def drop_unsupported_ipv6(session: Session, desired: ConvertedStack, feature_level: int) -> ConvertedStack:

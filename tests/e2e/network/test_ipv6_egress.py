@@ -325,6 +325,15 @@ def test_programs_try_ipv4_first_unless_the_node_has_none(
     )
 
 
+def test_a_task_that_starts_before_the_uplink_is_up_gets_ipv6(lab: Lab) -> None:
+    ip(lab.node.namespace.name, "link set eth0 down")
+    task = lab.attach(on_network("web", 1))
+    ip(lab.node.namespace.name, "link set eth0 up")
+    lab.learn("2001:db8:1::")
+    assert address_of(task)
+    assert lab.reaches_outside(task)
+
+
 def test_a_node_without_ipv6_still_connects_the_task(lab: Lab) -> None:
     on_host(lab.node, "sysctl", "-qw", "net.ipv6.conf.all.disable_ipv6=1")
     before = lab.settings()

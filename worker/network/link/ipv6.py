@@ -29,7 +29,6 @@ GATEWAY: Final = IPv6Address("fe80::1")
 """The host's address on every egress link. It is link-local, so the host never uses it for its own connections."""
 _DEFAULT_ROUTE: Final = IPv6Network("::/0")
 _INTERFACES: Final = Path("/proc/sys/net/ipv6/conf")
-_ADDRESSES: Final = Path("/proc/thread-self/net/if_inet6")
 _ALL: Final = "all"
 _FORWARDING: Final = "forwarding"
 _OFF, _ON, _FOR_TASKS = "0", "1", "2"
@@ -43,9 +42,9 @@ _LINK_SETTINGS: Final = {
 
 
 def is_available() -> bool:
-    """Return whether the host has IPv6 on an interface of its own. Its addresses and routes may still be to come."""
-    lines = _ADDRESSES.read_text().splitlines() if _ADDRESSES.exists() else []
-    return any(name != "lo" and not name.startswith(names.COMMON_PREFIX) for *_, name in map(str.split, lines))
+    """Return whether IPv6 is enabled on an interface of the host's own, even if that is not up yet."""
+    own = (name for name in _interfaces() if name not in ("lo", "default") and not name.startswith(names.COMMON_PREFIX))
+    return any(_read(name, "disable_ipv6") == _OFF for name in own)
 
 
 def task_address(ipv4: IPv4Address, *, is_preferred: bool) -> IPv6Address:
@@ -144,8 +143,11 @@ def _set_forwarding(value: str) -> None:
 
 
 def _interfaces() -> list[str]:
-    """Return the names of the interfaces, and `default`, which has the settings for future ones."""
-    return sorted(path.name for path in _INTERFACES.iterdir() if path.name != _ALL)
+    """Return the names of the interfaces, and `default`, which has the settings for future ones.
+
+    There are none if the kernel lacks IPv6.
+    """
+    return sorted(path.name for path in _INTERFACES.glob("*") if path.name != _ALL)
 
 
 def _read(interface: str, setting: str) -> str | None:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import errno
 import random
 from collections.abc import AsyncIterator, Mapping
 from contextlib import aclosing, asynccontextmanager
-from typing import Final
+from types import SimpleNamespace
+from typing import Any, Final
 
+import aiohttp
 import pytest
 
 from swarmpy.errors import Code, SwarmError
@@ -14,6 +17,7 @@ from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.manifests import Descriptor, Manifest, decode
 from swarmpy.registry.reference import Reference, parse_reference
+from swarmpy.registry.response import translate_http_errors
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy, RetryCallback
 from tests.support.images import BuiltImage, Entry, ImageBuilder, digest_of, index
@@ -348,6 +352,15 @@ async def test_unreachable_registry_is_reported() -> None:
     async with client(retry_policy=retry_policy) as asker:
         with pytest.raises(SwarmError, match=r"cannot reach the registry 127\.0\.0\.1:1: "):
             await asker.manifest(parse_reference("127.0.0.1:1/web"))
+
+
+def test_a_registry_without_a_route_names_the_options_of_a_server_with_only_ipv6() -> None:
+    key: Any = SimpleNamespace(host="registry.example", port=443, ssl=True)
+    with (
+        pytest.raises(SwarmError, match=r"only IPv6.* NAT64.* mirror"),
+        translate_http_errors("registry.example", "web"),
+    ):
+        raise aiohttp.ClientConnectorError(key, OSError(errno.ENETUNREACH, "Network is unreachable"))
 
 
 async def test_plain_http_registry_must_be_listed_as_insecure() -> None:
