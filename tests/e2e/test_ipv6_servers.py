@@ -80,6 +80,16 @@ async def follow_advice_to_the_mesh(manager: Node, stack: Path) -> None:
     await manager.cli("swarm", "update", "--mesh", stdin=b"y\n", timeout_s=180)
 
 
+async def deploy_while_a_write_fails(manager: Node, node: Node, file: str) -> None:
+    """Deploy while a node cannot save the network settings of its only task, as on a full disk. Then let it save."""
+    (record,) = (node.state_dir / "run" / "wiring").iterdir()
+    record.unlink()
+    record.mkdir()
+    assert "differs" not in (await manager.cli("stack", "deploy", "--detach", "-c", file, "app")).err
+    await until(lambda: "task_ipv6_change_failed" in node.log(), what="the node cannot save the change")
+    record.rmdir()
+
+
 @pytest.mark.timeout(600)
 async def test_tasks_query_a_database_that_has_only_ipv6(tmp_path: Path) -> None:
     internet = Internet({1: IPV6_ONLY, DATABASE: IPV6_ONLY})
@@ -117,12 +127,7 @@ async def test_tasks_query_a_database_that_has_only_ipv6(tmp_path: Path) -> None
             file = str(write_stack(results, enable_ipv6=True))
             plan = await manager.cli("stack", "plan", "-c", file, "app", check=False)
             assert "network app_outside: enable_ipv6 changes" in plan.out
-            (record,) = (dual_stack.state_dir / "run" / "wiring").iterdir()
-            record.unlink()
-            record.mkdir()  # so that writing it fails, as on a full disk
-            assert "differs" not in (await manager.cli("stack", "deploy", "--detach", "-c", file, "app")).err
-            await until(lambda: "task_ipv6_change_failed" in dual_stack.log(), what="the node cannot save the change")
-            record.rmdir()
+            await deploy_while_a_write_fails(manager, dual_stack, file)
             await expect(dual_stack, "2001:db8::2\n")
             assert {task.id for task in await cluster.client.tasks.list()} <= tasks, "no task was created"
 
