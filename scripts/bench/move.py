@@ -44,7 +44,7 @@ from tests.support.overlay_swarm import OverlaySwarm, service
 from tests.support.sshd import Laptop, SshServer
 
 DOWNTIME_TARGET_S: Final = 15.0
-RATE_TARGET: Final = 0.7
+RATE_TARGET: Final = 0.9
 VOLUME: Final = "data"
 _FILE_MEGABYTES: Final = 1000
 _PAGE_BYTES: Final = 8192

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import io
 import os
 import tarfile
@@ -57,6 +58,28 @@ def archive(*entries: tuple[str, str]) -> bytes:
 async def chunks(data: bytes):
     for start in range(0, len(data), 700):
         yield data[start : start + 700]
+
+
+async def test_a_first_pass_is_flushed_while_it_runs_and_ends_at_a_write_error(tmp_path: Path, monkeypatch) -> None:
+    clock, flushed, is_open = FakeClock(), [], asyncio.Event()
+    node = VolumeNode(tmp_path / "state", clock=clock)
+
+    def flush(directory: Path) -> None:
+        flushed.append(directory)
+        if len(flushed) == 2:
+            raise OSError(errno.EIO, "Input/output error")
+
+    async def copy() -> None:
+        async with node.transfers.open_staging(ID, "db", {}, size_bytes=1):
+            is_open.set()
+            await asyncio.Event().wait()
+
+    monkeypatch.setattr("swarmpy.worker.volume.transfers.sync_file_system", flush)
+    copying = asyncio.create_task(copy())
+    await is_open.wait()
+    with pytest.raises(SwarmError, match="to the disk: Input/output error"):
+        await clock.run_until_complete(asyncio.wait_for(copying, None))
+    assert flushed == [node.volumes.data_dir(STAGED)] * 2
 
 
 async def test_a_swap_keeps_the_old_data_and_can_be_repeated(node: VolumeNode) -> None:
