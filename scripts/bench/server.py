@@ -1,10 +1,14 @@
-"""The memory of a single server with the mesh, a route and backups, beside Docker Swarm with Traefik.
+"""The memory and the idle CPU use of a single server, beside Docker Swarm.
 
     python -m scripts.bench server [--rounds 3]
+    python -m scripts.bench server --cpu [--rounds 3] [--window-s 10]
 
 Needs root. Each side runs one container, and has a proxy with one HTTPS route. Ours has also backed up a volume. The
 result is the proportional set size (PSS) of the daemons, without the container and its shim, which are the same on both
 sides. Traefik (conda-forge) runs as a plain process; without it or Docker, the comparison is skipped.
+
+`--cpu` needs ufw. Each side runs one container and no proxy, and ours has `--mesh --firewall`. The result is the CPU
+time of the same daemons, in one window of time for each round.
 """
 
 from __future__ import annotations
@@ -14,6 +18,7 @@ import asyncio
 import os
 import shutil
 import subprocess
+import tempfile
 from collections.abc import Mapping
 from typing import Final
 
@@ -22,13 +27,15 @@ from msgspec.structs import replace
 from scripts.bench.backup import back_up, wait_for_trials
 from scripts.bench.containers import prepare_docker
 from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason
-from scripts.bench.idle import find_containerd_pid, memory_mb
+from scripts.bench.idle import cpu_percentages, find_containerd_pid, memory_mb
 from scripts.bench.move import VOLUME
+from scripts.bench.processes import require
 from scripts.bench.report import median, print_table, report
 from scripts.bench.routes import HOST, PEER_PORT, peer_commands, run_peer
-from scripts.cluster import NodeLocation, until
+from scripts.cluster import Node, NodeLocation, until
 from swarmpy.client import BackupMode, BackupPolicy
 from swarmpy.linux import proc
+from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType
@@ -37,6 +44,8 @@ from tests.support.overlay_swarm import OverlaySwarm, service
 SETTLE_S: Final = 15.0
 """How long to wait before measuring, so that the node's idle helper processes have exited."""
 _MIB_PER_MB: Final = 1e6 / 2**20
+_COPY_UFW: Final = 'cp -a /etc/ufw "$0" && mount --bind "$0/ufw" /etc/ufw && exec "$@"'
+"""Gives a node's mount namespace a copy of ufw's files in the directory `$0`, so that the machine's stay unchanged."""
 
 
 async def wait_for_https(location: NodeLocation, port: int) -> None:
@@ -55,6 +64,11 @@ async def settled_pss_mib(pids: Mapping[str, int]) -> dict[str, float]:
     return {name: memory_mb(pid)[1] * _MIB_PER_MB for name, pid in pids.items()}
 
 
+def daemons(node: Node) -> dict[str, int]:
+    programs = {proc.read(pid, "comm").decode().strip(): pid for pid in node.processes()}
+    return node.pids() | {name: pid for name, pid in programs.items() if name == "wireguard-go"}
+
+
 async def measure_swarmpy() -> dict[str, float]:
     async with OverlaySwarm(1, mesh=True) as swarm:
         (target := swarm.root / "target").mkdir()
@@ -67,9 +81,7 @@ async def measure_swarmpy() -> dict[str, float]:
         await wait_for_https(swarm.manager.location, 443)
         await back_up(swarm.client)
         await wait_for_trials(swarm.client)
-        programs = {proc.read(pid, "comm").decode().strip(): pid for pid in swarm.manager.processes()}
-        mesh = {name: pid for name, pid in programs.items() if name == "wireguard-go"}
-        return await settled_pss_mib(swarm.manager.pids() | mesh)
+        return await settled_pss_mib(daemons(swarm.manager))
 
 
 async def measure_docker() -> dict[str, float]:
@@ -85,27 +97,68 @@ async def measure_docker() -> dict[str, float]:
             return await settled_pss_mib(pids)
 
 
-def summarize(system: str, rounds: list[dict[str, float]]) -> float:
-    """Print the median memory of each process, and return the median of the rounds' totals."""
-    print_table((system, "PSS MiB"), [(name, median([sizes[name] for sizes in rounds])) for name in rounds[0]])
-    return round(median([sum(sizes.values()) for sizes in rounds]), 1)
+def summarize(system: str, unit: str, rounds: list[dict[str, float]]) -> float:
+    """Print the median of each process, and return the median of the rounds' totals."""
+    print_table((system, unit), [(name, median([sizes[name] for sizes in rounds])) for name in rounds[0]])
+    return round(median([sum(sizes.values()) for sizes in rounds]), 2)
 
 
 async def measure(rounds: int) -> None:
-    ours, peer = summarize("swarmpy", [await measure_swarmpy() for _ in range(rounds)]), None
+    ours, peer = summarize("swarmpy", "PSS MiB", [await measure_swarmpy() for _ in range(rounds)]), None
     if docker_unavailable_reason() is None and shutil.which("traefik"):
-        peer = summarize("Docker Swarm", [await measure_docker() for _ in range(rounds)])
+        peer = summarize("Docker Swarm", "PSS MiB", [await measure_docker() for _ in range(rounds)])
     report("server_pss", ours, peer, "MiB")
+
+
+async def settled_cpu_percent(pids: Mapping[str, int], rounds: int, window_s: float) -> list[dict[str, float]]:
+    await asyncio.sleep(SETTLE_S)
+    shares = await asyncio.gather(*(cpu_percentages([pid], rounds, window_s) for pid in pids.values()))
+    return [dict(zip(pids, window, strict=True)) for window in zip(*shares, strict=True)]
+
+
+async def measure_swarmpy_cpu(rounds: int, window_s: float) -> list[dict[str, float]]:
+    with tempfile.TemporaryDirectory() as directory:
+        swarm = OverlaySwarm(1, mesh=True, wrap=("unshare", "--mount", "sh", "-c", _COPY_UFW, directory))
+        swarm.spec = replace(swarm.spec, firewall=True, heartbeat_period_s=ClusterSpec().heartbeat_period_s)
+
+        async def is_firewall_in_force() -> bool:
+            (node,) = await swarm.client.nodes.list()
+            return node.description.firewall is not None and not node.description.firewall.problem
+
+        async with swarm:
+            await swarm.create(service("db"))
+            await swarm.running("db", 1)
+            await until(is_firewall_in_force, what="the firewall is in force")
+            return await settled_cpu_percent(daemons(swarm.manager), rounds, window_s)
+
+
+async def measure_docker_cpu(rounds: int, window_s: float) -> list[dict[str, float]]:
+    async with DockerSwarm(1, options=()) as swarm:
+        daemon = await swarm.leader()
+        await (await prepare_docker(daemon)).create("db", 1)
+        pids = {"dockerd": daemon.pid, "containerd": find_containerd_pid(daemon.pid)}
+        return await settled_cpu_percent(pids, rounds, window_s)
+
+
+async def measure_cpu(rounds: int, window_s: float) -> None:
+    require({"ufw": "ufw"})
+    unit = "% of a core"
+    ours, peer = summarize("swarmpy", unit, await measure_swarmpy_cpu(rounds, window_s)), None
+    if docker_unavailable_reason() is None:
+        peer = summarize("Docker Swarm", unit, await measure_docker_cpu(rounds, window_s))
+    report("server_cpu", ours, peer, unit)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
-    rounds = parser.parse_args().rounds
+    parser.add_argument("--cpu", action="store_true", help="measure the idle CPU use instead")
+    parser.add_argument("--window-s", type=float, default=10.0, help="for --cpu")
+    args = parser.parse_args()
     if os.geteuid() != 0:
         print("skipped: needs root")
     else:
-        asyncio.run(measure(rounds))
+        asyncio.run(measure_cpu(args.rounds, args.window_s) if args.cpu else measure(args.rounds))
 
 
 if __name__ == "__main__":

@@ -62,8 +62,10 @@ class OverlaySwarm(Swarm):
         mesh: bool = False,
         network: Network | None = None,
         empty: bool = False,
+        wrap: Sequence[str] = (),
     ) -> None:
-        super().__init__(size, options=(*STOP_TASKS, "--containerd", "", *options), network=network or Namespaces())
+        options = (*STOP_TASKS, "--containerd", "", *options)
+        super().__init__(size, options=options, network=network or Namespaces(), wrap=wrap)
         self._is_empty = empty
         if mesh:
             self.spec = replace(self.spec, mesh=MeshSpec())
