@@ -10,6 +10,8 @@ from typing import Any, Final, Protocol
 JUMP_THRESHOLD_S: Final = 1.0
 WALL_POLL_INTERVAL_S: Final = 10.0
 """Poll interval when waiting for a wall-clock time, because the clock may be changed meanwhile."""
+_EARLY_WAKE_S: Final = 0.002
+"""How much too early a sleep may end. uvloop rounds its timers to milliseconds."""
 
 
 class Clock(Protocol):
@@ -57,6 +59,16 @@ class ClockJumpDetector:
 def next_poll_time_s(clock: Clock, at_s: float) -> float:
     """Return the monotonic time at which to check again whether the wall-clock time `at_s` has been reached."""
     return clock.monotonic() + min(max(0.0, at_s - clock.now()), WALL_POLL_INTERVAL_S)
+
+
+def until_tick_s(clock: Clock, interval_s: float) -> float:
+    """Return the time until the monotonic clock next reaches a multiple of `interval_s`.
+
+    Polling loops that sleep for this long wake their process together, and waking costs more CPU time than most polls.
+    Do not use it for messages to the leader, which should arrive spread out.
+    """
+    delay_s = interval_s - clock.monotonic() % interval_s
+    return delay_s if delay_s > _EARLY_WAKE_S else delay_s + interval_s
 
 
 async def wait_with_timeout(clock: Clock, delay_s: float, coroutine: Coroutine[Any, Any, object]) -> None:

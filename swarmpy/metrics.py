@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from swarmpy.addresses import Address
+from swarmpy.clock import SystemClock, until_tick_s
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry
@@ -117,8 +118,9 @@ class EventLoopLagMonitor:
 
     async def measure(self) -> None:
         """Update `latest_s` until cancelled."""
-        loop = asyncio.get_running_loop()
+        clock = SystemClock()
         while True:
-            due_s = loop.time() + LAG_INTERVAL_S
-            await asyncio.sleep(LAG_INTERVAL_S)
-            self.latest_s = max(0.0, loop.time() - due_s)
+            delay_s = until_tick_s(clock, LAG_INTERVAL_S)
+            due_s = clock.monotonic() + delay_s
+            await clock.sleep(delay_s)
+            self.latest_s = max(0.0, clock.monotonic() - due_s)

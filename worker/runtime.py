@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from swarmpy.addresses import parse_address
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.daemon.cgroups import RECORD as CGROUPS_RECORD
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.needrestart import is_system_service
@@ -209,7 +209,7 @@ class TaskRuntime:
 
     async def _follow_hostname(self) -> None:
         while True:
-            await self._clock.sleep(hostname.CHECK_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, hostname.CHECK_INTERVAL_S))
             tasks = (one.version.task for one in self.runner.assignments.values())
             self.hostname.refresh(mount for task in tasks for mount in task.container.mounts)
 
@@ -237,9 +237,8 @@ class TaskRuntime:
                     group.create_task(self.programs.keep_packages())
                 group.create_task(self.runner.run())
                 group.create_task(self.mesh.run(None if self.networks is None else self.networks.set_mesh))
-                group.create_task(
-                    watch_oom_kills(self._clock, lambda: self.runner.report_oom_kills(self.cgroups.oom_kills))
-                )
+                scan = partial(self.runner.report_oom_kills, self.cgroups.oom_kills)
+                group.create_task(watch_oom_kills(self._clock, self.runner.has_tasks, scan))
                 group.create_task(keep_reserve(self._node_file.reserve_bytes, self.runner, self.cgroups, self._clock))
                 group.create_task(self.logs.run())
                 group.create_task(self.logs.archive.run())

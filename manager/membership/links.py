@@ -27,9 +27,10 @@ import structlog
 
 from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.api.v1 import membership_pb2_grpc, node_pb2, node_pb2_grpc
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.manager.membership.group import RaftGroup, active_members, responsive_members
 from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, can_take_over, hand_over
+from swarmpy.manager.membership.loop import LONE_POLL_INTERVAL_S
 from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
@@ -102,7 +103,9 @@ class LinkMonitor:
         """Poll until cancelled."""
         successor, count = NO_MEMBER, 0
         while True:
-            await self._clock.sleep(max(POLL_INTERVAL_S, self._paused_until_s - self._clock.monotonic()))
+            is_alone = len(self._raft.status().conf.voters) == 1
+            interval_s = until_tick_s(self._clock, LONE_POLL_INTERVAL_S) if is_alone else POLL_INTERVAL_S
+            await self._clock.sleep(max(interval_s, self._paused_until_s - self._clock.monotonic()))
             candidate = await self._find_successor()
             count = count + 1 if candidate == successor else 1
             successor = candidate

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.membership.group import RaftGroup, active_members, demoted_members, member_ids_of
 from swarmpy.manager.membership.plan import (
@@ -36,6 +36,8 @@ from swarmpy.model.upgrade import UPGRADE_ID
 log = structlog.get_logger()
 
 POLL_INTERVAL_S: Final = 0.2
+LONE_POLL_INTERVAL_S: Final = 1.0
+"""The interval of a swarm's only manager, which has no other member's progress to follow."""
 RETRYABLE: Final = frozenset({Code.FAILED_PRECONDITION, Code.UNAVAILABLE, Code.NOT_LEADER})
 
 
@@ -53,15 +55,20 @@ class MembershipReconciler:
 
     async def run(self) -> None:
         """Reconcile membership until cancelled."""
-        await keep_watching("members", self._store, self._follow, NODES, CLUSTERS)
+        await keep_watching("members", self._store, self._follow, NODES, CLUSTERS, UPGRADES)
 
     async def _follow(self, watch: Watch) -> None:
         while True:
             async with self._lock:
                 changed = await self._reconcile()
             if not changed:
-                await next_or_deadline(watch, self._clock, self._clock.monotonic() + POLL_INTERVAL_S)
+                await next_or_deadline(watch, self._clock, self._clock.monotonic() + self._poll_interval_s())
                 watch.drain()
+
+    def _poll_interval_s(self) -> float:
+        status = self._group.status()
+        is_alone = status.peers and len(member_ids_of(status.conf)) == 1 and self._last_step is None
+        return until_tick_s(self._clock, LONE_POLL_INTERVAL_S) if is_alone else POLL_INTERVAL_S
 
     async def _reconcile(self) -> bool:
         """Take the next step, if any; return whether to check again immediately."""

@@ -16,7 +16,7 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.stats_report import Traffic
@@ -90,8 +90,9 @@ class EventLoopLagMeter:
     async def run(self) -> None:
         """Measure until cancelled."""
         while True:
-            due_s = self._clock.monotonic() + LAG_PERIOD_S
-            await self._clock.sleep(LAG_PERIOD_S)
+            delay_s = until_tick_s(self._clock, LAG_PERIOD_S)
+            due_s = self._clock.monotonic() + delay_s
+            await self._clock.sleep(delay_s)
             late_s = max(0.0, self._clock.monotonic() - due_s)
             self._max_s = max(self._max_s, late_s)
             self.total_s += late_s

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.dataplane.proxy.api import TransportName
 from swarmpy.worker.machine import namespace
@@ -157,7 +157,7 @@ class SupervisorSocketProvider:
     async def watch(self) -> None:
         while True:
             await self.sync_supervisor()
-            await self._clock.sleep(SUPERVISOR_CHECK_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, SUPERVISOR_CHECK_INTERVAL_S))
 
     async def sync_supervisor(self) -> None:
         try:

@@ -12,7 +12,7 @@ import msgspec
 import structlog
 
 from swarmpy.api.v1 import edge_pb2
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import write_atomic
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, EndpointsUpdate, PublishMode, Transport
@@ -248,7 +248,7 @@ class EdgeController:
                 self._wake.clear()
                 await self._run_pass()
                 is_starting = self._contents is None and self._process.is_listening and not self.status[1]
-                delay_s = BUSY_POLL_S if self.busy or is_starting else IDLE_POLL_S
+                delay_s = BUSY_POLL_S if self.busy or is_starting else until_tick_s(self._clock, IDLE_POLL_S)
                 await wait_with_timeout(self._clock, delay_s, self._wake.wait())
 
     async def _follow_local_sources(self) -> None:

@@ -118,7 +118,7 @@ def required_capabilities(limits: Resources) -> tuple[Capability, ...]:
 
 
 def parse_oom_kills(text: str) -> int:
-    """Parse the OOM kill count from `memory.oom_control` (v1), `memory.events` (v2) or `/proc/vmstat`."""
+    """Parse the OOM kill count from `memory.oom_control` (v1) or `memory.events` (v2)."""
     for line in text.splitlines():
         key, _, value = line.partition(" ")
         if key == "oom_kill" and value.strip().isdigit():

@@ -14,7 +14,7 @@ import grpc.aio
 import structlog
 
 from swarmpy.api.v1 import service_images_pb2, service_images_pb2_grpc
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.event_bus import EventBus
@@ -79,7 +79,7 @@ class ImageGarbageCollector:
                 self._report(error.message)
                 await self._clock.sleep(INTERVAL_S)
             else:
-                await wait_with_timeout(self._clock, INTERVAL_S, images.pulled.wait())
+                await wait_with_timeout(self._clock, until_tick_s(self._clock, INTERVAL_S), images.pulled.wait())
 
     async def collect(self, images: ImageStore) -> None:
         """Run one pass.

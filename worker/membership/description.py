@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from swarmpy.backoff import exponential_s
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.model.firewall import FirewallReport
 from swarmpy.model.mesh import MeshReport
 from swarmpy.model.node import Capability, NodeDescription
@@ -127,7 +127,7 @@ class NodeDescriber:
     async def _report_reboot_status(self, session: Session) -> None:
         """Report to the managers when a reboot becomes necessary, or the node opts in or out."""
         while True:
-            await self._clock.sleep(reboot.CHECK_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, reboot.CHECK_INTERVAL_S))
             status = await self._runtime.rebooter.capabilities()
             if status != self._reported_reboot_status and session.connected_to:
                 session.resend_description("the machine's reboot status has changed")
@@ -135,7 +135,7 @@ class NodeDescriber:
     async def _report_hostname(self, session: Session) -> None:
         reported = self._runtime.hostname.value
         while True:
-            await self._clock.sleep(hostname.CHECK_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, hostname.CHECK_INTERVAL_S))
             if reported != self._runtime.hostname.value:
                 reported = self._runtime.hostname.value
                 session.resend_description(f"the hostname has changed to {reported}")

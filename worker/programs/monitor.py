@@ -11,7 +11,7 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import make_directory, write_atomic
@@ -130,7 +130,8 @@ class ProgramMonitor:
                     await wait_with_timeout(self._clock, TEST_WAIT_S, asyncio.wait(tests))
                 await self._update_faults()
                 self.is_checked.set()
-                await self._clock.sleep(UPGRADE_CHECK_INTERVAL_S if self._containerd.is_waiting else CHECK_INTERVAL_S)
+                idle_s = until_tick_s(self._clock, CHECK_INTERVAL_S)
+                await self._clock.sleep(UPGRADE_CHECK_INTERVAL_S if self._containerd.is_waiting else idle_s)
 
     async def keep_packages(self) -> None:
         """Protect the programs' packages from `apt-get autoremove`, at first and whenever a program changes."""

@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 
 from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.linux.syscalls import lock_memory
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.reasons import Reason
@@ -23,7 +23,7 @@ from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.executor.cgroup_manager import CgroupManager, find_task_cgroup
 from swarmpy.worker.reserve.history import SAMPLE_INTERVAL_S, UsageHistory
 from swarmpy.worker.reserve.meters import MemoryMeter, Meter, ProcessMeter
-from swarmpy.worker.reserve.policy import NEVER_KILLED, Candidate, Reserve
+from swarmpy.worker.reserve.policy import MAX_INTERVAL_S, NEVER_KILLED, Candidate, Reserve
 from swarmpy.worker.task.outcome import Eviction
 from swarmpy.worker.task.runner import TaskRunner
 
@@ -88,7 +88,13 @@ class ReserveGuard:
                 self._limit, used_when_limited = reserve.limit, reading.used_by_tasks
                 self._has_new_limit.set()
             read_s = now_s
-            await self._clock.sleep(reserve.interval_s)
+            await self._wait_for_next_reading(reserve.interval_s)
+
+    async def _wait_for_next_reading(self, interval_s: float) -> None:
+        if not self._runner.has_tasks.is_set():
+            await self._runner.has_tasks.wait()  # it is set before the task is prepared, so the limit is ready in time
+        else:
+            await self._clock.sleep(min(interval_s, until_tick_s(self._clock, MAX_INTERVAL_S)))
 
     def _evict(self, victim: Candidate) -> None:
         eviction = Eviction(self._meter.reason, self._meter.explain(victim.used))

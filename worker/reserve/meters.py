@@ -115,12 +115,12 @@ class ProcessMeter:
         self.cgroup, self._proc, self._sys = cgroup, proc, sys
 
     def read(self) -> Reading:
-        total = min(int(Path(self._proc, "sys/kernel", name).read_bytes()) for name in ("pid_max", "threads-max"))
-        existing = int(Path(self._proc, "loadavg").read_bytes().partition(b"/")[2].partition(b" ")[0])
+        total = min(int(_read_required(f"{self._proc}/sys/kernel/{name}")) for name in ("pid_max", "threads-max"))
+        existing = int(_read_required(f"{self._proc}/loadavg").partition(b"/")[2].partition(b" ")[0])
         available = total - existing
-        for container in (Path(self._sys, "fs/cgroup"), Path(self._sys, "fs/cgroup/pids")):  # the v2 and the v1 path
+        for container in (f"{self._sys}/fs/cgroup", f"{self._sys}/fs/cgroup/pids"):  # the v2 and the v1 path
             if (limit := read_number(f"{container}/pids.max")) is not None:
-                total, available = min(total, limit), min(available, limit - self.used_by(container))
+                total, available = min(total, limit), min(available, limit - _read_use(f"{container}/pids.current"))
         return Reading(total, available, self.used_by(self.cgroup))
 
     def default_reserve(self, total: int) -> int:
@@ -137,6 +137,12 @@ class ProcessMeter:
 
     def explain(self, used: int) -> str:
         return f"evicted with {used} processes and threads, because its node ran out of process IDs"
+
+
+def _read_required(path: str) -> bytes:
+    if (data := read_file(path)) is None:
+        raise OSError(f"cannot read {path}")
+    return data
 
 
 def _read_use(path: str) -> int:

@@ -94,7 +94,7 @@ class BackupHeartbeats:
         """
         due_s = self._clock.monotonic() + duration_s
         await wait_with_timeout(self._clock, duration_s, self._changed.wait())
-        if (lag_s := self._clock.monotonic() - due_s) > 0:
+        if self._remaining_s() <= 0 and (lag_s := self._clock.monotonic() - due_s) > 0:
             await wait_with_timeout(self._clock, min(_ROUND_TRIP_STEPS * lag_s, self.period_s), self._changed.wait())
 
     def _remaining_s(self) -> float:

@@ -66,7 +66,7 @@ class HeartbeatThread:
 
     def _tick(self) -> None:
         self._last_tick_s = self._monotonic()
-        self._timer = self._timers.after(self._period_s / 2, self._tick)
+        self._timer = self._timers.at_tick(self._period_s / 2, self._tick)
 
     def _watch(self) -> None:
         channel: grpc.Channel | None = None

@@ -113,7 +113,7 @@ class TaskRunner:
         self._local_listeners: list[LocalTaskListener] = []
         self._down_tasks: frozenset[str] = frozenset()
         self._down_listener: Callable[[frozenset[str]], None] | None = None
-        self.recovered = asyncio.Event()
+        self.recovered, self.has_tasks = asyncio.Event(), asyncio.Event()
         callbacks = self._notify_local, self._notify_service, self._restart_obstacle
         self._operations = TaskOperations(executors, journal, self.reports, clock, *callbacks, keep_log, starts)
         self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health)
@@ -264,6 +264,7 @@ class TaskRunner:
             return
         tracked = TrackedTask(assignment, TaskStatus(state=TaskState.ASSIGNED), self._boot_id, self._data_addr)
         self._tasks[assignment.id] = tracked
+        self.has_tasks.set()
         if assignment.row_state >= TaskState.STARTING:
             tracked.status = TaskStatus(state=assignment.row_state)
             error = no_record_error(assignment.row_state)
@@ -300,6 +301,7 @@ class TaskRunner:
                 record, boot_id=self._boot_id, data_addr=self._data_addr, now_s=now_s, runs=supported_runtimes
             )
             self._tasks[tracked.id] = tracked
+            self.has_tasks.set()
             if tracked.withdrawn_s is not None:
                 self._draining.add(tracked)
             if record.status.state.is_stopped:
@@ -577,6 +579,8 @@ class TaskRunner:
             self._notify_released(tracked.id)
         elif operation is TaskOperationKind.REMOVE:
             self._tasks.pop(tracked.id, None)
+            if not self._tasks:
+                self.has_tasks.clear()
             self._draining.discard(tracked.id)
             self.reports.forget(tracked.id)
             if tracked.assignment.local:

@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from swarmpy.clock import wait_with_timeout
+from swarmpy.clock import until_tick_s, wait_with_timeout
 from tests.support.clock import FakeClock, settle
 
 
@@ -38,6 +38,11 @@ async def test_cancelled_wait_cancels_the_coroutine() -> None:
     with pytest.raises(asyncio.CancelledError):
         await waiting
     assert never.cancelled
+
+
+@pytest.mark.parametrize(("now_s", "delay_s"), [(1000.0, 5.0), (1003.25, 1.75), (1004.999, 5.001)])
+def test_a_poll_waits_for_the_next_tick_even_if_it_woke_just_before_one(now_s: float, delay_s: float) -> None:
+    assert until_tick_s(FakeClock(now_s), 5.0) == pytest.approx(delay_s)
 
 
 class _Never:

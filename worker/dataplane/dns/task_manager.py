@@ -170,7 +170,10 @@ class TaskDnsManager:
         while True:
             self._changed.clear()
             await self._reconcile()
-            await wait_with_timeout(self._clock, CHECK_INTERVAL_S, self._changed.wait())
+            if self._registered or self._running or self._has_removals:
+                await wait_with_timeout(self._clock, CHECK_INTERVAL_S, self._changed.wait())
+            else:
+                await self._changed.wait()
             for running in self._running.values():
                 running.server.expire()
 

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable
 from typing import Final, Protocol, cast
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.worker.dataplane.dns.udp import is_loopback
 from swarmpy.worker.dataplane.dns.wire import Query
 from swarmpy.worker.dataplane.sockets import BACKLOG
@@ -83,7 +83,7 @@ class TcpServer:
     async def sweep(self) -> None:
         """Periodically close idle connections until cancelled."""
         while True:
-            await self._clock.sleep(SWEEP_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, SWEEP_INTERVAL_S))
             self.expire()
 
     def expire(self) -> None:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.node_address import is_local_address
 from swarmpy.daemon.node_file import read_node_file
@@ -40,6 +40,8 @@ if TYPE_CHECKING:
 CHECK_INTERVAL_S: Final = 1.0
 JOINING_CHECK_INTERVAL_S: Final = 0.1
 """The interval while a node waits for its first handshake, and so does the command that added it."""
+LONE_CHECK_INTERVAL_S: Final = 5.0
+"""The interval of a working mesh without peers, which has no endpoints to try."""
 IDLE_CHECK_INTERVAL_S: Final = 10.0
 """The interval without a mesh, at which the node notices that missing programs were installed."""
 PROBLEM_DELAY_S: Final = 1.5
@@ -220,7 +222,11 @@ class MeshController:
     def _check_interval_s(self) -> float:
         if self._waiting_since_s is not None and not self._status.problem:
             return JOINING_CHECK_INTERVAL_S
-        return CHECK_INTERVAL_S if self._state.config or self._node_env.is_on_mesh else IDLE_CHECK_INTERVAL_S
+        if not self._state.config and not self._node_env.is_on_mesh:
+            return until_tick_s(self._clock, IDLE_CHECK_INTERVAL_S)
+        is_working = self._is_ready and self._failing_since_s is None and not self.problem
+        is_alone = is_working and not self._state.peers
+        return until_tick_s(self._clock, LONE_CHECK_INTERVAL_S if is_alone else CHECK_INTERVAL_S)
 
     async def _check(self) -> None:
         """Run one pass, and update the report. Never raises."""

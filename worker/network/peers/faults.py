@@ -9,14 +9,14 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.model.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
 from swarmpy.worker.network.peers.echo import EchoResponder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.overlay import OverlayPath
 
 TEST_INTERVAL_S: Final = 1.0
-"""The pause between two MTU tests, whatever the number of peers."""
+"""The interval between two MTU tests, whatever the number of peers."""
 RETEST_AFTER_S: Final = 60.0
 RETEST_FAULT_AFTER_S: Final = 10.0
 WARM_UP_S: Final = 10.0
@@ -77,7 +77,7 @@ class PeerFaultFinder:
                     responder.listen_on(self._monitor.own_addresses)
                     if (peer := self._next_peer()) is not None:
                         await self._test(peer)
-                await self._clock.sleep(TEST_INTERVAL_S)
+                await self._clock.sleep(until_tick_s(self._clock, TEST_INTERVAL_S))
 
     def _next_peer(self) -> tuple[str, str] | None:
         now_s, silent = self._clock.monotonic(), self._monitor.silent_for_s()

@@ -7,7 +7,7 @@ from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import not_found
 from swarmpy.model.node import LATEST
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback, ignore_change
@@ -74,7 +74,7 @@ class VolumeDrivers:
         returned.
         """
         while True:
-            await self._clock.sleep(POLL_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, POLL_INTERVAL_S))
             names = await self.names()
             if names != self._reported:
                 yield names

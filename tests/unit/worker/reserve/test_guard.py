@@ -24,12 +24,13 @@ class FakeNode:
     def __init__(self, reason=Reason.OUT_OF_MEMORY):
         self.reason, self.clock, self.recovered = reason, FakeClock(), asyncio.Event()
         self.used, self.tasks, self.killed, self.limits, self.evictions = {}, {}, [], [], {}
-        self.used_by_others, self.read_error = 0, None
+        self.used_by_others, self.read_error, self.has_tasks = 0, None, asyncio.Event()
 
     def start(self, name, used, reserved=0, **container):
         task = TaskSpec(container=ContainerSpec(**container), reservations=Resources(memory_bytes=reserved))
         self.tasks[name] = SimpleNamespace(id=name, run=0, version=SimpleNamespace(task=task), fitting=HostConfig())
         self.used[name] = used
+        self.has_tasks.set()
 
     def end(self, name):
         del self.tasks[name], self.used[name]
@@ -186,6 +187,19 @@ async def test_the_limit_is_applied_again_as_the_tasks_approach_it_and_removed_a
     async with node.guarded():
         await node.use(leak=800, for_s=5)
     assert node.limits == [933, 933, None]
+
+
+async def test_a_node_without_tasks_is_not_polled_and_its_first_task_gets_a_current_limit():
+    node = FakeNode()
+    async with node.guarded():
+        node.used_by_others = 500
+        await node.use(for_s=60)
+        assert node.limits == [933]
+        node.start("leak", 0)
+        await node.use(for_s=0)
+        assert node.limits == [933, 433]
+        await node.use(leak=460)
+    assert node.killed == ["leak"]
 
 
 async def test_there_is_no_limit_while_readings_fail():

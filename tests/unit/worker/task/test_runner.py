@@ -204,10 +204,12 @@ async def test_removed_task_is_deleted_once_acknowledged(harness: RunnerHarness)
     assert harness.status().state is TaskState.SHUTDOWN
     assert "remove a" not in harness.executor.calls
     assert "a" not in harness.runner.assignments
+    assert harness.runner.has_tasks.is_set()
     await harness.acknowledge_all()
     assert harness.executor.calls[-1] == "remove a"
     assert not harness.runner.statuses
     assert not harness.journal.records
+    assert not harness.runner.has_tasks.is_set()
 
 
 async def test_removed_task_is_deleted_after_leaving_the_cluster(harness: RunnerHarness) -> None:
@@ -491,7 +493,11 @@ async def test_an_oom_kill_of_a_child_is_reported_and_explains_only_a_prompt_exi
 async def test_tasks_are_scanned_only_after_an_oom_kill_on_the_machine() -> None:
     clock, scans, totals = FakeClock(), [], iter([5, 5, 5, 5, 6, 6, 6, None])
     async with asyncio.TaskGroup() as group:
-        watcher = group.create_task(watch_oom_kills(clock, lambda: scans.append(clock.monotonic()), totals.__next__))
+        has_tasks = asyncio.Event()
+        watching = watch_oom_kills(clock, has_tasks, lambda: scans.append(clock.monotonic()), totals.__next__)
+        watcher = group.create_task(watching)
+        await clock.advance(10 * INTERVAL_S)
+        has_tasks.set()
         started_s = clock.monotonic()
         await settle()
         await clock.advance(8 * INTERVAL_S)
