@@ -11,8 +11,8 @@ from typing import Final
 from swarmpy.model.cluster import DEFAULT_ADDR_POOL, ClusterSpec
 from swarmpy.stack.convert import ConvertedStack
 
-USUAL_ADDRESSES: Final = ("172.17.0.1", "172.18.0.2")
-"""Addresses on the first two networks that Docker creates by default."""
+_USUAL_ADDRESSES: Final = ("172.17.0.1", "172.18.0.2")
+"""Addresses on the first two networks that Docker creates by default. Any container reaches its host at the first."""
 _RANGE: Final = re.compile(r"(?<![\w.])\d{1,3}(?:\.\d{1,3}){3}(?:/\d{1,2})?(?!\w|\.\d)")
 
 
@@ -22,6 +22,7 @@ def stale_address_warnings(
     """Yield a warning for each service or file that names Docker's `addresses`, unless it covers the swarm's too.
 
     Args:
+        addresses: those that the containers have now, if they are known.
         files: the texts of the stack's configuration files, by name.
     """
     texts = dict(files)
@@ -32,14 +33,16 @@ def stale_address_warnings(
         )
     pools = [IPv4Network(pool) for pool in cluster.default_addr_pools or (DEFAULT_ADDR_POOL,)]
     kept = [IPv4Network(network.spec.subnet) for network in stack.networks if network.spec and network.spec.subnet]
-    old = [address for address in map(IPv4Address, addresses) if not any(address in subnet for subnet in kept)]
+    known = map(IPv4Address, (*addresses, *_USUAL_ADDRESSES))
+    old = [address for address in known if not any(address in subnet for subnet in kept)]
     for name, text in texts.items():
         ranges = list(_ranges(text))
         stale = [named for named in ranges if any(address in named for address in old)]
         if stale and not any(pools[0].subnet_of(named) for named in ranges):
             yield (
                 f"{name} names {stale[0]}, which is on Docker's networks, but tasks get addresses in {pools[0]}: if "
-                "that is a trusted proxy, add this range, or every client will seem to have the proxy's address"
+                "that is a trusted proxy, add this range, or every client will seem to have the proxy's address; "
+                "if it is the host, use a name that `extra_hosts` maps to `host-gateway`"
             )
 
 

@@ -88,7 +88,7 @@ _IGNORED_KEYS: Final[Keys] = {
     **dict.fromkeys(("cpu_shares", "cpuset"), _CPU),
     "credential_spec": _WINDOWS,
     "domainname": IgnoredKey("put the fully qualified name in hostname if the program needs it"),
-    "external_links": IgnoredKey("services resolve each other by name on shared networks"),
+    "external_links": IgnoredKey("names resolve on shared networks; for an alias, give the other service `aliases`"),
     "isolation": _WINDOWS,
     "mac_address": _OWN_ADDRESS,
     **dict.fromkeys(("mem_swappiness", "memswap_limit", "oom_kill_disable", "storage_opt"), _NO_SUCH_LIMIT),

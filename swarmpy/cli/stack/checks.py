@@ -17,7 +17,7 @@ from swarmpy.cli.stack.state import list_stack_services
 from swarmpy.model.verdict import check_regressions_can_be_allowed
 from swarmpy.stack.compose_defaults import reject_essential_keys
 from swarmpy.stack.diagnostics import StackDiagnostics
-from swarmpy.stack.docker_addresses import USUAL_ADDRESSES, stale_address_warnings
+from swarmpy.stack.docker_addresses import stale_address_warnings
 from swarmpy.stack.refusals import deploy_error
 from swarmpy.stack.warning_format import format_warnings
 
@@ -62,7 +62,7 @@ async def check_stack(
     notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
     # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
     if not existing and not request.take_over:
-        notes += stale_address_warnings(request.desired, {}, USUAL_ADDRESSES, cluster.spec)
+        notes += stale_address_warnings(request.desired, {}, (), cluster.spec)
     for note in notes:
         session.warn(f"Note: {note}")
     if request.strict:

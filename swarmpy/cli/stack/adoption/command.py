@@ -39,7 +39,7 @@ from swarmpy.model.states import Availability, MountType
 from swarmpy.shipping.bind_mounts import bind_mounts
 from swarmpy.shipping.project_files import printable
 from swarmpy.stack.diagnostics import StackDiagnostics
-from swarmpy.stack.docker_addresses import USUAL_ADDRESSES, stale_address_warnings
+from swarmpy.stack.docker_addresses import stale_address_warnings
 from swarmpy.stack.files.load import working_directory
 
 if TYPE_CHECKING:
@@ -163,6 +163,8 @@ class _Adoption:
         peers = NetworkPeers(self._project, [network.name for network in request.desired.networks])
         if self._project.members is None:
             self._plan.warnings.append("the node's release cannot tell which containers share the project's networks")
+        if not options.ignore_networks:
+            self._plan.errors += peers.missing_networks(request.desired.services)
         if not peers.direct or options.prepare:
             return []
         if options.ignore_networks:
@@ -176,7 +178,7 @@ class _Adoption:
         """Check what moving the containers may break: trusted IP addresses, and a proxy's service discovery."""
         request, project, found = self._request, self._project, StackDiagnostics()
         own = (member for member in project.members or () if member.project == project.name)
-        addresses = [address for member in own for address in member.addresses] or USUAL_ADDRESSES
+        addresses = [address for member in own for address in member.addresses]
         files = await asyncio.to_thread(read_settings, request, self._session.environ)
         self._plan.warnings += stale_address_warnings(request.desired, files, addresses, self._cluster.spec)
         await check_discovery(client, kept.on_node(request.desired, self._node.id).services, (), found)

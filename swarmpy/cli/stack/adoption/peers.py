@@ -14,6 +14,7 @@ from typing import Final
 from swarmpy.model.adoption import SERVER_GUIDE, ComposeProject, NetworkMember
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.update_defaults import is_database
+from swarmpy.stack.order import StackService
 from swarmpy.stack.warning_format import join_words
 
 OVERRIDE: Final = "--ignore-networks"
@@ -54,6 +55,18 @@ class NetworkPeers:
         """The direct peers and their networks, such as `project traefik on Docker's network web`."""
         names = sorted({_owner(member) for member in self.direct})
         return f"{join_words(names)} on Docker's network {join_words(self._direct_networks)}"
+
+    def missing_networks(self, services: Sequence[StackService]) -> Iterator[str]:
+        """Yield an error for each shared network that a container is on, but its service in the file is not."""
+        listed = {service.short: {network.target for network in service.spec.task.networks} for service in services}
+        joined = {member.name: set(member.networks) for member in self._own if not member.is_on_host}
+        for container in self._project.containers:
+            shared = joined.get(container.name, set()).intersection(self._direct_networks) - {"bridge"}
+            for name in sorted(shared - listed.get(container.service, shared)):
+                yield (
+                    f"container {container.name} is on the shared network {name}, but the file does not put it there: "
+                    f"add that to the `networks` of {container.service}, with `external: true`; or add {OVERRIDE}"
+                )
 
     def refusal(self, own_command: Callable[..., str], directory: str, existing: Collection[str]) -> Iterator[str]:
         """Yield the lines of the error.

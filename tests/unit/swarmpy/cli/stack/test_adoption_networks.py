@@ -16,6 +16,7 @@ from swarmpy.stack.convert import convert
 from swarmpy.stack.docker_addresses import stale_address_warnings
 from swarmpy.stack.files.load import load
 from tests.support.projects import write_files
+from tests.unit.swarmpy.cli.stack.test_adoption import container, services
 from tests.unit.swarmpy.cli.stack.test_bind_mounts import shop  # noqa: F401  # a fixture
 from tests.unit.swarmpy.cli.stack.test_colocation import TRAEFIK, WEB
 
@@ -86,12 +87,24 @@ def test_a_peer_that_cannot_move_gets_its_fix_in_place_of_commands(members, fix)
     assert (fix in lines[2], commands(lines), "--ignore-networks" in lines[-1]) == (True, [], True)
 
 
+@pytest.mark.parametrize(("networks", "is_missing"), [("default", True), ("web", False)])
+def test_a_shared_network_that_the_file_lacks_is_an_error(networks, is_missing):
+    """`docker network connect` leaves no trace in the file."""
+    text = f"{{db: {{image: a, networks: [{networks}]}}}}\nnetworks: {{web: {{external: true}}}}"
+    own = replace(BLOG, name=container().name, networks=("web", "blog_default", "bridge"))
+    members = (own, PROXY, member("", "bridge"))
+    project = ComposeProject("blog", (container(),), members=members, networks=NETWORKS)
+    errors = list(NetworkPeers(project, ()).missing_networks(services(text)))
+    assert ["is on the shared network web" in error for error in errors] == [True] * is_missing
+
+
 @pytest.mark.parametrize(
     ("keys", "files", "expected"),
     [
         ("environment: {TRUSTED: 172.16.0.0/12}", {}, "web names 172.16.0.0/12"),
         ("command: [--forwarded-allow-ips=172.18.0.1]", {}, "web names 172.18.0.1/32"),
         ("", {"./nginx.conf": "set_real_ip_from 172.18.0.0/16;"}, "./nginx.conf names 172.18.0.0/16"),
+        ("", {"./nginx.conf": "proxy_pass http://172.17.0.1:8080;"}, "./nginx.conf names 172.17.0.1/32"),
         ("environment: {TRUSTED: '172.16.0.0/12,10.0.0.0/8'}", {}, ""),
         ("environment: {ALLOW: 0.0.0.0/0, DB: 172.31.0.9, VERSION: 1.300.0.1}", {}, ""),
         ("environment: {TRUSTED: 172.18.0.0/24}, networks: [fixed]", {}, ""),
