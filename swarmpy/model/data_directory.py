@@ -93,6 +93,22 @@ def find_old_mount(directory: DataDirectory) -> str:
     )
 
 
+def find_unused_data(directory: DataDirectory, found: str) -> str:
+    """Return an error with the fix if a server without data would start empty; otherwise "".
+
+    Args:
+        found: a data directory in the volume at `POSTGRES_HOME`, relative to that.
+    """
+    if directory.is_versioned and re.fullmatch(rf"\.|data|{_VERSIONED}", found):  # the server exits by itself
+        return ""
+    path = posixpath.normpath(f"{POSTGRES_HOME}/{found}")
+    return (
+        f"this PostgreSQL would start empty in {directory.path}, and miss the data in {path} of volume "
+        f"{directory.mounts[POSTGRES_HOME].source}: use the image and the mount that wrote it, or set PGDATA to one of "
+        "these two paths"
+    )
+
+
 def _find_missed_data(name: str, old: DataDirectory, new: DataDirectory) -> str:
     """Return an error with the fix if PostgreSQL would start empty although its data is still mounted; otherwise ""."""
     (source, old_part), (new_source, new_part) = old.location, new.location

@@ -63,7 +63,11 @@ def new_engine_volumes(cluster: Cluster, deployed: Service | None, spec: Service
 
 def carried_paths(cluster: Cluster, step: DeployStep) -> list[str]:
     """Return the paths whose files an update moves from the old tasks into new volumes. Those tasks must stop first."""
-    if step.action is not DeployAction.UPDATE or not step.spec or step.spec.update.order is UpdateOrder.START_FIRST:
+    return [] if step.spec and step.spec.update.order is UpdateOrder.START_FIRST else _new_volume_paths(cluster, step)
+
+
+def _new_volume_paths(cluster: Cluster, step: DeployStep) -> list[str]:
+    if step.action is not DeployAction.UPDATE or not step.spec:
         return []
     old_mounts = step.service.spec.task.container.mounts if step.service else ()
     mounted = {normalize_path(mount.target) for mount in old_mounts}
@@ -91,6 +95,12 @@ class UnsavedDatabases:
         }
         self._before = await self._fetch()
         carried = {step.name: tuple(f"{path}/" for path in carried_paths(self._cluster, step)) for step in steps}
+        for step in steps:
+            for path in () if carried[step.name] else _new_volume_paths(self._cluster, step):
+                self._session.warn(
+                    f"Warning: {step.name}: its new volume at {path} starts empty, since the new task starts before "
+                    "the old one has saved; to carry the data over, make this update with `order: stop-first`"
+                )
         running = (database for database in self._before if not database.volume)
         self._lost = [database for database in running if not database.path.startswith(carried[database.service])]
 

@@ -13,12 +13,12 @@ import structlog
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import sync_file_system, write_atomic
-from swarmpy.model.data_directory import find_data_directory, find_old_mount
-from swarmpy.model.engines import POSTGRES_HOME, POSTGRES_OLD_DATA, UNDECLARED_PATHS, database_base
+from swarmpy.model.data_directory import DataDirectory, find_data_directory, find_old_mount, find_unused_data
+from swarmpy.model.engines import POSTGRES, POSTGRES_HOME, POSTGRES_OLD_DATA, UNDECLARED_PATHS, database_base
 from swarmpy.model.hook import is_hook_job
-from swarmpy.model.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths
-from swarmpy.model.mounts import PLACEHOLDER_FILES, normalize_path
-from swarmpy.model.spec import Mount
+from swarmpy.model.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths, volume_name
+from swarmpy.model.mounts import PLACEHOLDER_FILES, is_on_one_node, normalize_path
+from swarmpy.model.spec import STACK_LABEL, Mount
 from swarmpy.model.volume_transfer import replaced_name
 from swarmpy.trees import iter_names, remove_tree
 from swarmpy.worker.assignments import Assignment
@@ -71,18 +71,45 @@ class ImageVolumes:
             raise MissingImageVolumesError(paths)
 
     async def _check_data_directory(self, task: Assignment, image: Image, root: _Root) -> None:
-        """Reject a service task whose PostgreSQL would exit because of a volume at the data path of versions before 18.
+        """Reject a service task whose PostgreSQL would miss its data, or exit because of a mount at the old data path.
 
-        The check runs while the task's predecessor still serves. It passes if the new path is mounted too, or if the
-        old path is a symlink, as in early images of version 18, since the server may then work.
+        The check runs while the task's predecessor still serves. The old path may be mounted if the new path is too, or
+        if it is a symlink, as in early images of version 18, since the server may then work.
         """
         directory = find_data_directory(task.version.task, database_base(image.config.env, image.config.cmd or ()))
-        if task.local or directory is None or POSTGRES_HOME in directory.mounts:
+        if task.local or directory is None:
             return
-        if (problem := find_old_mount(directory)) and not await self._rootfs.run_in_thread(
+        if POSTGRES_HOME in directory.mounts:
+            if problem := await asyncio.to_thread(self._find_unused_data, task, directory):
+                raise precondition(problem)
+        elif (problem := find_old_mount(directory)) and not await self._rootfs.run_in_thread(
             self._rootfs.for_mounts(root), Path(POSTGRES_OLD_DATA).is_symlink
         ):
             raise precondition(problem)
+
+    def _find_unused_data(self, task: Assignment, directory: DataDirectory) -> str:
+        """Return an error if the image's data directory is empty, and the volume around it has other data. This blocks.
+
+        Only the volumes show this after `stack rm`. A service that sets PGDATA has chosen its directory.
+        """
+        mounts = (mount for target, mount in directory.mounts.items() if target.startswith(POSTGRES_HOME))
+        is_plain = all(is_on_one_node(mount) and not mount.driver_options for mount in mounts)
+        if not is_plain or any(entry.startswith("PGDATA=") for entry in task.version.task.container.env):
+            return ""
+
+        def host_path(source: str) -> Path:
+            return self._catalog.local.data_dir(expand(source, task, self._node())).resolve()
+
+        # A new service has not been given its image volume yet, but will return to that of a removed service.
+        (source, part), stack = directory.location, task.version.labels.get(STACK_LABEL, "")
+        source = source or volume_name(stack, task.version.name, directory.path)
+        mount = directory.mounts[POSTGRES_HOME]
+        if "subpath" in mount.options or (host_path(source) / part / POSTGRES.marker).exists():
+            return ""
+        home = host_path(mount.source)
+        markers = (marker for depth in range(3) for marker in sorted(home.glob("*/" * depth + POSTGRES.marker)))
+        found = next((marker.parent for marker in markers if marker.resolve() == marker), None)
+        return find_unused_data(directory, str(found.relative_to(home))) if found else ""
 
     async def adopt_running(self, task: Assignment, files: ContainerFiles) -> list[str]:
         """Rename the anonymous volumes that a task has started with, if its version now has image volumes there.

@@ -2,21 +2,28 @@
 
 from __future__ import annotations
 
+import json
+from contextlib import nullcontext
+
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.errors import SwarmError
 from swarmpy.model.image_volumes import add_image_volumes, volume_name
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import TaskState
+from swarmpy.model.spec import Mount, ServiceSpec
+from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.volume_transfer import replaced_name
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.image_volumes import ImageVolumes
+from swarmpy.worker.image.config import ImageConfig
+from swarmpy.worker.image.types import Image
 from swarmpy.worker.volume.store import FirstStart, anonymous_name
 from tests.support.container_tasks import task
 from tests.support.executor_harness import FakeRootfs, node_facts
 from tests.support.volume_node import VolumeNode
 
 NAME, ANONYMOUS = volume_name("", "web", "/data"), anonymous_name("one", "/data")
+HOME = "/var/lib/postgresql"
 
 
 def upgraded_task():
@@ -107,3 +114,31 @@ async def test_a_task_keeps_its_files_if_they_cannot_be_carried_over_safely(tmp_
         (tmp_path / "layer/data").symlink_to((tmp_path / "layer/data").rename(tmp_path / "host"))
     await image_volumes(node, tmp_path).carry_over(upgraded_task(), files)
     assert (tmp_path / "layer/data/log/1.aof").exists() and not (node.volumes.data_dir(NAME) / "log").exists()
+
+
+@pytest.mark.parametrize(
+    ("default", "clusters", "env", "missed"),
+    [
+        ("data", ["db/18/docker"], (), "18/docker"),
+        ("data", ["db", "db/base/1"], (), ""),
+        ("18/docker", ["db/pgdata"], (), "pgdata"),
+        ("data", ["db/18/docker"], (f"PGDATA={HOME}/data",), None),
+        ("data", ["db/18/docker", volume_name("", "web", f"{HOME}/data")], (), None),
+        ("18/docker", ["db/pgdata", "db/18/docker"], (), None),
+        ("18/docker", ["db"], (), None),  # a step of the major upgrade
+        ("18/docker", [], (), None),
+    ],
+)
+async def test_postgresql_does_not_start_empty_beside_its_data(tmp_path, default, clusters, env, missed):
+    node = VolumeNode(tmp_path)
+    for name, _, path in (cluster.partition("/") for cluster in clusters):
+        node.volumes.ensure(name)
+        (node.volumes.data_dir(name) / path).mkdir(parents=True, exist_ok=True)
+        (node.volumes.data_dir(name) / path / "PG_VERSION").write_text("1")
+    server = task("one", env=env, mounts=(Mount(type=MountType.VOLUME, source="db", target=HOME),))
+    config = {"Env": [f"PGDATA={HOME}/{default}"], "Cmd": ["postgres"]}
+    raw = json.dumps({"os": "linux", "architecture": "amd64", "config": config, "rootfs": {"type": "layers"}}).encode()
+    image = Image("postgres", "", "", "", "", ImageConfig.decode(raw, "postgres"), raw, 0)
+    refusal = pytest.raises(SwarmError, match=f"{HOME}/{missed}".rstrip("/") + " of volume db")
+    with nullcontext() if missed is None else refusal:
+        await image_volumes(node, tmp_path).require_names(server, image, ())

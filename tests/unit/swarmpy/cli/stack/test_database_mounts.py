@@ -120,3 +120,13 @@ async def test_a_deployed_redis_gets_its_volume_only_when_its_definition_changes
     await shop.run("service update -d --env-add A=1 shop_db")
     latest = max(shop.api.store.view().all(SERVICE_VERSIONS), key=lambda version: version.number)
     assert [mount.target for mount in latest.task.container.mounts] == ["/data"] == list(stored(shop).image_volumes)
+
+
+async def test_a_start_first_update_warns_that_it_cannot_carry_the_dump_over(shop):
+    text = "services: {db: {image: 'redis:8', deploy: {update_config: {order: start-first}}}}"
+    shop.write(text)
+    await shop.deploy()
+    await set_level(shop, features.LEVEL)
+    shop.write(text.replace("deploy:", "environment: [A=1], deploy:"))
+    done = await asyncio.to_thread(shop.shell, "swarmpy stack plan --resolve-image never shop")
+    assert "shop_db: its new volume at /data starts empty" in done.err
