@@ -18,6 +18,8 @@ _NODE_SURVEY_TIMEOUT_S: Final = 40.0
 _TIMEOUT_S: Final = 120.0
 _SLOW_TIMEOUT_S: Final = 3600.0
 """The timeout of calls that pull images, search files or start containers."""
+_PULL_RETRY_S: Final = 5.0
+"""How long a failing pull is repeated. A rate limit or an outage may last for hours, and Docker usually has a copy."""
 
 
 def pack(value: object) -> pb.AdoptionMessage:
@@ -74,7 +76,7 @@ class NodeAdoptions:
         return project
 
     async def pull_image(self, pull: model.ImagePull) -> None:
-        await self._call(self._stub.PullImage, pack(pull), _SLOW_TIMEOUT_S)
+        await self._call(self._stub.PullImage, pack(pull), _SLOW_TIMEOUT_S, retry_s=_PULL_RETRY_S)
 
     def save_image(self, image_id: str) -> AsyncGenerator[bytes]:
         return self._call.stream(lambda: self._stub.SaveImage(pack(image_id)), lambda message: message.data)

@@ -66,8 +66,10 @@ class Caller:
         """Return a request id for a new mutation. Its retries reuse the id."""
         return new_id(self.random_bytes)
 
-    async def __call__(self, method: Method[Req, Res], request: Req, timeout_s: float | None = None) -> Res:
-        """Call a unary method and return its response, retrying transient errors until the deadline.
+    async def __call__(
+        self, method: Method[Req, Res], request: Req, timeout_s: float | None = None, *, retry_s: float | None = None
+    ) -> Res:
+        """Call a unary method and return its response, retrying transient errors for `retry_s` or until the deadline.
 
         Raises:
             SwarmError: the server rejected the request or did not respond by the deadline.
@@ -93,7 +95,7 @@ class Caller:
                 raise errors[-1] from error
 
         try:
-            return await self._retry_or_explain(attempt, limit_s)
+            return await self._retry_or_explain(attempt, limit_s if retry_s is None else retry_s)
         except SwarmError as error:
             # The last attempt may have had almost no time left, so an earlier error is more informative.
             reasons = [failure for failure in errors if failure.code is not Code.DEADLINE_EXCEEDED]

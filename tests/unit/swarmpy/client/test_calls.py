@@ -23,11 +23,13 @@ from swarmpy.client import (
     ServiceFilter,
     TaskFilter,
 )
+from swarmpy.client.adoptions import NodeAdoptions
 from swarmpy.client.call import Caller
 from swarmpy.client.containers import Containers
 from swarmpy.client.images import Images
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.ids import new_id
+from swarmpy.model.adoption import ImagePull
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
@@ -35,6 +37,7 @@ from swarmpy.model.states import Availability, ModeKind, NodeRole, Runtime
 from swarmpy.model.task import Task
 from swarmpy.rpc.status import to_metadata
 from tests.support.control import FakeCluster
+from tests.support.registries import InstantClock
 
 UNAVAILABLE = SwarmError(Code.UNAVAILABLE, "there is no leader")
 TIME_FOR_AN_ANSWER_S = 2.0
@@ -114,6 +117,24 @@ async def test_timeout_of_the_last_attempt_does_not_hide_earlier_errors() -> Non
     assert not answers
     with pytest.raises(SwarmError, match=r"no response within 0.2 s"):
         await Caller(reachable, timeout_s=0.2)(method, "request")
+
+
+async def test_an_adoption_does_not_wait_out_a_rate_limit() -> None:
+    limit, clock, timeouts_s = SwarmError(Code.RESOURCE_EXHAUSTED, "rate limit", retryable=True), InstantClock(), []
+
+    async def reachable() -> None:
+        return None
+
+    async def pull(request: Any, *, timeout: float) -> None:
+        timeouts_s.append(timeout)
+        assert len(timeouts_s) == 1, "the pull was repeated"
+        await clock.sleep(30)
+        raise AioRpcError(StatusCode.RESOURCE_EXHAUSTED, Metadata(), Metadata(*to_metadata(limit)), limit.message)
+
+    stub: Any = SimpleNamespace(PullImage=pull)
+    with pytest.raises(SwarmError, match="rate limit"):
+        await NodeAdoptions(stub, Caller(reachable, clock=clock)).pull_image(ImagePull("redis", "blog", None))
+    assert timeouts_s[0] > 600
 
 
 @pytest.mark.parametrize(
