@@ -63,7 +63,16 @@ class ImageProvider:
                 raise _missing_image_error(short, is_built=short in builds)
             if not image:
                 key = (docker_image.id, builds.get(short) or image_name(short))
-                image = uploads[key] = uploads.get(key) or await self._upload(*key)
+                try:
+                    image = uploads[key] = uploads.get(key) or await self._upload(*key)
+                except SwarmError as error:
+                    if error.code is not Code.INVALID_ARGUMENT:
+                        raise
+                    # containerd's image store may have only the unpacked files of a layer, which it cannot export.
+                    raise precondition(
+                        f"Docker cannot export the image that {short} runs, so nothing was changed: try again when its "
+                        f"registry serves it, or add --build if it has a `build` ({error.message})"
+                    ) from error
             if short in builds and not references:
                 env = (entry for old in project.containers if old.service == short for entry in old.env)
                 images[short] = model.AdoptedImage(named, image, database=database_base(env))

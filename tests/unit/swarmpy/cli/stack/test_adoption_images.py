@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.cli.stack.adoption import kept
 from swarmpy.cli.stack.adoption.images import ImageProvider
-from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model import adoption as model
 from swarmpy.model.swarm_image import repository
 from swarmpy.stack.builds import ComposeBuild, StackImage
@@ -23,6 +23,8 @@ FULL_DISK = SwarmError(Code.RESOURCE_EXHAUSTED, "the disk is full")
 class ProviderWithoutUploads(ImageProvider):
     async def _upload(self, image_id, name):
         assert image_id
+        if image_id == "incomplete":
+            raise invalid("image.tar has no complete image: save it again")
         return UPLOADED
 
 
@@ -80,3 +82,8 @@ async def test_an_image_whose_record_is_gone_comes_from_its_registry_or_prevents
     assert await provide(gone, has_build=has_build) == (PINNED, True)
     with pytest.raises(SwarmError, match="run `docker compose up -d web` on the node"):
         await provide(gone, has_build=has_build, is_in_registry=False)
+
+
+async def test_an_image_whose_layers_docker_has_discarded_is_named():
+    with pytest.raises(SwarmError, match="Docker cannot export the image that web runs"):
+        await provide(model.DockerImage("incomplete", PULLED.digests), pull_error=RATE_LIMIT)
