@@ -114,6 +114,7 @@ nav:
       - Raft design: project/manager/raft/DESIGN.md
       - Access control design: project/manager/access/DESIGN.md
       - Audit log design: project/manager/access/audit/DESIGN.md
+      - Client deploy design: project/swarmpy/deploy/DESIGN.md
       - Client build design: project/swarmpy/shipping/DESIGN.md
       - Gateway design: project/swarmpy/gateway/DESIGN.md
       - Worker design: project/worker/DESIGN.md

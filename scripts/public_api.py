@@ -2,9 +2,8 @@
 
     python -m scripts.public_api > tests/testdata/public_api/0.2.0.json
 
-`tests/test_public_api.py` checks that everything in the list of each release still works. The list is a superset of
-the public API, which docs/reference/client.md defines: the client's submodules are in it because the public calls
-live there.
+`tests/test_public_api.py` checks that everything in the list of each release still works. The table under "API
+stability" in docs/reference/client.md is `PUBLIC`, in words.
 """
 
 from __future__ import annotations
@@ -30,8 +29,21 @@ from swarmpy.cli import lazy
 from swarmpy.cli.main import cli
 from swarmpy.daemon.main import parse
 
-MODEL: Final = "swarmpy.model"
-PACKAGES: Final = ("swarmpy.client", "swarmpy.errors", MODEL)
+
+class Scope(enum.StrEnum):
+    """Which names of a package are public. The values are the manual's words."""
+
+    ALL = "all that it or one of its modules defines or exports"
+    DATA_TYPES = "the structs and enums in its modules"
+    EXPORTS = "those that it exports, but none in its modules"
+
+
+PUBLIC: Final = {
+    "swarmpy.client": Scope.ALL,
+    "swarmpy.deploy": Scope.EXPORTS,
+    "swarmpy.errors": Scope.ALL,
+    "swarmpy.model": Scope.DATA_TYPES,
+}
 PROTOCOL_METHODS: Final = ("__call__", "__enter__", "__aenter__", "__iter__", "__aiter__")
 MAX_ARGUMENTS: Final = 4
 """Commands are compared for up to this many positional arguments."""
@@ -43,28 +55,27 @@ Entries: TypeAlias = Iterable[tuple[str, Sequence[str]]]
 def python_names(*, with_imports: bool = False) -> Interface:
     """Return the parameters of each public name, as written in a `def`; a computed default is `...`.
 
-    Of the model only structs and enums are public.
-
     Args:
         with_imports: also list what a module imports, so that a name may move if its old module re-exports it.
     """
     found: dict[str, Sequence[str]] = {}
-    for module in _modules():
+    for module, scope in _modules():
         names = {*getattr(module, "__all__", ()), *(vars(module) if with_imports else _defined_in(module))}
         for name in filter(_is_public, names):
             value = getattr(module, name, None)
             is_data_type = isinstance(value, type) and issubclass(value, msgspec.Struct | enum.Enum)
-            if is_data_type or not module.__name__.startswith(MODEL):
+            if is_data_type or scope is not Scope.DATA_TYPES:
                 found.update((f"{module.__name__}.{name}{suffix}", shape) for suffix, shape in _describe(value))
     return found
 
 
-def _modules() -> Iterator[ModuleType]:
-    for name in PACKAGES:
+def _modules() -> Iterator[tuple[ModuleType, Scope]]:
+    for name, scope in PUBLIC.items():
         package = importlib.import_module(name)
-        yield package
-        for info in pkgutil.walk_packages(getattr(package, "__path__", ()), f"{name}."):
-            yield importlib.import_module(info.name)
+        yield package, scope
+        path = () if scope is Scope.EXPORTS else getattr(package, "__path__", ())
+        for info in pkgutil.walk_packages(path, f"{name}."):
+            yield importlib.import_module(info.name), scope
 
 
 def _is_public(name: str) -> bool:

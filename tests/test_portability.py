@@ -22,7 +22,7 @@ from packaging.requirements import Requirement
 from tests.support.needs import ROOT
 
 STUBS = Path(importlib.util.find_spec("mypy").origin).with_name("typeshed") / "stdlib"
-ENTRY_PACKAGES = ("cli", "client", "dashboard")
+ENTRY_PACKAGES = ("cli", "client", "dashboard", "deploy")
 LINUX_PATH = re.compile(r"/(proc|sys)/\S*")
 DEPENDENCIES = list(map(Requirement, tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]))
 LINUX_LIBRARIES = {"ctypes", *(one.name for one in DEPENDENCIES if str(one.marker) == 'sys_platform == "linux"')}

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 import pytest
 
-from scripts.public_api import broken_commands, broken_names, commands, python_names
+from scripts.public_api import PUBLIC, broken_commands, broken_names, commands, python_names
 from swarmpy import __version__
 from swarmpy.client import Consensus, ConsensusMember, TaskState
 from swarmpy.client.progress import SlotProgress
@@ -39,6 +40,18 @@ def test_python_names_of_a_release_still_work(release):
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.stem)
 def test_commands_and_flags_of_a_release_still_work(release):
     assert broken_commands(json.loads(release.read_text())["commands"], commands()) == {}
+
+
+def test_the_manual_calls_public_what_these_tests_guard():
+    page = (Path(__file__).parents[1] / "docs/reference/client.md").read_text()
+    table = re.findall(r"^\| `([\w.]+)` \| (.*) \|$", page.partition("## API stability")[2], re.MULTILINE)
+    assert dict(table) == PUBLIC
+    guarded = python_names()
+    imports = re.findall(r"^from (swarmpy\S*) import (.*)$", page, re.MULTILINE)
+    used = {f"{module}.{name}" for module, names in imports for name in names.split(", ")}
+    assert "swarmpy.deploy.deploy_stack" in used
+    assert used <= {name.removesuffix(" (async)") for name in guarded}
+    assert not [name for name in guarded if name.startswith("swarmpy.deploy.runner")]
 
 
 def test_changelog_starts_with_this_version():

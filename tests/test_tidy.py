@@ -29,6 +29,7 @@ LAYERS: Final = {
         ("legacy",),  # but see LEGACY_ENTRANCES
         ("dashboard", "gateway"),  # the CLI loads the dashboard's command by name
         ("cli", "engine_api"),
+        ("deploy",),
         ("shipping",),
         ("adoption", "buildkit", "provision", "stack"),
         ("build", "restic", "snapshot"),
@@ -68,7 +69,7 @@ LAYERS: Final = {
 
 # The only modules that import the frozen package: two choose it for older managers, and two have released names.
 LEGACY_ENTRANCES: Final = (
-    "swarmpy/cli/stack/deploy_choice.py",
+    "swarmpy/deploy/entry.py",
     "swarmpy/client/waiting.py",
     "swarmpy/client/convergence.py",
     "swarmpy/client/early_exits.py",
@@ -77,14 +78,14 @@ LEGACY_ENTRANCES: Final = (
 # Modules without side effects: no event loop, clock, randomness, files or network.
 PURE: Final = (
     "swarmpy/model",
-    "swarmpy/cli/rollout/notices.py",
-    "swarmpy/cli/rollout/status.py",
-    "swarmpy/cli/service/next_run.py",
-    "swarmpy/cli/stack/adoption/bind_data.py",
-    "swarmpy/cli/stack/adoption/peers.py",
-    "swarmpy/cli/stack/adoption/plan.py",
-    "swarmpy/cli/stack/adoption/served.py",
-    "swarmpy/cli/stack/adoption/start.py",
+    "swarmpy/deploy/rollout/notices.py",
+    "swarmpy/deploy/rollout/status.py",
+    "swarmpy/deploy/next_run.py",
+    "swarmpy/deploy/adoption/bind_data.py",
+    "swarmpy/deploy/adoption/peers.py",
+    "swarmpy/deploy/adoption/plan.py",
+    "swarmpy/deploy/adoption/accepted_work.py",
+    "swarmpy/deploy/adoption/start.py",
     "swarmpy/client/exits.py",
     "swarmpy/client/tracker.py",
     "swarmpy/legacy/convergence.py",
@@ -440,6 +441,15 @@ def test_nothing_loads_the_frozen_package_before_it_is_chosen() -> None:
             assert not [name for name in parsed(path).loads if name.startswith("swarmpy.legacy.")], relative(path)
 
 
+def test_a_deploy_needs_neither_the_cli_nor_a_terminal() -> None:
+    """`deploy` loads the frozen package for older managers, so that package must not import the CLI either."""
+    terminal_or_signals = re.compile(r"\bprint\(|sys\.std|add_signal_handler|signal\.signal\(|asyncio\.run\(")
+    for path in LIBRARY:
+        if relative(path).startswith(("swarmpy/deploy/", "swarmpy/legacy/")):
+            assert not [name for name in imports(path) if f"{name}.".startswith(("click.", "swarmpy.cli."))], path
+            assert not terminal_or_signals.search(path.read_text()), path
+
+
 def test_only_the_volumes_package_reads_and_writes_volume_claims() -> None:
     """Others may watch the table and authorize access to it. A recovery rewrites a snapshot, without a store."""
     owners = ("manager/volumes/", "manager/store/", "manager/recovery/new_cluster.py")
@@ -484,7 +494,7 @@ def test_supervisor_and_task_host_use_only_the_standard_library() -> None:
 
 
 def test_cli_imports_structlog_and_wcwidth_lazily() -> None:
-    for path in (ROOT / "swarmpy" / "cli").rglob("*.py"):
+    for path in (path for name in ("cli", "deploy") for path in (ROOT / "swarmpy" / name).rglob("*.py")):
         assert not roots(parsed(path).loads) & {"structlog", "wcwidth"}, relative(path)
 
 

@@ -13,11 +13,12 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 import swarmpy.client
+import swarmpy.deploy
 from scripts.docs.markdown import page, prose
 
 _INTRODUCTION: Final = """# Python API
 
-These are the calls and types of `swarmpy.client`. For examples, error handling and timeouts, see
+These are the calls and types of `swarmpy.client` and `swarmpy.deploy`. For examples, error handling and timeouts, see
 [Python client](client.md)."""
 _MAX_LINE: Final = 80
 _SECTION: Final = re.compile(r"(Args|Attributes|Raises|Returns|Yields):\n")
@@ -29,7 +30,7 @@ def render() -> str:
     for name, member in vars(client).items():
         if isinstance(member, functools.cached_property) and not name.startswith("_"):
             blocks += _describe_calls(f"client.{name}", _find_class(member.func.__annotations__["return"]))
-    blocks.append("## Types")
+    blocks += (*_describe_deploy(), "## Types")
     for name in swarmpy.client.__all__:
         value = getattr(swarmpy.client, name)
         if isinstance(value, type) and value.__name__ != name:
@@ -37,6 +38,13 @@ def render() -> str:
         elif isinstance(value, type) and value not in (client, blocking):
             blocks += (f"### {name}", _code(_definition(value)), *_docstring(value))
     return page(blocks)
+
+
+def _describe_deploy() -> Iterator[str]:
+    call, options = swarmpy.deploy.deploy_stack, swarmpy.deploy.DeployOptions
+    yield from ("## swarmpy.deploy", "### deploy_stack", _code(_signature(call.__name__, call, {})), *_docstring(call))
+    yield from ("### DeployOptions", _code(_definition(options)), *_docstring(options))
+    yield from _describe_calls("DeployListener", swarmpy.deploy.DeployListener)
 
 
 def _find_class(name: str) -> type:

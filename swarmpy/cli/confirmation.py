@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Final
 
 import click
 
 from swarmpy.cli.session import Session
+from swarmpy.deploy.console import format_effects as format_effects
 
 _HELP: Final = "Do not prompt for confirmation."
 
@@ -16,10 +16,6 @@ force_option: Final = click.option("-y", "-f", "--yes", "--force", "force", is_f
 """A variant of `yes_option` that also accepts `--force`, as Docker's `prune` commands do."""
 ignored_yes_option: Final = click.option("-y", "--yes", is_flag=True, hidden=True, expose_value=False)
 """A hidden `--yes` that does nothing, for destructive commands without a prompt. Scripts can thus always pass it."""
-
-
-def format_effects(heading: str, effects: Iterable[str]) -> str:
-    return "\n".join((heading, *(f"  - {effect}" for effect in effects)))
 
 
 def confirm(session: Session, warning: str, *, yes: bool = False) -> bool:

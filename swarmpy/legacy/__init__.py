@@ -5,5 +5,5 @@
     below 10        do not carry out deploys                   also makes a deploy's changes (`deploy.py`)
 
 It cannot be removed, since a swarm must be able to deploy before its upgrade is finalized. Its classes extend those of
-the client and the CLI. `service_wait_type` and `run_deploy` choose them, and no command loads them for a current swarm.
+the client and `deploy`. `service_wait_type` and `run_deploy` choose them, and nothing loads them for a current swarm.
 """

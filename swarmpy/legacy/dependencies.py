@@ -15,9 +15,9 @@ from swarmpy.stack.plan import RESTART_TIMEOUT_S, DeployAction, DeployStep
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
-    from swarmpy.cli.output.board import StatusBoard
     from swarmpy.client.progress import Progress
     from swarmpy.client.service_wait import Condition
+    from swarmpy.deploy.listener import DeployListener
     from swarmpy.legacy.rollouts import DeployRollouts
     from swarmpy.model.service import Service
     from swarmpy.stack.order import StackService
@@ -36,7 +36,7 @@ class DependencyWaiter:
 
     def __init__(
         self,
-        board: StatusBoard,
+        listener: DeployListener,
         rollouts: DeployRollouts,
         services: Sequence[StackService],
         steps: Sequence[DeployStep],
@@ -52,7 +52,7 @@ class DependencyWaiter:
         }
         self._actions = {step.name: step.action for step in steps if step.action is not DeployAction.FREE_PORTS}
         self._safely_updated = {step.name for step in steps if step.service and step.service.has_safe_defaults}
-        self._board, self._rollouts = board, rollouts
+        self._listener, self._rollouts = listener, rollouts
         self._before_wait = before_wait
         self._detach = detach
         self._passed_hooks: set[str] = set()
@@ -75,13 +75,13 @@ class DependencyWaiter:
         """
         for dependency in self._hooks[name]:
             if dependency not in self._passed_hooks and awaits_hook(submitted[dependency]):
-                self._board.event(f"Waiting for the before-update command of {dependency}, which {name} depends on")
+                self._listener.event(f"Waiting for the before-update command of {dependency}, which {name} depends on")
                 await self._wait_until(lambda one: not one.awaits_hook, name, dependency)
                 self._passed_hooks.add(dependency)
         dependencies = self._conditions[name]
         if dependencies and self._detach:
             ready = f"{join_words(dependencies)} {'is' if len(dependencies) == 1 else 'are'} ready"
-            self._board.session.warn(f"Warning: {name} does not wait until {ready}: omit -d to wait")
+            self._listener.warn(f"Warning: {name} does not wait until {ready}: omit -d to wait")
             return
         for dependency in dependencies:
             await self._wait_until(lambda one: one.converged, name, dependency)
@@ -103,15 +103,15 @@ class DependencyWaiter:
                 for dependency in dependencies:
                     await self._watch(None, name, dependency)
         except TimeoutError:
-            self._board.note(f"{name}: no longer waiting for {join_words(dependencies)}")
+            self._listener.note(f"{name}: no longer waiting for {join_words(dependencies)}")
 
     async def _watch(self, is_met: Condition | None, name: str, dependency: str) -> Progress:
         self._before_wait()
-        self._board.set(name, name, f"waiting for {dependency}")
+        self._listener.set_row(name, name, f"waiting for {dependency}")
         try:
             return await self._rollouts.wait_until(dependency, is_met, watch_others=not self._detach)
         finally:
-            self._board.remove(name)
+            self._listener.remove_row(name)
 
     async def _wait_until(self, is_met: Condition, name: str, dependency: str) -> None:
         progress = await self._watch(is_met, name, dependency)

@@ -6,12 +6,12 @@ import contextlib
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.cli.stack.data import remove_data, unused_data
-from swarmpy.cli.stack.deploy import DeployCommand
-from swarmpy.cli.stack.failure import describe_sites
-from swarmpy.cli.stack.networks import list_stack_networks, remove_networks, unused_networks
-from swarmpy.cli.stack.report import DeployOutcome
-from swarmpy.cli.stack.state import list_stack_services
+from swarmpy.deploy.data import remove_data, unused_data
+from swarmpy.deploy.failure import describe_sites
+from swarmpy.deploy.networks import list_stack_networks, remove_networks, unused_networks
+from swarmpy.deploy.report import DeployOutcome
+from swarmpy.deploy.runner import DeployRunner
+from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.legacy.dependencies import DependencyWaiter
 from swarmpy.legacy.failure_report import failure_report
@@ -22,8 +22,8 @@ from swarmpy.model.update_defaults import has_new_image_for_data
 from swarmpy.stack.plan import DeployAction, DeployStep
 
 if TYPE_CHECKING:
-    from swarmpy.cli.session import Session
     from swarmpy.client import Client
+    from swarmpy.deploy.listener import MessageListener
     from swarmpy.model.deploys import DeployTicket
     from swarmpy.model.service import Service
     from swarmpy.stack.convert import ConvertedStack
@@ -34,15 +34,15 @@ _INTERRUPTED_MESSAGE: Final = (
 )
 
 
-class ClientDeploy(DeployCommand):
+class ClientDeploy(DeployRunner):
     """Submits the services one by one. It stops at a failure, and undoes nothing."""
 
     async def _carry_out(self, ticket: DeployTicket | None, built: ConvertedStack) -> DeployOutcome:
-        board, client = self._board, self._client
+        listener, client = self._listener, self._client
         self._order = DeployOrder(client, None if ticket is None else await self._begin(ticket, is_staged=False))
         self._sent: list[DeployStep] = []
-        self._rollouts = DeployRollouts(board, client)
-        self._runner = StepRunner(board, client, self._cluster, self._resolver, self._rollouts, self._sent)
+        self._rollouts = DeployRollouts(listener, client)
+        self._runner = StepRunner(listener, client, self._cluster, self._resolver, self._rollouts, self._sent)
         try:
             async with self._order.writing():
                 await self._prepare(built)
@@ -57,25 +57,25 @@ class ClientDeploy(DeployCommand):
     async def _submit(
         self, services: Sequence[StackService], steps: Sequence[DeployStep], existing: Sequence[Service]
     ) -> None:
-        session, client, request = self._session, self._client, self._request
-        self._board.activity = "submitting the changes"
+        listener, client, request = self._listener, self._client, self._request
+        self._listener.activity = "submitting the changes"
         if not request.no_backup:
-            await back_up_before_update(session, client, steps, existing)
+            await back_up_before_update(listener, client, steps, existing)
         declared, flush = request.whole or services, self._runner.flush_warnings
-        waiter = DependencyWaiter(self._board, self._rollouts, declared, steps, flush, detach=request.detach)
+        waiter = DependencyWaiter(self._listener, self._rollouts, declared, steps, flush, detach=request.detach)
         awaited = waiter.awaited_by({service.spec.name for service in services})
         for service in existing:
             if service.name in awaited:
                 self._runner.add_dependency(service)
-        with session.if_interrupted(_INTERRUPTED_MESSAGE.format(request.name)):
+        with listener.console.if_interrupted(_INTERRUPTED_MESSAGE.format(request.name)):
             await self._runner.run(services, steps, waiter)
         if request.prune:
             networks = unused_networks(await list_stack_networks(client, request.name), request.desired)
-            await remove_networks(session, client, networks)
-            await remove_data(session, client, await unused_data(client, request))
+            await remove_networks(listener, client, networks)
+            await remove_data(listener, client, await unused_data(client, request))
 
     async def _wait(self) -> DeployOutcome:
-        with self._session.if_interrupted(_INTERRUPTED_MESSAGE.format(self._request.name)):
+        with self._listener.console.if_interrupted(_INTERRUPTED_MESSAGE.format(self._request.name)):
             results = await self._rollouts.wait()
         if (later := await self._order.find_later()) is not None and later.has_won:
             raise later.error
@@ -97,14 +97,14 @@ class ClientDeploy(DeployCommand):
         if later is not None and error.code is not Code.OUT_OF_SEQUENCE:
             report += f"\nSince then, {later.deploy.summary}, so a rollback would undo that deploy."
         failed = self._rollouts.failed
-        sites = await describe_sites(self._session, self._client, name, failed) if failed else []
+        sites = await describe_sites(self._listener.console, self._client, name, failed) if failed else []
         return SwarmError(
             error.code, "\n".join((error.message, *sites)) + report, retryable=error.retryable, reason=error.reason
         )
 
 
 async def back_up_before_update(
-    session: Session, client: Client, steps: Sequence[DeployStep], existing: Sequence[Service]
+    listener: MessageListener, client: Client, steps: Sequence[DeployStep], existing: Sequence[Service]
 ) -> None:
     """Run all backups of a stack if a ready-made image changes. These older managers store no restore point."""
     updates = {
@@ -122,12 +122,12 @@ async def back_up_before_update(
             for status in await backups.wait(await backups.start(name)):
                 if status.backup.error or status.latest is None:
                     raise precondition(f"the backup of {status.label} failed: {status.backup.error}")
-                session.echo(f"Backed up {status.label}: backup {status.latest.short_id} in {status.target}")
+                listener.echo(f"Backed up {status.label}: backup {status.latest.short_id} in {status.target}")
         except SwarmError as error:
             counts = (await client.services.get(name)).status
             if name not in updates or counts.running >= max(counts.desired, 1):
                 raise precondition(f"{error.message}. Fix that and deploy again, or add --no-backup") from error
-            session.warn(f"Warning: {name} is down, so this deploy continues without its backup")
+            listener.warn(f"Warning: {name} is down, so this deploy continues without its backup")
 
 
 async def _rolled_back(client: Client, name: str, changed: Sequence[Service]) -> list[str]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.cli.rollout.group import RolloutGroup
-from swarmpy.cli.rollout.status import unserved_ports_problem
-from swarmpy.cli.rollout.watcher import RolloutWatcher
+from swarmpy.deploy.rollout.group import RolloutGroup
+from swarmpy.deploy.rollout.status import unserved_ports_problem
+from swarmpy.deploy.rollout.watcher import RolloutWatcher
 from swarmpy.errors import SwarmError
 from swarmpy.legacy.waiting import MonitoredWait
 
@@ -29,8 +29,8 @@ class DeployRollouts(RolloutGroup):
     def add_service(self, service: Service, *, is_changed: bool, min_monitor_s: float = 0.0) -> None:
         """Add a service as the managers returned it. An unchanged one skips the monitor period."""
         monitor_s = max(service.update_policy.monitor_s, min_monitor_s) if is_changed else 0.0
-        wait = MonitoredWait(self._client, service, now=self._board.session.now(), monitor_s=monitor_s)
-        self.add(RolloutWatcher(self._board, self._client, wait, is_changed=is_changed))
+        wait = MonitoredWait(self._client, service, now=self._listener.console.now(), monitor_s=monitor_s)
+        self.add(RolloutWatcher(self._listener, self._client, wait, is_changed=is_changed))
 
     @property
     def reachable(self) -> list[Service]:
@@ -58,7 +58,7 @@ class DeployRollouts(RolloutGroup):
         self._dependency, self._is_met = "", None
         for name, watcher in self._watchers.items():
             if not watcher.is_changed:
-                self._board.set(name, name, "unchanged", is_done=True)
+                self._listener.set_row(name, name, "unchanged", is_done=True)
         return await super().wait()
 
     async def _run(self, name: str) -> None:

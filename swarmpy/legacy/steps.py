@@ -17,9 +17,9 @@ from swarmpy.stack.plan import STOP_MARGIN_S, DeployAction, DeployStep, deploy_d
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
-    from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.service.images import ServiceImageResolver
     from swarmpy.client import Client
+    from swarmpy.deploy.image_resolver import ServiceImageResolver
+    from swarmpy.deploy.listener import DeployListener
     from swarmpy.legacy.dependencies import DependencyWaiter
     from swarmpy.legacy.rollouts import DeployRollouts
     from swarmpy.model.cluster import Cluster
@@ -40,14 +40,14 @@ class StepRunner:
 
     def __init__(
         self,
-        board: StatusBoard,
+        listener: DeployListener,
         client: Client,
         cluster: Cluster,
         resolver: ServiceImageResolver,
         rollouts: DeployRollouts,
         sent: list[DeployStep],
     ) -> None:
-        self._board, self._client, self._cluster = board, client, cluster
+        self._listener, self._client, self._cluster = listener, client, cluster
         self._resolver, self._rollouts = resolver, rollouts
         self._deploy_id = ""
         self._sources: dict[str, SourceRevision | None] = {}
@@ -88,10 +88,10 @@ class StepRunner:
             self.flush_warnings()
 
     def flush_warnings(self) -> None:
-        """Print the managers' warnings, one line for identical ones. They may explain a wait that follows."""
+        """Report the managers' warnings, one line for identical ones. They may explain a wait that follows."""
         warnings, self._warnings = self._warnings, {}
         for warning, names in warnings.items():
-            self._board.session.warn(f"Warning: {join_words(names)}: {warning}")
+            self._listener.warn(f"Warning: {join_words(names)}: {warning}")
 
     async def _submit_with_releases(self, step: DeployStep, releases: Sequence[DeployStep]) -> None:
         taken = [one for one in releases if one.frees_routes]
@@ -112,14 +112,14 @@ class StepRunner:
         if step.action is DeployAction.REMOVE:
             if step.frees_data:
                 await self._wait_until_stopped(service)
-            self._board.set(step.name, step.name, "removed", is_done=True)
+            self._listener.set_row(step.name, step.name, "removed", is_done=True)
         elif step.action is not DeployAction.FREE_PORTS:
             is_changed = step.action is not DeployAction.KEEP
             self._rollouts.add_service(service, is_changed=is_changed, min_monitor_s=_min_monitor_s(step))
 
     async def _wait_until_stopped(self, removed: Service) -> None:
         """Wait for a removed service's tasks. The scheduler alone would not, for example with a file server."""
-        self._board.set(removed.name, removed.name, "stopping")
+        self._listener.set_row(removed.name, removed.name, "stopping")
         try:
             async with asyncio.timeout(removed.spec.task.container.stop_grace_period_s + STOP_MARGIN_S):
                 await tasks_gone(self._client, [removed.id])
@@ -135,7 +135,7 @@ class StepRunner:
         source = self._sources.get(step.name)
         match step:
             case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
-                self._board.event(f"Creating service {name}")
+                self._listener.event(f"Creating service {name}")
                 with _errors_with_compose_keys(name, spec):
                     auth = await credentials(spec)
                     written = await services.create(
@@ -144,7 +144,7 @@ class StepRunner:
             case DeployStep(
                 DeployAction.UPDATE | DeployAction.RETRY | DeployAction.FREE_PORTS, name, service, spec, reason
             ) if service and spec:
-                self._board.event(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
+                self._listener.event(f"Updating service {name} (id: {service.id}){reason and ': '}{reason}")
                 with _errors_with_compose_keys(name, spec):
                     auth = await credentials(spec)
                     written = await services.update(
@@ -152,13 +152,13 @@ class StepRunner:
                     )
             case DeployStep(DeployAction.KEEP, name, service, _, reason) if service is not None:
                 if reason:
-                    self._board.session.warn(f"Warning: service {name} {reason}")
+                    self._listener.warn(f"Warning: service {name} {reason}")
                 else:
-                    self._board.event(f"Service {name} is up to date")
+                    self._listener.event(f"Service {name} is up to date")
                 auth = await credentials(service.spec)
                 return (await services.update(service, service.spec, auth=auth)).service if auth else service
             case DeployStep(DeployAction.REMOVE, name, service) if service is not None:
-                self._board.event(f"Removing service {name}")
+                self._listener.event(f"Removing service {name}")
                 await services.remove(service.id, deploy_id=deploy_id)
                 return service
             case _:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from swarmpy.cli.image.credentials import docker_config
 from swarmpy.cli.session import Session
+from swarmpy.deploy.credentials import docker_config
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.model.service import RegistryAuth
 from swarmpy.registry.reference import domain_of
@@ -72,7 +72,7 @@ def logout(session: Session, registry: str) -> None:
     import asyncio
 
     registry = domain_of(registry)
-    if not asyncio.run(docker_config(session).erase(registry)):
+    if not asyncio.run(docker_config(session.environ).erase(registry)):
         session.echo(f"Not logged in to {registry}")
         return
     session.echo(f"Removing login credentials for {registry}")
@@ -100,7 +100,7 @@ async def _log_in(session: Session, auth: RegistryAuth, client: Client | None) -
 
         async with local_registry(session) as registry:
             credentials = await registry.login(auth.registry, Credentials(auth.username, auth.password))
-    return await docker_config(session).store(auth.registry, credentials)
+    return await docker_config(session.environ).store(auth.registry, credentials)
 
 
 def _warn_about_env_override(session: Session, registry: str) -> None:

@@ -10,7 +10,10 @@ from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, Self, TextIO, cast
 
+from swarmpy.cli.console import SessionConsole
+from swarmpy.cli.output.table import render
 from swarmpy.cli.session import Session
+from swarmpy.deploy.listener import DeployListener
 from swarmpy.model.task import sanitize_text
 
 MAX_SILENCE_S: Final = 8.0
@@ -31,8 +34,8 @@ class _Row:
     since_s: float
 
 
-class StatusBoard:
-    """Shows what a command is doing, from entering the context until `close`.
+class StatusBoard(DeployListener):
+    """Shows what a command is doing, from entering the context or `start` until `close`.
 
     All other output must go through `session`, which prints it above the rows and restarts the timer for quiet periods.
     A separate thread draws the rows, so that drawing continues while the command's own thread is busy.
@@ -41,6 +44,7 @@ class StatusBoard:
         activity: the status to print after a quiet period if no row is in progress.
         live: whether to redraw the rows in place if the output is a terminal.
         prefix: removed from the labels in the live view, such as `shop_`.
+        console: for a command with prompts. They bypass the board, and so must come before `start`.
     """
 
     def __init__(
@@ -51,6 +55,7 @@ class StatusBoard:
         activity: str = "waiting for the managers",
         live: bool = True,
         prefix: str = "",
+        console: SessionConsole | None = None,
         monotonic: Callable[[], float] = time.monotonic,
     ) -> None:
         self.is_live = live and not quiet and session.terminal and session.environ.get("TERM") != "dumb"
@@ -59,7 +64,7 @@ class StatusBoard:
         self._out, self._prefix, self._monotonic = session.out, prefix, monotonic
         self._streams = _LineStream(session.out, self._write), _LineStream(session.err, self._write)
         self.session = session.with_streams(*(cast(TextIO, stream) for stream in self._streams))
-        self.direct_session = session  # for prompts, before the board is entered
+        self.console = console or SessionConsole(session)
         self._rows: dict[str, _Row] = {}
         self._drawn: list[str] = []
         self._started_at, self._written_s = session.now(), monotonic()
@@ -67,8 +72,7 @@ class StatusBoard:
         self._thread = threading.Thread(target=self._keep_ticking, daemon=True)
 
     def __enter__(self) -> Self:
-        if not self.is_quiet:
-            self._thread.start()
+        self.start()
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -80,28 +84,47 @@ class StatusBoard:
     def elapsed_s(self) -> float:
         return max(0.0, self.session.now() - self._started_at)
 
-    def set(self, key: str, label: str, text: str, *, is_done: bool = False) -> None:
+    def start(self) -> None:
+        if not self.is_quiet:
+            self._thread.start()
+
+    def echo(self, text: str) -> None:
+        self.session.echo(text)
+
+    def warn(self, text: str) -> None:
+        self.session.warn(text)
+
+    def warn_once(self, text: str) -> None:
+        self.session.warn_once(text)
+
+    def table(self, rows: Sequence[Sequence[str]]) -> None:
+        self.session.warn(render(rows))
+
+    def build_output(self, text: str) -> None:
+        self.session.err.write(text)
+
+    def set_row(self, key: str, label: str, text: str, *, is_done: bool = False) -> None:
         """Add or change a row."""
         with self._lock:
             since_s = self._rows[key].since_s if key in self._rows else self._monotonic()
             self._rows[key] = _Row(label, sanitize_text(text), is_done, since_s)
 
-    def remove(self, key: str) -> None:
+    def remove_row(self, key: str) -> None:
         with self._lock:
             self._rows.pop(key, None)
 
-    def event(self, line: str) -> None:
+    def event(self, text: str) -> None:
         """Print a line, unless the live view shows rows instead.
 
         It is printed even with `quiet`, as scripts may parse it.
         """
         if not self.is_live:
-            self.session.echo(line)
+            self.session.echo(text)
 
-    def note(self, line: str) -> None:
+    def note(self, text: str) -> None:
         """Print a permanent line, both on a terminal and in a pipe. With `quiet`, print nothing."""
         if not self.is_quiet:
-            self.session.echo(line)
+            self.session.echo(text)
 
     def close(self) -> None:
         """End the live view, and leave all of its rows in their last state."""

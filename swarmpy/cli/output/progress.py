@@ -35,9 +35,9 @@ class TaskDisplay:
         verifying = waiting_line(self._monitor_s) if progress.converged and not progress.verified else ""
         if self._board.is_live:
             self._draw_bars(progress)
-            self._board.remove("verify:")
+            self._board.remove_row("verify:")
             if verifying:
-                self._board.set("verify:", "", verifying, is_done=True)
+                self._board.set_row("verify:", "", verifying, is_done=True)
         else:
             self._print_lines(progress)
             self._line("verify", verifying)
@@ -63,11 +63,11 @@ class TaskDisplay:
     def _draw_bars(self, progress: Progress) -> None:
         shown = dict(_numbered_slots(progress)) if len(progress.slots) <= MAX_TASK_BARS else {}
         for removed in self._bars - shown.keys():
-            self._board.remove(removed)
+            self._board.remove_row(removed)
         self._bars = set(shown)
         for label, slot in shown.items():
             bar = "=" * (_BAR_WIDTH * _stages_reached(slot) // len(STAGES))
-            self._board.set(label, label, f"[{bar:{_BAR_WIDTH}}] {_format_slot_state(slot)}", is_done=True)
+            self._board.set_row(label, label, f"[{bar:{_BAR_WIDTH}}] {_format_slot_state(slot)}", is_done=True)
 
 
 def _numbered_slots(progress: Progress) -> Iterator[tuple[str, SlotProgress]]:

@@ -12,7 +12,6 @@ import click
 
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import is_default_table, is_table_format, list_options, show_list
-from swarmpy.cli.output.port_errors import port_errors_by_node
 from swarmpy.cli.output.summaries import (
     capitalize_first,
     format_host_ports,
@@ -23,6 +22,7 @@ from swarmpy.cli.output.summaries import (
 )
 from swarmpy.cli.output.table import natural_sort_key, shorten
 from swarmpy.cli.session import Session
+from swarmpy.deploy.rollout.port_errors import port_errors_by_node
 from swarmpy.docker_json.task import desired_state_name
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import invalid

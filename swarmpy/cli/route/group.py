@@ -48,7 +48,7 @@ def route() -> None:
 @click.pass_obj
 def ls(session: Session, format_: str, quiet: bool) -> None:
     """List routes, with the state and expiry of their certificates."""
-    from swarmpy.cli.route.checks import clock_problem
+    from swarmpy.deploy.route_checks import clock_problem
 
     listing = session.run(lambda client: client.routes.list())
     rows = [_row(status, session.now()) for status in listing.routes]
@@ -74,8 +74,8 @@ def explain(session: Session, address: str, as_json: bool) -> int:
 
     This machine checks DNS and the ports, and sends a GET for the URL. The exit code is 1 if a check fails.
     """
-    from swarmpy.cli.route.checks import Outcome, check_route, find_routes
     from swarmpy.cli.route.probes import probe
+    from swarmpy.deploy.route_checks import Outcome, check_route, find_routes
     from swarmpy.parsing.routes import parse_address
 
     host, path = parse_address(address.removeprefix("https://").removeprefix("http://"))

@@ -12,7 +12,7 @@ import aiohttp
 from yarl import URL
 
 from swarmpy import __version__
-from swarmpy.cli.route.checks import Probes, UrlResult, foreign_addresses, probed_address
+from swarmpy.deploy.route_checks import Probes, UrlResult, foreign_addresses, probed_address
 from swarmpy.model.route import TlsMode
 from swarmpy.model.route_status import RouteListing, RouteStatus
 from swarmpy.security.tls_client import client_context

@@ -12,10 +12,10 @@ from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.flags import CREATE_FLAGS, UNSUPPORTED_FLAGS
-from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver, parse_resolve_policy
-from swarmpy.cli.service.spec_builder import build_spec
+from swarmpy.cli.service.spec_builder import build_spec, parse_resolve_policy
 from swarmpy.cli.service.wait import submit_change
 from swarmpy.cli.session import Session
+from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.errors import precondition
 from swarmpy.model.states import Runtime
 
@@ -50,7 +50,9 @@ def create(session: Session, /, arguments: tuple[str, ...], **values: Any) -> No
         )
 
     async def call(client: Client) -> ServiceWriteResult:
-        resolver = ServiceImageResolver(session, client, policy, with_auth=flags.enabled("with-registry-auth"))
+        resolver = ServiceImageResolver(
+            session, session.environ, client, policy, with_auth=flags.enabled("with-registry-auth")
+        )
         if refusal := await resolver.check_login(spec, None):
             raise precondition(refusal)
         return await client.services.create(await resolver.resolve(spec), auth=await resolver.credentials(spec))

@@ -18,6 +18,7 @@ from swarmpy.cli.service.policy_flags import (
     apply_route_flags,
 )
 from swarmpy.cli.service.scalar_flags import apply_scalar_flags
+from swarmpy.deploy.image_resolver import ResolveImagePolicy
 from swarmpy.model.spec import ContainerSpec, OmittedSettings, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
 from swarmpy.parsing.images import generate_service_name
@@ -83,3 +84,13 @@ def _with_env_files(spec: ServiceSpec, flags: FlagValues, environ: Mapping[str, 
         env = merge_env(env, parse_env(read_env_file(Path(file)), environ))
     container = msgspec.structs.replace(spec.task.container, env=env)
     return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, container=container))
+
+
+def parse_resolve_policy(flags: FlagValues, default: ResolveImagePolicy) -> ResolveImagePolicy:
+    """Return the policy selected by `--resolve-image` or `--no-resolve-image`."""
+    if not flags.enabled("no-resolve-image"):
+        chosen = flags.choice("resolve-image", ResolveImagePolicy)
+        return default if chosen is None else chosen
+    if flags.any("resolve-image"):
+        raise usage_error("--no-resolve-image and --resolve-image are mutually exclusive")
+    return ResolveImagePolicy.NEVER

@@ -10,11 +10,11 @@ from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.flags import UNSUPPORTED_FLAGS, UPDATE_FLAGS
-from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver, parse_resolve_policy
 from swarmpy.cli.service.policy_flags import settle_replicas
-from swarmpy.cli.service.spec_builder import NON_SPEC_FLAGS, update_spec
+from swarmpy.cli.service.spec_builder import NON_SPEC_FLAGS, parse_resolve_policy, update_spec
 from swarmpy.cli.service.wait import print_if_unchanged, submit_change
 from swarmpy.cli.session import Session
+from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.errors import precondition
 
 if TYPE_CHECKING:
@@ -43,7 +43,9 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
         if flags.any("network-add", "network-rm"):
             networks = {network.id: network.name for network in await client.networks.list()}
         spec = settle_replicas(service, update_spec(service.spec, flags, session.environ, networks), flags)
-        resolver = ServiceImageResolver(session, client, policy, with_auth=flags.enabled("with-registry-auth"))
+        resolver = ServiceImageResolver(
+            session, session.environ, client, policy, with_auth=flags.enabled("with-registry-auth")
+        )
         if refusal := await resolver.check_login(spec, service.spec):
             raise precondition(refusal)
         wanted = await (resolver.resolve_again(spec, service.spec) if flags.any("image") else resolver.refresh(spec))

@@ -2,19 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
-from swarmpy.cli.output.port_errors import port_errors_by_node
-from swarmpy.cli.service.next_run import describe_next_run, timezone_note
 from swarmpy.cli.session import Session
-from swarmpy.model.states import TaskState, enum_name
+from swarmpy.deploy.next_run import describe_next_run, timezone_note
+from swarmpy.deploy.rollout.aftermath import report_next_step, report_warnings
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
-    from swarmpy.client.progress import Progress
     from swarmpy.model.service import Service
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -63,10 +61,10 @@ async def wait_for_convergence(
     """Show the service's progress until it has converged."""
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.output.progress import TaskDisplay, converged_line
-    from swarmpy.cli.rollout.urls import route_warnings
-    from swarmpy.cli.rollout.watcher import RolloutWatcher
     from swarmpy.client.completion import run_to_wait_for
     from swarmpy.client.waiting import service_wait_type
+    from swarmpy.deploy.rollout.urls import route_warnings
+    from swarmpy.deploy.rollout.watcher import RolloutWatcher
 
     if service.spec.mode.schedule is not None and service.timetable.next_at and not run_to_wait_for(service):
         session.echo(describe_next_run(service.spec.mode.schedule, service.timetable.next_at))
@@ -79,9 +77,9 @@ async def wait_for_convergence(
         progress = await RolloutWatcher(board, client, wait, show=show, rollback=rollback).wait()
     if progress.converged and not quiet:
         session.echo(converged_line(progress))
-    print_next_step(session, progress)
-    await print_warnings(session, client, [service])
-    for warning in await route_warnings(session, client, [service]):
+    report_next_step(session, progress)
+    await report_warnings(session, client, [service])
+    for warning in await route_warnings(board.console, client, [service]):
         session.warn(warning)
 
 
@@ -97,56 +95,3 @@ def print_if_unchanged(session: Session, before: Service, after: Service) -> Non
     is_same = (before.spec, before.spec_version, before.iteration) == (after.spec, after.spec_version, after.iteration)
     if is_same and not is_resumed:
         session.warn(f"Service {after.name} is unchanged: it already has these settings.")
-
-
-def print_next_step(session: Session, progress: Progress) -> None:
-    """Print the commands that continue and cancel an update, if it waits for the user."""
-    if progress.awaits:
-        session.warn(
-            f"The update of {progress.name} is not finished: continue it with "
-            f"`swarmpy service {enum_name(progress.awaits)} {progress.name}`, "
-            f"or cancel it with `swarmpy service abort {progress.name}`."
-        )
-
-
-async def print_warnings(session: Session, client: Client, services: Sequence[Service]) -> None:
-    """Print warnings about the ports and tasks of services that have converged."""
-    await _warn_about_ports(session, client, services)
-    await _warn_about_tasks(session, client, services)
-
-
-async def _warn_about_ports(session: Session, client: Client, services: Sequence[Service]) -> None:
-    """Warn about published ports that some node cannot serve."""
-    if not any(service.spec.endpoint.ports for service in services):
-        return
-    nodes = await client.nodes.list()
-    for service in services:
-        current = (await client.services.get(service.id)).service
-        for problem in port_errors_by_node(current, nodes).values():
-            session.warn(f"Warning: {current.name}: {problem}")
-
-
-async def _warn_about_tasks(session: Session, client: Client, services: Sequence[Service]) -> None:
-    """Warn about tasks that are away from their volume's data, have closed ports, or have not been seen to stop."""
-    from swarmpy.client import TaskFilter
-    from swarmpy.client.rollout import is_stopping
-
-    by_id = {service.id: service for service in services}
-    tasks = await client.tasks.list(TaskFilter(service_ids=tuple(by_id))) if by_id else []
-    tasks.sort(key=lambda task: (by_id[task.service_id].name, task.slot))
-    in_use = {task.place_key for task in tasks if task.is_wanted}
-    warnings = []
-    for task in tasks:
-        name = by_id[task.service_id].name
-        if task.is_wanted and task.data_warning:
-            warnings.append(f"Warning: {name}.{task.place}: {task.data_warning}")
-        if task.port_warning and not task.serves_no_port:
-            warnings.append(f"Warning: {name}: {task.port_warning.removeprefix('warning: ')}")
-        if task.smoke_test_warning:
-            warnings.append(f"Warning: {name}: {task.smoke_test_warning}")
-        if is_stopping(task) and task.desired_state is TaskState.REMOVE and task.place_key not in in_use:
-            warnings.append(
-                f"Warning: {name}.{task.place} may still be running: its node has not reported that it stopped"
-            )
-    for warning in dict.fromkeys(warnings):
-        session.warn(warning)

@@ -6,10 +6,11 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.output.board import StatusBoard
-from swarmpy.cli.rollout.group import RolloutGroup
-from swarmpy.cli.rollout.watcher import RolloutWatcher
-from swarmpy.cli.service.wait import background_note, print_next_step, print_warnings, wait_for_convergence
+from swarmpy.cli.service.wait import background_note, wait_for_convergence
 from swarmpy.client.waiting import service_wait_type
+from swarmpy.deploy.rollout.aftermath import report_next_step, report_warnings
+from swarmpy.deploy.rollout.group import RolloutGroup
+from swarmpy.deploy.rollout.watcher import RolloutWatcher
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
@@ -38,5 +39,5 @@ async def wait_for_services(
             rollouts.add(RolloutWatcher(board, client, wait, rollback=rollback))
         results = await rollouts.wait()
     for progress in results:
-        print_next_step(session, progress)
-    await print_warnings(session, client, services)
+        report_next_step(session, progress)
+    await report_warnings(session, client, services)

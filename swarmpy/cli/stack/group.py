@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
@@ -18,17 +20,19 @@ from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import json_option, list_options, show_json, show_list
 from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, task_options
-from swarmpy.cli.service.images import ResolveImagePolicy
 from swarmpy.cli.service.logs import stack_logs
 from swarmpy.cli.session import Session
 from swarmpy.cli.stack.history import stack_history
 from swarmpy.cli.stack.outdated import stack_outdated
+from swarmpy.deploy.image_resolver import ResolveImagePolicy
 from swarmpy.errors import not_found
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import enum_name
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ListedService
+    from swarmpy.deploy.plan import StackPlan
+    from swarmpy.deploy.request import DeployOptions, MovingIn
     from swarmpy.stack.files.tree import YamlNode
 
 _compose_file_option: Final = click.option(
@@ -44,7 +48,7 @@ _profile_option: Final = click.option(
 )
 _no_cache_option: Final = click.option("--no-cache", is_flag=True, help="With --build, do not use the builder's cache.")
 _pull_option: Final = click.option("--pull", is_flag=True, help="With --build, pull newer versions of the base images.")
-_chosen_argument: Final = click.argument("chosen", metavar="[SERVICE...]", nargs=-1)
+_chosen_argument: Final = click.argument("services", metavar="[SERVICE...]", nargs=-1)
 _orchestrator_option: Final = unsupported_flags("orchestrator=swarm")  # legacy Docker flag, accepted for old scripts
 _allow_commands_option: Final = click.option(
     "--allow-commands", is_flag=True, help="Run the secrets' commands (x-command) on this machine without asking."
@@ -110,7 +114,6 @@ stack.add_command(stack_outdated)
 @_strict_option
 @click.option(
     "--with-registry-auth",
-    "with_auth",
     is_flag=True,
     help="Send your registry credentials from `swarmpy login` to the nodes.",
 )
@@ -118,27 +121,66 @@ stack.add_command(stack_outdated)
 @click.argument("name", metavar="STACK")
 @_chosen_argument
 @click.pass_obj
-def deploy(session: Session, /, **flags: Any) -> int:
+def deploy(session: Session, /, quiet: bool, adopt: bool, **flags: Any) -> int:
     """Deploy a new stack or update an existing one.
 
     If you name services, only those are built and changed.
     """
+    from swarmpy.cli.console import PromptingConsole
     from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.stack.deploy_choice import deploy_stack
-    from swarmpy.cli.stack.request import DeployOptions, read_request
+    from swarmpy.deploy import DeployOptions, deploy_stack
+    from swarmpy.deploy.request import MovingIn, read_request
+    from swarmpy.stack.files.load import working_directory
 
-    options = DeployOptions(**flags)
-    board = StatusBoard(
-        session, quiet=options.quiet, activity="checking the stack", live=not options.detach, prefix=f"{options.name}_"
+    adoption = MovingIn(
+        project=flags.pop("from_project"),
+        node=flags.pop("from_node"),
+        yes=flags.pop("yes"),
+        prepare=flags.pop("prepare"),
+        ignore_networks=flags.pop("ignore_networks"),
     )
-    request = read_request(board, options, upload=True)
-    if options.adopt:
-        from swarmpy.cli.stack.adoption.command import adopt_stack
+    with _usage_errors(), ExitStack() as cleanup:
+        options = DeployOptions(directory=working_directory(session.environ), environ=session.environ, **flags)
+        _check_adoption_flags(options, adoption, adopt=adopt)
+        board = StatusBoard(
+            session,
+            quiet=quiet,
+            activity="checking the stack",
+            live=not options.detach,
+            prefix=f"{options.name}_",
+            console=PromptingConsole(session),
+        )
+        if adopt:
+            from swarmpy.cli.stack.adopt import adopt_stack
 
-        return adopt_stack(board, request)
-    click.get_current_context().with_resource(board)
-    deploy_stack(board, request)
+            request = session.run(lambda client: read_request(board, client, options, upload=True, adoption=adoption))
+            return adopt_stack(session, board, request)
+        cleanup.push(board)  # `deploy_stack` starts the board, after any prompts
+        board.session.run(lambda client: deploy_stack(client, options, board))
     return 0
+
+
+def _check_adoption_flags(options: DeployOptions, adoption: MovingIn, *, adopt: bool) -> None:
+    if (adoption.project or adoption.node) and not adopt:
+        raise usage_error("--from-project and --from-node need --adopt")
+    if (adoption.prepare or adoption.ignore_networks) and not adopt:
+        raise usage_error("--prepare and --ignore-networks need --adopt")
+    if adopt and (options.services or options.detach or options.start_empty or options.share_data):
+        raise usage_error(
+            "--adopt takes over the whole project and waits for the result, so it cannot be combined with the "
+            "names of services, --detach, --start-empty or --share-data"
+        )
+
+
+@contextmanager
+def _usage_errors() -> Iterator[None]:
+    """Turn the library's errors about its options into usage errors, which exit with 2 and point to `--help`."""
+    from swarmpy.deploy.project import OptionsError
+
+    try:
+        yield
+    except OptionsError as error:
+        raise usage_error(error.message) from error
 
 
 @stack.command()
@@ -148,11 +190,12 @@ def deploy(session: Session, /, **flags: Any) -> int:
 def wait(session: Session, quiet: bool, name: str) -> None:
     """Follow the latest deploy of a stack, and exit with 1 unless it succeeds."""
     from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.stack.wait import wait_for_deploy
+    from swarmpy.deploy.report import DeployOrigin
+    from swarmpy.deploy.wait import wait_for_deploy
 
     async def work(client: Client) -> None:
         with StatusBoard(session, quiet=quiet, activity="waiting for the deploy", prefix=f"{name}_") as board:
-            await wait_for_deploy(board, client, name)
+            await wait_for_deploy(board, client, name, DeployOrigin(Path(), session.environ, session.now()))
 
     session.run(work)
 
@@ -182,19 +225,28 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     Exits with 0 if there are no changes, and with 2 if there are. Invalid flags also give 2, so scripts should pass
     --exit-code.
     """
+    from swarmpy.cli.console import PromptingConsole
     from swarmpy.cli.output.board import StatusBoard
-    from swarmpy.cli.stack.behavior import print_behaviors
-    from swarmpy.cli.stack.plan import plan_stack
-    from swarmpy.cli.stack.request import DeployOptions, read_request
+    from swarmpy.deploy.behavior import report_behaviors
+    from swarmpy.deploy.plan import plan_stack
+    from swarmpy.deploy.request import DeployOptions, read_request
+    from swarmpy.stack.files.load import working_directory
 
     progress = session.with_streams(session.err, session.err) if as_json else session
     # The board is never entered, so that a plan prints no periodic status lines.
-    board = StatusBoard(progress, quiet=False, live=False)
-    found = plan_stack(progress, read_request(board, DeployOptions(**flags), upload=False), show_values=show_values)
+    board = StatusBoard(progress, quiet=False, live=False, console=PromptingConsole(progress))
+
+    async def work(client: Client) -> StackPlan:
+        request = await read_request(board, client, options, upload=False)
+        return await plan_stack(progress, client, request, show_values=show_values)
+
+    with _usage_errors():
+        options = DeployOptions(directory=working_directory(session.environ), environ=session.environ, **flags)
+        found = progress.run(work)
     if as_json:
         show_json(session, found.as_document())
     else:
-        print_behaviors(session, flags["name"], found.behaviors)
+        report_behaviors(board, options.name, found.behaviors)
         session.echo(found.as_text())
     return 0 if not found.changes else 1 if exit_code else 2
 
@@ -215,19 +267,28 @@ def config(
     strict: bool,
 ) -> None:
     """Validate and merge the Compose files, and print the result as an equivalent Compose file."""
-    from swarmpy.cli.stack.project import convert_project, load_project
+    import asyncio
+
+    from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.deploy.project import convert_project, load_project
     from swarmpy.stack.config import resolved_config
     from swarmpy.stack.diagnostics import StackDiagnostics
+    from swarmpy.stack.files.load import working_directory
     from swarmpy.stack.files.tree import dump_yaml
     from swarmpy.stack.schema import check_schema
     from swarmpy.stack.traefik import route_suggestions
 
-    loaded, _ = load_project(session, files, profiles, skip_interpolation=skip_interpolation)
+    board, environ = StatusBoard(session, quiet=False, live=False), session.environ
+    with _usage_errors():
+        cwd = working_directory(environ)
+        loaded, _ = asyncio.run(
+            load_project(board, cwd, environ, files, profiles, skip_interpolation=skip_interpolation)
+        )
     if skip_interpolation:
         StackDiagnostics((*loaded.found, *check_schema(loaded.document))).raise_if_any()
         document = loaded.document
     else:
-        services = convert_project(session, loaded, "stack", strict=strict).services
+        services = asyncio.run(convert_project(board, environ, loaded, "stack", strict=strict)).services
         for suggestion in route_suggestions(services):
             session.warn(f"Hint: {suggestion}")
         document = resolved_config(loaded.document, services)
@@ -342,14 +403,15 @@ def services(session: Session, filters: Sequence[str], format_: str, quiet: bool
 @click.pass_obj
 def rm(session: Session, names: Sequence[str], detach: bool, volumes: bool, yes: bool) -> int:
     """Remove stacks, and wait until their tasks are removed."""
-    from swarmpy.cli.stack.remove import remove_stacks
+    from swarmpy.cli.console import SessionConsole
     from swarmpy.cli.stack.volumes import remove_stacks_with_volumes
+    from swarmpy.deploy.remove import remove_stacks
 
     if volumes and detach:
         raise usage_error("--volumes must wait for the tasks, so it cannot be combined with --detach")
     if volumes:
         return remove_stacks_with_volumes(session, names, asks=not yes)
-    remove_stacks(session, names, detach=detach)
+    session.run(lambda client: remove_stacks(session, SessionConsole(session), client, names, detach=detach))
     return 0
 
 

@@ -36,7 +36,7 @@ def stack_history(session: Session, format_: str, quiet: bool, name: str) -> Non
     """List the latest deploys of a stack, with their commits and results."""
 
     async def work(client: Client) -> Sequence[StackDeploy]:
-        from swarmpy.cli.stack.state import list_stack_services
+        from swarmpy.deploy.state import list_stack_services
 
         deploys = await client.deploys.list(name)
         if not deploys and not await list_stack_services(client, name):

@@ -91,9 +91,9 @@ async def _follow(session: Session, client: Client, deploy: StackDeploy, *, quie
                 started.add(event.name)
                 board.event(f"Starting service {event.name}")
         if latest.run.waits_for:
-            board.set("", "rollback", latest.run.waits_for)
+            board.set_row("", "rollback", latest.run.waits_for)
         elif not latest.is_active:
-            board.remove("")
+            board.remove_row("")
 
     async def print_kept_volumes() -> None:
         for transfer in await client.transfers.list():

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from swarmpy.cli.confirmation import confirm
+from swarmpy.cli.console import SessionConsole
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import Capability, Node
@@ -27,7 +28,7 @@ class StackVolume(NamedTuple):
 
 def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: bool) -> int:
     """Remove stacks and then their volumes, and return the exit status: 1 if any volume may be left."""
-    from swarmpy.cli.stack.remove import remove_stacks
+    from swarmpy.deploy.remove import remove_stacks
 
     found, is_complete = session.run(lambda client: _find(session, client, names))
     users = users_in_other_stacks((one.service for one in session.run(lambda client: client.services.list())), names)
@@ -37,7 +38,8 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
     if asks and not _confirm(session, volumes):
         session.echo("Nothing was removed.")
         return 1
-    remove_stacks(session, names, detach=False, gives_up_missing_data=True)
+    console = SessionConsole(session)
+    session.run(lambda client: remove_stacks(session, console, client, names, detach=False, gives_up_missing_data=True))
     is_removed = session.run(lambda client: _remove_all(session, client, volumes))
 
     # List the volumes again: nodes may have put the unsaved files of the tasks that just stopped into new volumes.

@@ -10,12 +10,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.cli.session import Session
 from swarmpy.client import Client, Code, Runtime, ServiceFilter, ServiceSpec, SwarmError
 from swarmpy.dashboard.actions.base import Form, Panel
 from swarmpy.dashboard.service_forms import FlagValue, apply_flags, update_command
 from swarmpy.dashboard.status import update_badge
+from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.errors import invalid
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service
@@ -57,7 +57,7 @@ async def change_image(environ: Mapping[str, str] | None, client: Client, servic
     warnings, pinned = io.StringIO(), image
     if environ is not None:
         session = Session(out=warnings, err=warnings, environ=environ)
-        resolver = ServiceImageResolver(session, client, ResolveImagePolicy.ALWAYS, with_auth=False)
+        resolver = ServiceImageResolver(session, session.environ, client, ResolveImagePolicy.ALWAYS, with_auth=False)
         pinned = (await resolver.resolve_again(_with_image(image, current), current)).task.container.image
     elif "@" not in image:
         warnings.write("The tag is not pinned to a digest, so nodes may run different versions of the image.")

@@ -53,6 +53,7 @@ def load(
     stdin: Callable[[], TextIO],
     skip_interpolation: bool = False,
     profiles: Iterable[str] = (),
+    cwd: Path | None = None,
 ) -> LoadedStack:
     """Load Compose files and merge them into one document.
 
@@ -61,12 +62,13 @@ def load(
             `<(...)`, relative paths start at the working directory.
         environ: environment variables. They take priority over the `.env` next to the first file.
         profiles: profiles to enable, in addition to `COMPOSE_PROFILES`.
+        cwd: the working directory, if it is not that of this process.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, with file and line if known.
     """
-    cwd = working_directory(environ)
-    directory = project_directory(files[0], environ)
+    cwd = cwd or working_directory(environ)
+    directory = project_directory(files[0], cwd)
     missing = _UnsetVariableWarnings()
     reader = _StackLoader(cwd, missing, stdin, skip_interpolation=skip_interpolation)
     variables = reader.load_variables(directory, environ)
@@ -77,9 +79,8 @@ def load(
     return LoadedStack(document, directory, variables, found, merged.compose_volumes, reader.dotenv_warnings)
 
 
-def project_directory(first_file: str, environ: Mapping[str, str]) -> Path:
+def project_directory(first_file: str, cwd: Path) -> Path:
     """Return the directory at which a stack's relative paths start."""
-    cwd = working_directory(environ)
     return cwd if first_file.startswith(_PIPES) or first_file == "-" else (cwd / first_file).parent
 
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.stack.adoption.start import Start
-from swarmpy.cli.stack.adoption.undo import AdoptionUndo
+from swarmpy.deploy.adoption.start import Start
+from swarmpy.deploy.adoption.undo import AdoptionUndo
 from swarmpy.errors import Code, precondition
 from swarmpy.manager.alerts.deploys import adoption_issues
 from swarmpy.manager.deploys.adoption_loop import INTERVAL_S, SILENCE_S, AdoptionMonitor

@@ -63,5 +63,5 @@ def test_a_wait_that_has_failed_is_not_said_to_continue(manager, patch):
 def test_several_services(manager, monkeypatch):
     for name in ("api", "web"):
         manager(f"swarmpy service create -d --process --name {name} sleep 1")
-    monkeypatch.setattr("swarmpy.cli.rollout.group.RolloutGroup.wait", press_ctrl_c)
+    monkeypatch.setattr("swarmpy.deploy.rollout.group.RolloutGroup.wait", press_ctrl_c)
     assert "Use `swarmpy service ps api web` to check progress." in manager("swarmpy service scale api=2 web=2").err

@@ -6,8 +6,8 @@ import click
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.route.checks import Probes
 from swarmpy.client import LogBatch, LogLine
+from swarmpy.deploy.route_checks import Probes
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.reboot import NodeReboot, RebootStep

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.rollout import group
+from swarmpy.deploy.rollout import group
 from swarmpy.model.service import Move, UpdateStatus
 from swarmpy.model.states import UpdateState
 from tests.support.control import run_all

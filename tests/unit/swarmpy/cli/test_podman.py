@@ -1,10 +1,8 @@
 """Podman as a builder, against a script with the output of Podman 4.3."""
 
-from types import SimpleNamespace
-
 import pytest
 
-from swarmpy.cli.image.swarm_upload import choose_builder
+from swarmpy.deploy.uploads import choose_builder
 from swarmpy.registry.platforms import Platform
 from swarmpy.shipping.builders import BuildRequest
 from swarmpy.stack.builds import ComposeBuild
@@ -25,7 +23,7 @@ esac
 async def test_podman_is_found_under_either_name_and_keeps_the_health_check(tmp_path, name):
     (tmp_path / name).write_text(PODMAN)
     (tmp_path / name).chmod(0o755)
-    builder = await choose_builder(SimpleNamespace(environ={"PATH": str(tmp_path)}), None, None, None)
+    builder = await choose_builder(None, {"PATH": str(tmp_path)}, None, None, None)
     build = ComposeBuild(context=str(tmp_path), dockerfile="Dockerfile")
     image = await builder.build(BuildRequest(build, Platform("linux", "arm64"), "localhost/web", {}, tmp_path))
     assert image.config.settings == {"Cmd": ["serve"], "Healthcheck": {"Test": ["CMD", "true"]}}

@@ -97,7 +97,7 @@ def test_ctrl_c_while_waiting_reports_background_operation(
     async def interrupted(*args: Any, **kwargs: Any) -> None:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr("swarmpy.cli.rollout.watcher.RolloutWatcher.wait", interrupted)
+    monkeypatch.setattr("swarmpy.deploy.rollout.watcher.RolloutWatcher.wait", interrupted)
     outcome = manager("swarmpy service create --process --name web sleep 1")
     assert outcome.status == 130
     assert outcome.err == "Operation continuing in background. Use `swarmpy service ps web` to check progress.\n"

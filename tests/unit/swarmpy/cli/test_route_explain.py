@@ -7,10 +7,10 @@ import pytest
 from aiohttp import test_utils, web
 from msgspec.structs import replace
 
-from swarmpy.cli.rollout.urls import ROUTES_TIMEOUT_S, await_released_ports, route_warnings
-from swarmpy.cli.route.checks import Outcome, Probes, UrlResult, check_route, find_routes, known_problems
 from swarmpy.cli.route.group import _row
 from swarmpy.cli.route.probes import request_url
+from swarmpy.deploy.rollout.urls import ROUTES_TIMEOUT_S, await_released_ports, route_warnings
+from swarmpy.deploy.route_checks import Outcome, Probes, UrlResult, check_route, find_routes, known_problems
 from swarmpy.errors import SwarmError
 from swarmpy.model.node import ManagerStatus, Node, client_addresses
 from swarmpy.model.route import EdgeSpec, RouteSpec
@@ -145,10 +145,10 @@ async def test_a_deploy_waits_briefly_for_its_own_certificates(later, expected):
     async def list_routes():
         return RouteListing((with_certificate(**next(states, later))["route"], other), (NODE,))
 
-    session, client = SimpleNamespace(clock=clock), SimpleNamespace(routes=SimpleNamespace(list=list_routes))
+    console, client = SimpleNamespace(clock=clock), SimpleNamespace(routes=SimpleNamespace(list=list_routes))
     service = Service(id="s1", spec=ServiceSpec(name="web", routes=(ROUTE.spec,)))
     async with asyncio.TaskGroup() as group:
-        warnings = group.create_task(route_warnings(session, client, [service]))
+        warnings = group.create_task(route_warnings(console, client, [service]))
         await settle()
         await clock.advance(ROUTES_TIMEOUT_S + 1)
     assert warnings.result() == [f"Warning: {text}" for text in expected]

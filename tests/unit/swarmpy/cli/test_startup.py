@@ -62,7 +62,6 @@ def test_help_imports_no_heavy_modules() -> None:
 
 def test_wcwidth_is_imported_only_for_progress_bars() -> None:
     loaded = run(
-        "import sys, swarmpy.client, swarmpy.cli.service.wait, swarmpy.cli.stack.deploy; "
-        "print('wcwidth' in sys.modules)"
+        "import sys, swarmpy.client, swarmpy.cli.service.wait, swarmpy.deploy.runner; print('wcwidth' in sys.modules)"
     )
     assert loaded == "False\n"

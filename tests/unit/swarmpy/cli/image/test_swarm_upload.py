@@ -9,10 +9,12 @@ import sys
 
 TERMINATED_BUILD = """
 import asyncio, signal
-from swarmpy.cli.image.swarm_upload import temporary_directory
+from swarmpy.cli.console import SessionConsole
+from swarmpy.cli.session import Session
+from swarmpy.deploy.uploads import temporary_directory
 
 async def build():
-    with temporary_directory() as directory:
+    with temporary_directory(SessionConsole(Session.from_process())) as directory:
         (directory / "secret").touch()
         signal.raise_signal(signal.SIGTERM)
         await asyncio.Event().wait()

@@ -38,7 +38,7 @@ class Screen:
 def test_a_pipe_gets_only_the_rows_that_fit_on_a_line():
     screen = Screen(terminal=False)
     for name in ("rabbitmq", "web", "worker"):
-        screen.board.set(name, f"celery_{name}", "0/1 ready; fetching and unpacking the image")
+        screen.board.set_row(name, f"celery_{name}", "0/1 ready; fetching and unpacking the image")
     screen.wait(MAX_SILENCE_S)
     (line,) = screen.lines
     assert line.endswith("celery_web: 0/1 ready; fetching and unpacking the image | and 1 more") and len(line) <= 160
@@ -47,8 +47,8 @@ def test_a_pipe_gets_only_the_rows_that_fit_on_a_line():
 def test_a_pipe_gets_a_line_only_after_a_silence():
     screen = Screen(terminal=False, activity="checking")
     screen.wait(MAX_SILENCE_S)
-    screen.board.set("db", "db", "unchanged", is_done=True)
-    screen.board.set("web", "web", "1/2 updated")
+    screen.board.set_row("db", "db", "unchanged", is_done=True)
+    screen.board.set_row("web", "web", "1/2 updated")
     screen.wait(MAX_SILENCE_S - 1)
     screen.board.session.warn("Warning: x")
     screen.wait(MAX_SILENCE_S - 1)
@@ -66,13 +66,13 @@ def test_an_unfinished_line_neither_ends_a_silence_nor_is_lost():
 
 def test_other_output_goes_above_the_live_rows_and_events_are_left_out():
     screen = Screen(terminal=True, prefix="shop_")
-    screen.board.set("a", "shop_web", "0/2 updated")
-    screen.board.set("b", "shop_worker", "unchanged", is_done=True)
+    screen.board.set_row("a", "shop_web", "0/2 updated")
+    screen.board.set_row("b", "shop_worker", "unchanged", is_done=True)
     screen.board.event("Updating service shop_web")
     screen.wait(4)
     screen.board.session.warn("Warning: x")
     assert screen.lines == ["Warning: x", "|web     0/2 updated (4 s)", " worker  unchanged"]
-    screen.board.set("a", "shop_web", "2/2 updated", is_done=True)
+    screen.board.set_row("a", "shop_web", "2/2 updated", is_done=True)
     screen.board.close()
     screen.board.note("Deployed")
     assert screen.lines == ["Warning: x", " web     2/2 updated", " worker  unchanged", "Deployed"]
@@ -81,7 +81,7 @@ def test_other_output_goes_above_the_live_rows_and_events_are_left_out():
 def test_live_rows_fit_the_screen_with_the_unfinished_ones_first_and_all_remain_at_the_end():
     screen = Screen(terminal=True)
     for number in range(40):
-        screen.board.set(str(number), f"s{number}", "x\x1b[2J\n" * 100, is_done=number < 39)
+        screen.board.set_row(str(number), f"s{number}", "x\x1b[2J\n" * 100, is_done=number < 39)
     screen.wait(1)
     assert (len(screen.lines), max(map(len, screen.lines))) == (23, 79)
     assert (screen.lines[0][1:4], screen.lines[-1]) == ("s39", " and 18 more")
@@ -92,7 +92,7 @@ def test_live_rows_fit_the_screen_with_the_unfinished_ones_first_and_all_remain_
 @pytest.mark.parametrize("options", [{"environ": {"TERM": "dumb"}}, {"quiet": True}, {"live": False}])
 def test_a_terminal_can_get_plain_lines(options):
     screen = Screen(terminal=True, **options)
-    screen.board.set("a", "web", "0/2 updated")
+    screen.board.set_row("a", "web", "0/2 updated")
     screen.board.event("Updating service web")
     screen.wait(1)
     screen.board.close()

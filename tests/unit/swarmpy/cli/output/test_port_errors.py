@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.cli.output.port_errors import port_errors_by_node
+from swarmpy.deploy.rollout.port_errors import port_errors_by_node
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
 from swarmpy.model.node import Node, NodeSpec, UnservedPort
 from swarmpy.model.service import Endpoint, Service

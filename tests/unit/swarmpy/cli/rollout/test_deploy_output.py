@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.cli.rollout import group, watcher
 from swarmpy.client.services import Services
+from swarmpy.deploy.rollout import group, watcher
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.history import HistoryEntry, VersionOutcome

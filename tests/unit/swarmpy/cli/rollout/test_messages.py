@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.rollout.notices import MAX_NOTICES, NoticeTracker
-from swarmpy.cli.rollout.status import describe_availability, describe_progress
 from swarmpy.client.tracker import ProgressTracker
+from swarmpy.deploy.rollout.notices import MAX_NOTICES, NoticeTracker
+from swarmpy.deploy.rollout.status import describe_availability, describe_progress
 from swarmpy.model.endpoints import HostPort, ServicePort, TargetPort, Transport
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.service import Service

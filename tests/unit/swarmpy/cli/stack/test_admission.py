@@ -7,10 +7,10 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.service.images import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.cli.session import Session
-from swarmpy.cli.stack.admission import admit_stack
-from swarmpy.cli.stack.state import list_stack_services
+from swarmpy.deploy.admission import admit_stack
+from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
+from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.access import Grant, Role
@@ -91,7 +91,7 @@ async def admit(swarm, text, *allow, role=Role.DEPLOYER):
         configs=user.configs,
     )
     session, desired = Session(out=io.StringIO(), err=io.StringIO(), environ={}), converted(text)
-    resolver = ServiceImageResolver(session, remote, ResolveImagePolicy.NEVER, with_auth=False)
+    resolver = ServiceImageResolver(session, session.environ, remote, ResolveImagePolicy.NEVER, with_auth=False)
     existing = await list_stack_services(user, "shop")
     return await admit_stack(session, remote, "shop", desired, load_data(desired.data), existing, resolver, prune=False)
 

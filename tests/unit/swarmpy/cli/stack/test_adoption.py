@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.stack.adoption import kept
-from swarmpy.cli.stack.adoption.local_project import LocalProject
-from swarmpy.cli.stack.adoption.plan import plan_adoption
-from swarmpy.cli.stack.adoption.served import may_have_served
-from swarmpy.cli.stack.adoption.start import Start, check_still_stopped, choose_project, choose_start
+from swarmpy.deploy.adoption import adopted_specs
+from swarmpy.deploy.adoption.accepted_work import may_have_served
+from swarmpy.deploy.adoption.local_project import LocalProject
+from swarmpy.deploy.adoption.plan import plan_adoption
+from swarmpy.deploy.adoption.start import Start, check_still_stopped, choose_project, choose_start
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.scheduler.data_locality import start_nodes
 from swarmpy.manager.store.tables import SERVICE_VERSIONS
@@ -83,7 +83,7 @@ def test_a_bind_mount_becomes_a_volume_if_it_has_data(source, contents, sent, is
     text = f"{{db: {{image: postgres, volumes: ['{source}:/x']}}}}"
     fingerprints = {f"{LAPTOP}/x": sent} if source == "./x" else {}
     found = plan(text, container(ComposeMount("/x", "/srv/x")), fingerprints=fingerprints, paths={"/srv/x": contents})
-    (mount,) = kept.with_volumes(services(text)[0], found.adoption.paths, LAPTOP).spec.task.container.mounts
+    (mount,) = adopted_specs.with_volumes(services(text)[0], found.adoption.paths, LAPTOP).spec.task.container.mounts
     assert (mount.source in found.copies, len(found.copies)) == (is_copied, is_copied)
     assert mount.options.get("subpath") == ("x" if contents.is_file else None)
 
@@ -131,7 +131,7 @@ def test_a_volume_that_binds_a_directory_is_copied_like_that_directory(device, d
     text, old = text.replace("D", device), container(ComposeMount("/x", "", "old_db"))
     volumes = {"old_db": DockerVolume("/v/old_db", is_plain=False, device="/srv/x")}
     found = plan(text, old, volumes=volumes, paths={"/srv/x": PathContents(databases=databases)})
-    (mount,) = kept.with_volumes(services(text)[0], found.adoption.paths, LAPTOP).spec.task.container.mounts
+    (mount,) = adopted_specs.with_volumes(services(text)[0], found.adoption.paths, LAPTOP).spec.task.container.mounts
     assert (sources(found), bool(mount.driver_options)) == ({"/srv/x": "blog_db"} if is_copied else {}, not is_copied)
     (error,) = set(plan(text, old, volumes={"old_db": DockerVolume("/v/old_db")}).errors)
     assert "remove them from the file" in error
@@ -154,7 +154,7 @@ def test_a_database_gets_time_to_stop_and_a_lower_scale_is_named():
 def test_later_mounts_of_an_adopted_directory_get_its_volume_wherever_the_checkout_is():
     paths = [model.AdoptedPath("./data", "/srv/blog/data", "v")]
     mounts = "./data:/a:ro, ./data/sub:/b, /srv/blog/data:/c, ./database:/d, ./data/my.conf:/e:ro"
-    service = kept.with_volumes(services(f"{{db: {{image: x, volumes: [{mounts}]}}}}")[0], paths, LAPTOP)
+    service = adopted_specs.with_volumes(services(f"{{db: {{image: x, volumes: [{mounts}]}}}}")[0], paths, LAPTOP)
     found = [(one.source, one.options.get("subpath")) for one in service.spec.task.container.mounts]
     assert found[:3] == [("v", None), ("v", "sub"), ("v", None)]
     assert found[3:] == [(f"{LAPTOP}/database", None), (f"{LAPTOP}/data/my.conf", None)]
@@ -267,9 +267,13 @@ def test_a_database_that_only_its_stack_reaches_has_accepted_no_outside_work():
 
 def test_an_adopted_image_stays_until_its_tag_moves_again():
     (service,), image = services("{web: {image: acme/web}}"), model.AdoptedImage("acme/web", "acme/web@old", "then")
-    deployed = Service(id="s", spec=kept.with_image(service.spec, image.image))
-    assert [kept.keeps_image(image, service, deployed, now) for now in ("then", "", "later")] == [True, True, False]
-    assert not kept.keeps_image(image, service, None, "then")
+    deployed = Service(id="s", spec=adopted_specs.with_image(service.spec, image.image))
+    assert [adopted_specs.keeps_image(image, service, deployed, now) for now in ("then", "", "later")] == [
+        True,
+        True,
+        False,
+    ]
+    assert not adopted_specs.keeps_image(image, service, None, "then")
 
 
 @pytest.fixture

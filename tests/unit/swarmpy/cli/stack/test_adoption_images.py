@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.cli.stack.adoption import kept
-from swarmpy.cli.stack.adoption.images import ImageProvider
+from swarmpy.deploy.adoption import adopted_specs
+from swarmpy.deploy.adoption.images import ImageProvider
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model import adoption as model
 from swarmpy.model.swarm_image import repository
@@ -49,7 +49,7 @@ async def provide(docker_image, *, has_build=False, is_in_registry=True, pull_er
     client = SimpleNamespace(on_node=lambda node_id: SimpleNamespace(adoptions=SimpleNamespace(pull_image=pull_image)))
     provider = ProviderWithoutUploads(SimpleNamespace(warn=print), client, request, "n", print)
     image = (await provider.provide(model.ComposeProject("blog"), {"web": docker_image}))["web"]
-    return image.image, "web" in kept.pulled_services({"web": image}, {"web": image.image})
+    return image.image, "web" in adopted_specs.pulled_services({"web": image}, {"web": image.image})
 
 
 @pytest.mark.parametrize(
@@ -67,7 +67,7 @@ async def test_a_service_follows_its_registry_if_that_has_the_image_that_it_runs
 
 
 def test_a_later_build_takes_the_place_of_the_registry():
-    assert not kept.pulled_services({"web": model.AdoptedImage("acme/web:1", PINNED, NEW)}, {"web": UPLOADED})
+    assert not adopted_specs.pulled_services({"web": model.AdoptedImage("acme/web:1", PINNED, NEW)}, {"web": UPLOADED})
 
 
 async def test_a_full_disk_ends_the_adoption():

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.stack.adoption.peers import NetworkPeers
-from swarmpy.cli.stack.request import MovingIn
+from swarmpy.deploy.adoption.peers import NetworkPeers
+from swarmpy.deploy.request import MovingIn
 from swarmpy.model.adoption import Adoption, ComposeProject, DockerNetwork, NetworkMember, OldContainer
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Capability

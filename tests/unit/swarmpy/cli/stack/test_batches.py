@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from swarmpy.cli.stack.batches import MAX_BYTES, MAX_CALLS, call_for_each
+from swarmpy.deploy.batches import MAX_BYTES, MAX_CALLS, call_for_each
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.secret import SecretSpec
 from swarmpy.stack.configs_secrets import SECRET, StackConfigOrSecret

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.service.images import ServiceImageResolver, with_image
-from swarmpy.cli.stack.images import StackImages
+from swarmpy.deploy.image_resolver import ServiceImageResolver, with_image
+from swarmpy.deploy.images import StackImages
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model.node import VOLUME_DRIVER_PREFIX, Capability, Node, NodeDescription
 from swarmpy.model.states import Defaults, NodeState

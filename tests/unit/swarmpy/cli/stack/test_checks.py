@@ -6,8 +6,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.service.images import ServiceImageResolver
-from swarmpy.cli.stack import image_check, review
+from swarmpy.deploy import image_check, review
+from swarmpy.deploy.image_resolver import ServiceImageResolver
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model.access import Grant, Role

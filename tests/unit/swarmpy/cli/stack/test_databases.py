@@ -7,9 +7,9 @@ import io
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.service.images import with_image
 from swarmpy.cli.session import Session
-from swarmpy.cli.stack.databases import UnsavedDatabases
+from swarmpy.deploy.databases import UnsavedDatabases
+from swarmpy.deploy.image_resolver import with_image
 from swarmpy.manager.alerts.unsaved_files import unsaved_databases
 from swarmpy.manager.api import servicer
 from swarmpy.manager.store.tables import NODES, SERVICES
@@ -75,5 +75,5 @@ async def test_a_database_that_is_found_only_when_its_task_stops_gets_the_warnin
     await databases.look_before([step])
     reported.append(replace(RUNNING, volume="shop_web_rescued-t1"))
     await databases.look_after()
-    databases.print_warnings()
+    databases.report_warnings()
     assert err.getvalue().startswith(WARNING)

@@ -7,7 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.rollout import group
+from swarmpy.deploy.rollout import group
 from swarmpy.legacy import dependencies, rollouts
 from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
 from swarmpy.model.service import UpdateStatus, VersionOrigin

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.service.images import with_image
-from swarmpy.cli.stack import kept_images
+from swarmpy.deploy import kept_images
+from swarmpy.deploy.image_resolver import with_image
 from swarmpy.model import features
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.node import Platform

@@ -1,13 +1,11 @@
 """The default file, the commit variable, and deploys of chosen services."""
 
-import io
 import os
 
 import pytest
 
-from swarmpy.cli.output.board import StatusBoard
-from swarmpy.cli.session import Session
-from swarmpy.cli.stack.request import DeployOptions, read_request
+from swarmpy.deploy import DeployListener
+from swarmpy.deploy.request import DeployOptions, read_request
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS
 from tests.support.builders import commit_all
 
@@ -139,13 +137,10 @@ async def test_bad_arguments_are_refused(project, arguments, status, message):
     assert message in (await project.deploy(arguments, status)).err
 
 
-def test_only_the_chosen_images_and_their_bases_are_built_with_the_flags(tmp_path, monkeypatch):
-    monkeypatch.chdir(tmp_path)
+async def test_only_the_chosen_images_and_their_bases_are_built_with_the_flags(tmp_path):
     (tmp_path / "compose.yaml").write_text(BUILDS)
-    board = StatusBoard(Session(out=io.StringIO(), err=io.StringIO(), environ={}), quiet=True, live=False)
-    flags = {"build": True, "no_cache": True, "pull": True, "prune": False, "strict": False}
-    options = DeployOptions("shop", ["worker"], (), (), builder=None, resolve_image="never", **flags)
-    images = read_request(board, options, upload=True).desired.images
+    options = DeployOptions("shop", tmp_path, {}, services=["worker"], build=True, no_cache=True, pull=True)
+    images = (await read_request(DeployListener(), None, options, upload=True)).desired.images
     assert [(one.name, one.build.no_cache, one.build.pull) for one in images] == [
         ("base", True, True),
         ("web", True, True),

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.stack import request
-from swarmpy.cli.stack.images import StackImages
-from swarmpy.cli.stack.secret_commands import run_secret_commands
+from swarmpy.deploy import request
+from swarmpy.deploy.images import StackImages
+from swarmpy.deploy.secret_commands import run_secret_commands
 from swarmpy.legacy.dependencies import DependencyWaiter
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS
 from tests.support.store import put
@@ -74,9 +74,9 @@ async def test_a_deploy_that_is_superseded_while_it_waits_is_told_by_whom(deploy
 
 
 async def test_a_deploy_that_waits_for_a_secrets_command_does_not_overwrite_a_later_one(deployed, monkeypatch):
-    def run_slowly(*arguments, **options):
+    async def run_slowly(*arguments, **options):
         asyncio.run_coroutine_threadsafe(deploy_later(), loop).result()
-        return run_secret_commands(*arguments, **options)
+        return await run_secret_commands(*arguments, **options)
 
     async def deploy_later():
         monkeypatch.setattr(request, "run_secret_commands", run_secret_commands)

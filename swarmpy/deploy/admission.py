@@ -1,0 +1,227 @@
+"""A dry run of a deploy's writes on the managers, so that a refused stack changes nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+
+from swarmpy.client.service_results import SpecCheck
+from swarmpy.deploy.batches import call_for_each
+from swarmpy.deploy.data import ConfigOrSecretVersion, Payloads, apply_data, list_data, with_payloads
+from swarmpy.deploy.images import has_placeholder
+from swarmpy.deploy.networks import with_network_ids
+from swarmpy.deploy.preparation import resolve_images
+from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError
+from swarmpy.model.access import NO_QUOTA, Role, is_granted
+from swarmpy.model.quota import quota_on
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.spec_diff.equivalence import are_equivalent
+from swarmpy.stack.networks import StackNetwork
+from swarmpy.stack.order import StackService
+from swarmpy.stack.plan import DeployAction, plan_deploy
+from swarmpy.stack.refusals import Declaration, check_steps, deploy_error, locate
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.image_resolver import ServiceImageResolver
+    from swarmpy.deploy.listener import MessageListener
+    from swarmpy.model.access import Quota
+    from swarmpy.model.config import ConfigSpec
+    from swarmpy.model.network import NetworkSpec
+    from swarmpy.model.secret import SecretSpec
+    from swarmpy.model.service import Service
+    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.stack.configs_secrets import StackConfigOrSecret
+    from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.diagnostics import StackDiagnostic
+
+
+@dataclass
+class StackReview:
+    """The result of a dry run: the stack as the managers would store it for `user`, and their objections.
+
+    `refusals` are problems that more permissions would fix. `errors` need a change to the file or to the swarm.
+    `unuploaded` has the short names of the services whose images a plan has built but not uploaded.
+    """
+
+    stack: ConvertedStack
+    unuploaded: Collection[str] = ()
+    user: str = ""
+    refusals: list[StackDiagnostic] = field(default_factory=list)
+    errors: list[StackDiagnostic] = field(default_factory=list)
+    notes: list[str] = field(default_factory=list)
+
+    def add(self, declared: Declaration, check: SpecCheck) -> None:
+        lacks_image = isinstance(declared, StackService) and (
+            has_placeholder(declared) or declared.short in self.unuploaded
+        )
+        conflicts = (one for one in check.conflicts if not (lacks_image and one.path == "task.container.image"))
+        self.user = check.user or self.user
+        self.refusals += locate(declared, check.refusals)
+        self.errors += locate(declared, conflicts)
+        self.notes += check.notes
+
+
+async def admit_stack(
+    listener: MessageListener,
+    client: Client,
+    name: str,
+    desired: ConvertedStack,
+    data: Sequence[StackConfigOrSecret],
+    existing: Sequence[Service],
+    resolver: ServiceImageResolver,
+    *,
+    prune: bool,
+    unuploaded: Collection[str] = (),
+) -> ConvertedStack:
+    """Run the managers' checks again after the build, and return the stack as they would store it for this user.
+
+    Raises:
+        SwarmError: with the file and line of every problem.
+    """
+    if client.has_node:
+        return desired  # whoever can open a node's socket is an admin, whose specs are stored as they are
+    review = await review_stack(
+        listener, client, name, desired, data, existing, resolver, prune=prune, unuploaded=unuploaded
+    )
+    if review.refusals or review.errors:
+        raise deploy_error(review.user, name, review.refusals, review.errors)
+    return review.stack
+
+
+async def review_stack(
+    listener: MessageListener,
+    client: Client,
+    name: str,
+    desired: ConvertedStack,
+    data: Sequence[StackConfigOrSecret],
+    existing: Sequence[Service],
+    resolver: ServiceImageResolver,
+    *,
+    prune: bool,
+    unuploaded: Collection[str] = (),
+) -> StackReview:
+    """Have the managers check what a deploy would change.
+
+    Args:
+        data: the stack's secrets and configs, with their contents loaded.
+
+    Raises:
+        SwarmError: PERMISSION_DENIED without the deployer role on the stack.
+    """
+    review = StackReview(desired, unuploaded)
+    ids = {network.name: network.id for network in await client.networks.list()} if desired.networks else {}
+    known = await list_data(client, data)
+    payloads, changed_data = await _plan_data(listener, client, name, data, known)
+    written: list[StackNetwork | StackConfigOrSecret] = [one for one in desired.networks if one.name not in ids]
+    for one in written:
+        if one.spec is not None:
+            review.add(one, await _check(client, one.spec))
+
+    async def check_data(one: StackConfigOrSecret) -> SpecCheck:
+        # The data has been validated and may be large, so send a placeholder. The real data is needed only if the
+        # object belongs to another stack, to compare the two.
+        row = known.get((one.kind.noun, one.name))
+        is_foreign = row is not None and row.spec.labels.get(STACK_LABEL) != name
+        return await _check(client, one.spec if is_foreign else msgspec.structs.replace(one.spec, data=b"-"))
+
+    async for one, check in call_for_each((one for one in changed_data if one.spec is not None), check_data):
+        review.add(one, check)
+    linked = (with_payloads(with_network_ids(one, ids), payloads) for one in desired.services)
+    services = {one.spec.name: one for one in await resolve_images(resolver, linked, existing)}
+    admitted = await _check_services(client, services, existing, review, prune=prune)
+    review.stack = replace(desired, services=admitted)
+    is_admin = client.has_node
+    if not client.has_node:
+        identity = await client.users.whoami()
+        if not (is_admin := is_granted(identity.grants, Role.ADMIN, name)) and review.user:
+            review.refusals += await _check_quota(client, quota_on(identity.grants, name), admitted, existing, prune)
+    missing = [*written, *(one for one in data if (one.kind.noun, one.name) not in known)]
+    for one in missing:
+        # An external object may exist but be hidden from this user. So if anything was refused, report only missing
+        # objects that belong to this stack.
+        if one.spec is None and (not review.refusals or one.name.startswith(f"{name}_")):
+            review.errors += _missing_external(one, name, is_admin=is_admin)
+    return review
+
+
+async def _check(
+    client: Client, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, replaced: Sequence[str] = ()
+) -> SpecCheck:
+    """Return the managers' check of a spec, with any validation errors as its conflicts."""
+    try:
+        return await client.services.check(spec, replaced=replaced)
+    except InvalidSpecError as error:
+        return SpecCheck(conflicts=error.problems)
+    except SwarmError as error:
+        if error.code is not Code.NOT_SUPPORTED:
+            raise
+        return SpecCheck()  # the managers run 0.2.0
+
+
+def _missing_external(
+    declared: StackNetwork | StackConfigOrSecret, stack: str, *, is_admin: bool
+) -> Iterator[StackDiagnostic]:
+    """Yield the error for an external object that does not exist, with a command that this user may run."""
+    name = declared.name
+    noun, argument = ("network", "") if isinstance(declared, StackNetwork) else (declared.kind.noun, " FILE")
+    if is_admin:
+        fix = f"create it first with `swarmpy {noun} create {name}{argument}`"
+    elif name.startswith(f"{stack}_"):
+        fix = f"create it first with `swarmpy {noun} create --label {STACK_LABEL}={stack} {name}{argument}`"
+    else:
+        fix = f"an admin can create it with `swarmpy {noun} create {name}{argument}`, and grant `--allow {noun}={name}`"
+    return locate(declared, [Problem("external", f"{noun} {name} is declared as external but does not exist: {fix}")])
+
+
+async def _check_quota(
+    client: Client, quota: Quota, services: Sequence[StackService], existing: Sequence[Service], prune: bool
+) -> list[StackDiagnostic]:
+    """Return where the deploy would exceed the user's quota. The managers see only one step at a time."""
+    if quota == NO_QUOTA:
+        return []
+    by_name = {one.spec.name: one for one in services}
+    violations = check_steps(quota, plan_deploy(services, existing, prune=prune), existing, await client.nodes.list())
+    return [found for one in violations for found in locate(by_name[one.service], [one.problem])]
+
+
+async def _plan_data(
+    listener: MessageListener,
+    client: Client,
+    stack: str,
+    data: Sequence[StackConfigOrSecret],
+    known: Mapping[tuple[str, str], Any],
+) -> tuple[Payloads, list[StackConfigOrSecret]]:
+    """Return the versions that the secrets and configs would have, and those that would be created or changed."""
+    own = {key: row for key, row in known.items() if row.spec.labels.get(STACK_LABEL) == stack}
+    payloads = {(one.kind.noun, one.name): ConfigOrSecretVersion("", is_template=False) for one in data}
+    present = [one for one in data if (one.kind.noun, one.name) in (known if one.spec is None else own)]
+    payloads |= await apply_data(listener, client, present, known, (), planned=[])
+    unchanged = {key for key, row in own.items() if key in payloads and payloads[key].payload == row.payload}
+    return payloads, [one for one in data if (one.kind.noun, one.name) not in unchanged]
+
+
+async def _check_services(
+    client: Client,
+    services: Mapping[str, StackService],
+    existing: Sequence[Service],
+    review: StackReview,
+    *,
+    prune: bool,
+) -> list[StackService]:
+    """Check each service that the deploy would write, add the results to `review`, and return the stored forms."""
+    admitted = dict(services)
+    replaced = [one.name for one in existing if prune or one.name in services]
+    for step in plan_deploy(list(services.values()), existing, prune=False):
+        if step.spec is None or step.action is DeployAction.KEEP:
+            continue
+        result = await _check(client, step.spec, replaced)
+        stored = result.service or step.spec
+        if step.action is not DeployAction.FREE_PORTS:
+            admitted[step.name] = replace(services[step.name], spec=stored)
+        if step.service is None or not are_equivalent(stored, step.service.spec):
+            review.add(replace(services[step.name], spec=step.spec), result)
+    return list(admitted.values())

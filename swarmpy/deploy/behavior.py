@@ -1,0 +1,116 @@
+"""The table of a plan or a deploy that says how each service treats its data, a failed node and an update."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from swarmpy.deploy.databases import new_engine_volumes
+from swarmpy.deploy.state import list_stack_services
+from swarmpy.model import features
+from swarmpy.model.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.payloads import writable_archives
+from swarmpy.model.service import Service
+from swarmpy.model.shared_volumes import GROUP_LABEL
+from swarmpy.stack.behavior import HEADINGS, ServiceBehavior, describe_service
+from swarmpy.stack.plan import DeployAction, DeployStep
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.image_resolver import ServiceImageResolver
+    from swarmpy.deploy.listener import DeployListener
+    from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.node import Node
+    from swarmpy.model.spec import ServiceSpec
+
+
+def report_behaviors(listener: DeployListener, stack: str, behaviors: Sequence[ServiceBehavior]) -> None:
+    """Report the table, unless it has no rows."""
+    rows = sorted((name.removeprefix(f"{stack}_"), *cells) for name, *cells in behaviors)
+    if rows:
+        listener.table([HEADINGS, *rows])
+
+
+class StackBehavior:
+    """Describes the behavior of the services of one plan or deploy. With Docker's defaults, it reports nothing."""
+
+    def __init__(
+        self, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
+    ) -> None:
+        self._client, self._cluster, self._resolver, self._stack = client, cluster, resolver, request.name
+        self._is_safe = cluster.spec.has_safe_defaults and cluster.feature_level >= features.IMAGE_VOLUMES
+        self._policies = {one.spec.name: one.pull_policy for one in request.whole or request.desired.services}
+        self._nodes: Sequence[Node] = ()
+        self._declared: dict[str, tuple[str, ...] | None] = {}  # the VOLUME paths of each service's image
+        self._expected: list[Service] = []
+
+    async def predict(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:
+        """Return the behavior that each service of the files will have after these steps."""
+        if not self._is_safe:
+            return []
+        self._nodes = await self._client.nodes.list()
+        after = {one.name: one for one in existing}
+        for step in steps:
+            if step.action is DeployAction.REMOVE:
+                del after[step.name]
+            elif step.action is not DeployAction.FREE_PORTS and step.spec is not None:
+                after[step.name] = await self._with_spec(step.service, step.spec)
+        self._expected = list(after.values())
+        return list(self._describe(self._expected).values())
+
+    async def changes(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:
+        """Return the behavior of each service that these steps change.
+
+        New services are included if any of them has data.
+        """
+        await self.predict(steps, existing)
+        return self._changed(existing, self._expected)
+
+    async def corrections(self) -> list[ServiceBehavior]:
+        """Return the behavior of the services in whose images the nodes have found other volumes than predicted."""
+        if not self._is_safe:
+            return []
+        expected = {one.name: set(one.image_volumes) for one in self._expected}
+        stored = await list_stack_services(self._client, self._stack)
+        found = {one.name for one in stored if not expected.get(one.name, set()).issuperset(one.image_volumes)}
+        self._declared |= dict.fromkeys(found & self._declared.keys(), ())
+        return self._changed(self._expected, stored) if found else []
+
+    async def _with_spec(self, deployed: Service | None, spec: ServiceSpec) -> Service:
+        image, paths = spec.task.container.image, set(inherited_paths(spec, deployed.image_volumes if deployed else ()))
+        paths.update(new_engine_volumes(self._cluster, deployed, spec))
+        is_reported = deployed is not None and all(
+            one.task.container.image == image and can_keep_volumes(one) for one in (deployed.spec, spec)
+        )
+        declared = () if is_reported or not image else await self._resolver.predict_volumes(image)
+        self._declared[spec.name] = declared
+        if can_keep_volumes(spec):
+            paths.update(unnamed_data_paths(spec.task, declared or ()))
+        service = deployed or Service(id="", spec=spec)
+        return msgspec.structs.replace(service, spec=spec, image_volumes=tuple(sorted(paths)), has_safe_defaults=True)
+
+    def _describe(self, services: Sequence[Service]) -> dict[str, ServiceBehavior]:
+        return {
+            one.name: describe_service(one, services, self._nodes, self._policies[one.name], self._declared[one.name])
+            for one in services
+            if one.name in self._declared
+        }
+
+    def _changed(self, before: Sequence[Service], after: Sequence[Service]) -> list[ServiceBehavior]:
+        old, new = self._describe(before), self._describe(after)
+        adds_data = any(self._has_data(service) for service in after if service.name in new.keys() - old.keys())
+        return [behavior for name, behavior in new.items() if (behavior != old[name] if name in old else adds_data)]
+
+    def _has_data(self, service: Service) -> bool:
+        spec = service.effective_spec
+        declared = self._declared.get(service.name)
+        # If the image's volumes are unknown and the service gets no image volumes, assume that it has data. No node
+        # reports its volumes later, so a wrong guess would never be corrected.
+        may_lose_data = declared is None and not spec.mode.kind.is_job and not can_keep_volumes(service.spec)
+        unkept = may_lose_data or unnamed_data_paths(service.spec.task, declared or ())
+        is_written = writable_mounts(spec.task) or writable_archives(spec.task.container)
+        return bool(is_written or unkept or GROUP_LABEL in spec.labels)

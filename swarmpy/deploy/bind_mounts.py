@@ -1,0 +1,177 @@
+"""The check of a stack's bind mounts against the nodes, which turns those of the project's files into uploads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path, PurePosixPath
+from typing import TYPE_CHECKING
+
+from swarmpy.client import TaskFilter
+from swarmpy.deploy.archives import with_stored_payloads
+from swarmpy.deploy.shared_volumes import with_labels
+from swarmpy.errors import SwarmError
+from swarmpy.model import features
+from swarmpy.model.shared_volumes import START_NODES_LABEL, listed_in
+from swarmpy.shipping.bind_mounts import (
+    BindMount,
+    Deployed,
+    MountDecision,
+    archive_name,
+    bind_mounts,
+    decide_host_path,
+    decide_project_path,
+)
+from swarmpy.shipping.project_files import MountSource, Project
+from swarmpy.shipping.uploads import UploadBuilder, upload_warnings, with_uploads
+from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.shared_volumes import MAX_START_NODES
+from swarmpy.stack.warning_format import format_warnings
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.listener import MessageListener
+    from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.service import Service
+
+
+async def resolve_bind_mounts(
+    listener: MessageListener,
+    client: Client,
+    cluster: Cluster,
+    request: DeployRequest,
+    existing: Sequence[Service],
+    found: StackDiagnostics,
+) -> DeployRequest:
+    """Return the request with uploads in place of the project's files that the nodes lack. Nothing is sent yet."""
+    binds = [bind for service in request.desired.services for bind in bind_mounts(service)]
+    if not binds:
+        return request
+    project = Project(request.images.directory, request.working_directory, Path.home(), request.environ)
+    planner = _MountPlanner(client, cluster, request, project, await _fetch_deployed(client, binds, existing))
+    uploaded, start_nodes = [], dict[str, frozenset[str]]()
+    notes = StackDiagnostics()  # kept apart so that --strict ignores them: these mounts may work
+    for bind, decision in await planner.decide(binds):
+        if decision.upload:
+            uploaded.append(bind)
+        elif decision.error:
+            found.error(bind.node, bind.path, decision.error)
+        elif decision.warning:
+            notes.warn(bind.node, bind.path, decision.warning)
+        if decision.node_ids:
+            spec = bind.service.spec
+            # Prefer the nodes that an adoption has chosen for the service, if they have the path.
+            node_ids = decision.node_ids & listed_in(spec, START_NODES_LABEL) or decision.node_ids
+            start_nodes[spec.name] = node_ids & start_nodes.get(spec.name, node_ids)
+    for warning in format_warnings(notes.warnings):
+        listener.warn(f"Warning: {warning}")
+    builder = UploadBuilder(request.name, project, request.desired.services, found)
+    built = await asyncio.to_thread(builder.build, uploaded)
+    may_write = cluster.spec.has_safe_defaults and cluster.feature_level >= features.WRITABLE_FILES
+    for bind, upload in built:
+        for warning in upload_warnings(bind, upload.files, is_new=not planner.is_uploaded(bind), may_write=may_write):
+            found.warn(bind.node, bind.path, warning)
+    parts = {part.name: part for _, upload in built for part in upload.parts}
+    data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
+    services = [with_uploads(one, built, may_write=may_write) for one in request.desired.services]
+    labels = {name: {START_NODES_LABEL: ",".join(sorted(ids)[:MAX_START_NODES])} for name, ids in start_nodes.items()}
+    return replace(request, desired=with_labels(replace(request.desired, services=services), labels), data=data)
+
+
+async def _fetch_deployed(
+    client: Client, binds: Sequence[BindMount], existing: Sequence[Service]
+) -> dict[str, Deployed]:
+    """Return the deployed state of the services in `binds`, by name.
+
+    Tasks are fetched only for services with mounts.
+    """
+    deployed = {one.name: Deployed(one) for one in existing}
+    found = {bind.service.spec.name: deployed.get(bind.service.spec.name, Deployed()) for bind in binds}
+    ids = tuple(one.service.id for one in found.values() if one.service and one.service.spec.task.container.mounts)
+    tasks = await client.tasks.list(TaskFilter(service_ids=ids)) if ids else []
+    return {
+        name: one._replace(tasks=[task for task in tasks if one.service and task.service_id == one.service.id])
+        for name, one in found.items()
+    }
+
+
+class _MountPlanner:
+    """Decides whether to keep or upload each bind mount.
+
+    It queries the nodes only if the deployed spec leaves that open.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        cluster: Cluster,
+        request: DeployRequest,
+        project: Project,
+        deployed: Mapping[str, Deployed],
+    ) -> None:
+        self._client, self._request, self._project = client, request, project
+        self._cluster, self._deployed = cluster, deployed
+
+    def is_uploaded(self, bind: BindMount) -> bool:
+        name = archive_name(self._request.name, bind, self._project.display(bind.source))
+        return self._deployed[bind.service.spec.name].has_archive(name)
+
+    async def decide(self, binds: Sequence[BindMount]) -> list[tuple[BindMount, MountDecision]]:
+        settled = [(bind, self._settle(bind)) for bind in binds]
+        decisions = [(bind, decision) for bind, decision in settled if decision is not None]
+        if not (undecided := [bind for bind, decision in settled if decision is None]):
+            return decisions
+        client, cluster = self._client, self._cluster
+        if cluster.feature_level < features.PROJECT_FILES:
+            return decisions + [(bind, self._on_older_swarm(bind)) for bind in undecided]
+        nodes = await client.nodes.list()
+        locations = await client.host_paths.locate(self._request.name, {bind.source for bind in undecided})
+        for bind in undecided:
+            if self._is_in_project(bind):
+                decision = decide_project_path(bind, self._deployed[bind.service.spec.name], nodes, locations)
+                if decision.may_upload and cluster.spec.has_safe_defaults and await self._can_send(bind):
+                    decision = MountDecision(upload=True)
+            else:
+                may_appear = self._request.detach or any(_may_create(other, bind) for other in binds)
+                decision = decide_host_path(bind, nodes, locations, may_appear=may_appear)
+            decisions.append((bind, decision))
+        return decisions
+
+    async def _can_send(self, bind: BindMount) -> bool:
+        """Return whether a read-only source is within the limits, and no service of the stack writes to it."""
+        source = PurePosixPath(bind.source)
+        for service in self._request.whole or self._request.desired.services:
+            written = (PurePosixPath(other.source) for other in bind_mounts(service) if not other.mount.read_only)
+            if any(source.is_relative_to(path) or path.is_relative_to(source) for path in written):
+                return False
+        try:
+            await asyncio.to_thread(self._project.read, MountSource(Path(source), True, bind.hidden))
+        except SwarmError:
+            return False  # it stays a bind mount, with a warning
+        return True
+
+    def _settle(self, bind: BindMount) -> MountDecision | None:
+        deployed = self._deployed[bind.service.spec.name]
+        if not self._is_in_project(bind):
+            return MountDecision() if deployed.binds(bind.source) else None
+        if deployed.has_run_with(bind.source):
+            return MountDecision()
+        return MountDecision(upload=True) if bind.relative_source and self.is_uploaded(bind) else None
+
+    def _is_in_project(self, bind: BindMount) -> bool:
+        return bool(bind.relative_source) or self._project.contains(PurePosixPath(bind.source))
+
+    def _on_older_swarm(self, bind: BindMount) -> MountDecision:
+        is_on_node = self._client.has_node and self._client.remote is None
+        if is_on_node or not self._is_in_project(bind):
+            return MountDecision()
+        return MountDecision(
+            warning=f"is not sent, so the nodes need {bind.source}: sending files needs `swarmpy swarm upgrade`"
+        )
+
+
+def _may_create(writer: BindMount, bind: BindMount) -> bool:
+    is_above = PurePosixPath(writer.source) in PurePosixPath(bind.source).parents
+    return is_above and not writer.mount.read_only and writer.service.short != bind.service.short

@@ -1,0 +1,92 @@
+"""The first phase of a deploy: everything that can be known before a build, and before the first change."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from swarmpy.deploy.adoption.adopted_specs import apply_adoption, fetch_adoption
+from swarmpy.deploy.adoption.guards import check_first_use
+from swarmpy.deploy.bind_mounts import resolve_bind_mounts
+from swarmpy.deploy.discovery import check_discovery
+from swarmpy.deploy.preparation import check_volumes
+from swarmpy.deploy.review import review_request
+from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
+from swarmpy.deploy.state import list_stack_services
+from swarmpy.model.verdict import check_regressions_can_be_allowed
+from swarmpy.stack.compose_defaults import reject_essential_keys
+from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.docker_addresses import stale_address_warnings
+from swarmpy.stack.refusals import deploy_error
+from swarmpy.stack.warning_format import format_warnings
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.admission import StackReview
+    from swarmpy.deploy.image_resolver import ServiceImageResolver
+    from swarmpy.deploy.listener import MessageListener
+    from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.service import Service
+    from swarmpy.stack.order import StackService
+
+
+async def check_stack(
+    listener: MessageListener, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
+) -> DeployRequest:
+    """Check a stack against the swarm, report the warnings, and return the request to go on with. Changes nothing.
+
+    Each check adds its errors and warnings to `found`, so that one message lists them all by file and line.
+
+    Raises:
+        SwarmError: the stack cannot be deployed.
+    """
+    if request.allow_regressions:
+        check_regressions_can_be_allowed(cluster.feature_level)
+    name, found = request.name, StackDiagnostics()
+    existing = await list_stack_services(client, name)
+    adoption = None if request.take_over else await fetch_adoption(client, cluster, name)
+    if adoption is not None:
+        request = await apply_adoption(listener, request, adoption, existing, resolver)
+    request = await resolve_bind_mounts(listener, client, cluster, request, existing, found)
+    if not request.take_over:
+        await check_first_use(client, cluster, request, existing, adoption)
+    if cluster.spec.has_safe_defaults:
+        reject_essential_keys(request.desired.services, {one.name for one in existing}, found)
+    review = await review_request(listener, client, cluster, request, existing, resolver)
+    _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
+    await check_volumes(client, name, request.desired, existing)
+    after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
+    group_labels = await check_shared_volumes(listener, client, cluster, after.services, existing, found)
+    notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
+    # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
+    if not existing and not request.take_over:
+        notes += stale_address_warnings(request.desired, {}, (), cluster.spec)
+    for note in notes:
+        listener.warn(f"Note: {note}")
+    if request.strict:
+        found.make_strict()
+    found.raise_if_any()
+    for warning in format_warnings(found.warnings):
+        listener.warn(f"Warning: {warning}")
+    return replace(request, desired=with_labels(request.desired, group_labels))
+
+
+def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> None:
+    """Raise a single error that lists the problems in `review` and in `found`, if there are any."""
+    # Drop a refusal at a place that already has an error. Such a bind mount was not replaced by an upload, and needs no
+    # permission once it is fixed.
+    places = {one.place for one in found.errors}
+    refusals = [one for one in review.refusals if one.place not in places]
+    if refusals or review.errors:
+        raise deploy_error(review.user, name, refusals, [*review.errors, *found.errors])
+    found.raise_if_any()
+
+
+def _left_out(request: DeployRequest, existing: Sequence[Service]) -> list[StackService]:
+    """Return the deployed services that the user has not chosen, with the specs that they keep."""
+    chosen = {one.short for one in request.desired.services}
+    specs = {one.name: one.spec for one in existing}
+    others = (one for one in request.whole if one.short not in chosen and one.spec.name in specs)
+    return [replace(one, spec=specs[one.spec.name]) for one in others]

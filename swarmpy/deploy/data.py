@@ -1,0 +1,138 @@
+"""A stack's secrets and configs, which are created or updated before its services and removed after them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, NamedTuple
+
+import msgspec
+
+from swarmpy.deploy.archives import restorable_parts, send_parts
+from swarmpy.deploy.batches import call_for_each
+from swarmpy.deploy.changes import PlannedChange
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.spec import STACK_LABEL, FileReference
+from swarmpy.stack.configs_secrets import DATA_KINDS, SECRET, StackConfigOrSecret, StackConfigOrSecretKind
+from swarmpy.stack.order import StackService
+from swarmpy.stack.plan import DeployAction
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.listener import MessageListener
+    from swarmpy.deploy.request import DeployRequest
+
+
+class ConfigOrSecretVersion(NamedTuple):
+    """The payload version of a secret or config and whether it is a template, as stored in a service spec."""
+
+    payload: str
+    is_template: bool
+
+
+Payloads = dict[tuple[str, str], ConfigOrSecretVersion]
+"""Payload versions keyed by (kind, name)."""
+
+
+def _data_api(client: Client, kind: StackConfigOrSecretKind) -> Any:
+    return getattr(client, kind.key)
+
+
+async def list_data(client: Client, data: Collection[StackConfigOrSecret]) -> dict[tuple[str, str], Any]:
+    """Return the cluster's secrets and configs by (kind, name), for the kinds that the stack uses."""
+    found = {}
+    for kind in {one.kind.noun: one.kind for one in data}.values():
+        found.update({(kind.noun, row.name): row for row in await _data_api(client, kind).list()})
+    return found
+
+
+async def apply_data(
+    listener: MessageListener,
+    client: Client,
+    data: Sequence[StackConfigOrSecret],
+    existing: Mapping[tuple[str, str], Any],
+    services: Collection[str],
+    planned: list[PlannedChange] | None = None,
+) -> Payloads:
+    """Create missing secrets and configs, update the rest, and return their versions. Services that use them update
+    too.
+
+    Args:
+        data: the declarations, with their contents loaded.
+        existing: the result of `list_data`.
+        services: the stack's own service names. They are excluded because the deploy updates them itself.
+        planned: if given, do a dry run and append the planned changes to this list.
+    """
+
+    def note(action: DeployAction, verb: str, one: StackConfigOrSecret) -> None:
+        if planned is None:
+            listener.echo(f"{verb} {one.kind.noun} {one.name}")
+        else:
+            planned.append(PlannedChange(action, one.kind.noun, one.name))
+
+    async def write(one: StackConfigOrSecret) -> tuple[Any, Sequence[str]]:
+        """Return the row after the write, or None after a planned creation, and the warnings."""
+        api, row = _data_api(client, one.kind), existing.get((one.kind.noun, one.name))
+        if row is None:
+            return await api.create(one.spec) if planned is None else None, ()
+        if one.spec is None:
+            return row, ()
+        updated = await api.update(row.id, one.spec, excluded=services, dry_run=planned is not None)
+        return getattr(updated, one.kind.noun), updated.warnings
+
+    sent = await send_parts(listener, client, [one for one in data if one.archive], existing, planned)
+    payloads = {
+        (SECRET.noun, name): ConfigOrSecretVersion(payload, is_template=False) for name, payload in sent.items()
+    }
+    async for one, (latest, warnings) in call_for_each((one for one in data if not one.archive), write):
+        key = one.kind.noun, one.name
+        if key not in existing:
+            note(DeployAction.CREATE, "Creating", one)
+        elif latest.number != existing[key].number:
+            note(DeployAction.UPDATE, "Updating", one)
+        for warning in warnings:
+            listener.warn(f"Warning: {warning}")
+        payload, spec = ("", one.spec) if latest is None else (latest.payload, latest.spec)
+        payloads[key] = ConfigOrSecretVersion(payload, bool(spec.template_driver))
+    return payloads
+
+
+def with_payloads(service: StackService, payloads: Mapping[tuple[str, str], ConfigOrSecretVersion]) -> StackService:
+    """Return a service with payload versions filled into its secret and config references, as in a stored spec."""
+
+    def with_versions(noun: str, references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
+        return tuple(msgspec.structs.replace(one, **payloads[noun, one.source]._asdict()) for one in references)
+
+    task = service.spec.task
+    changed = {kind.key: with_versions(kind.noun, getattr(task.container, kind.key)) for kind in DATA_KINDS}
+    task = msgspec.structs.replace(task, container=msgspec.structs.replace(task.container, **changed))
+    return replace(service, spec=msgspec.structs.replace(service.spec, task=task))
+
+
+async def list_stack_data(client: Client, stack: str) -> list[tuple[str, str]]:
+    """Return (kind, name) for each secret and config that belongs to a stack."""
+    from swarmpy.client import SecretFilter
+
+    wanted = SecretFilter(labels={STACK_LABEL: stack})
+    return [(kind.noun, row.name) for kind in DATA_KINDS for row in await _data_api(client, kind).list(wanted)]
+
+
+async def remove_data(listener: MessageListener, client: Client, data: Sequence[tuple[str, str]]) -> None:
+    """Remove secrets and configs. Any that another service still uses is kept, with a warning."""
+    for noun, name in sorted(data):
+        listener.echo(f"Removing {noun} {name}")
+        try:
+            await getattr(client, f"{noun}s").remove(name)
+        except SwarmError as error:
+            if error.code is Code.FAILED_PRECONDITION:
+                listener.warn(f"Warning: {error.message}")
+            elif error.code is not Code.NOT_FOUND:
+                raise
+
+
+async def unused_data(client: Client, request: DeployRequest) -> list[tuple[str, str]]:
+    """Return the stack's secrets and configs that it no longer declares, except the files that a rollback needs."""
+    declared = {(one.kind.noun, one.name) for one in request.data}
+    unused = [key for key in await list_stack_data(client, request.name) if key not in declared]
+    needed = await restorable_parts(client, request, [name for noun, name in unused if noun == SECRET.noun])
+    return [(noun, name) for noun, name in unused if noun != SECRET.noun or name not in needed]

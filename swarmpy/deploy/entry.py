@@ -1,0 +1,49 @@
+"""The start of a deploy, and the choice of who makes its changes: the leader or, for older managers, the client."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from swarmpy.deploy.listener import DeployListener
+from swarmpy.deploy.request import DeployOptions, DeployRequest, read_request
+from swarmpy.deploy.runner import DeployRunner
+from swarmpy.errors import invalid
+from swarmpy.model import features
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+
+
+async def deploy_stack(client: Client, options: DeployOptions, listener: DeployListener | None = None) -> None:
+    """Deploy a stack from its Compose files, as `swarmpy stack deploy` does, and wait for the result.
+
+    Once the managers have the deploy, they continue it even if this call is cancelled.
+
+    Args:
+        listener: receives the messages and the progress. Without one, they are discarded.
+
+    Raises:
+        SwarmError: the deploy was refused, has failed or was rolled back. The message says what stays changed.
+    """
+    listener = listener or DeployListener()
+    try:
+        request = await read_request(listener, client, options, upload=True)
+        listener.start()
+        await run_deploy(listener, client, request)
+    except OSError as error:
+        if error.filename is None:  # not about a file of the project; the listener may have failed to write
+            raise
+        raise invalid(f"cannot use {error.filename}: {str(error.strerror).lower()}") from error
+    except UnicodeEncodeError as error:  # Python decodes such file names and variables to surrogates
+        if error.encoding != "utf-8":
+            raise
+        raise invalid(f"{error.object[:60]!r} is not valid UTF-8") from error
+
+
+async def run_deploy(listener: DeployListener, client: Client, request: DeployRequest) -> None:
+    cluster, runner_type = (await client.cluster.get()).cluster, DeployRunner
+    if cluster.feature_level < features.LEADER_DEPLOYS:
+        from swarmpy.legacy.deploy import ClientDeploy
+
+        runner_type = ClientDeploy
+    await runner_type(listener, client, cluster, request).run()

@@ -1,0 +1,133 @@
+"""A stack's networks, which are created before its services and removed after them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.model import features
+from swarmpy.model.network import Network, NetworkSpec
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.states import NetworkDriver
+from swarmpy.stack.convert import ConvertedStack
+from swarmpy.stack.order import StackService
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.listener import MessageListener
+
+
+async def create_networks(listener: MessageListener, client: Client, desired: ConvertedStack) -> list[StackService]:
+    """Create missing networks and set their IPv6. Return the services with network IDs for names, as in stored specs.
+
+    Raises:
+        SwarmError: NOT_FOUND if an external network does not exist. Nothing is created in that case.
+    """
+    if not desired.networks:
+        return desired.services
+    networks = await client.networks.list()
+    check_external(desired, networks)
+    existing = {network.name: network for network in networks}
+    ids: dict[str, str] = {}
+    for one in desired.networks:
+        found = existing.get(one.name)
+        if found is None and one.spec is not None:
+            listener.echo(f"Creating network {one.name}")
+            found = await client.networks.create(one.spec)
+        elif found is not None and one.spec is not None:
+            await _update_network(listener, client, one.spec, found)
+        if found is not None:
+            ids[one.name] = found.id
+    return [with_network_ids(service, ids) for service in desired.services]
+
+
+async def _update_network(listener: MessageListener, client: Client, spec: NetworkSpec, existing: Network) -> None:
+    """Apply the IPv6 setting, which is the only one that can change, and warn about any other difference."""
+    name = existing.name
+    if changes_ipv6(spec, existing):
+        listener.echo(f"Updating network {name}")
+        await client.networks.set_ipv6(existing.id, spec.ipv6)
+    elif spec.ipv6 is None and existing.spec.ipv6:
+        listener.echo(f"Network {name} keeps IPv6, which a rollback may need; `enable_ipv6: false` turns it off")
+    if msgspec.structs.replace(spec, ipv6=existing.spec.ipv6) != existing.spec:
+        is_local = existing.spec.driver is NetworkDriver.BRIDGE
+        problem = "only connects the tasks of one node," if is_local else "differs from the Compose file"
+        listener.warn(
+            f"Warning: network {name} {problem} and is left unchanged: to recreate it, remove the stack first"
+        )
+
+
+def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:
+    """Return whether a deploy changes the IPv6 setting of an existing network, which must be the stack's own.
+
+    A file without the setting leaves IPv6 on. The tasks that run until the deploy succeeds may need it, and so may the
+    version that a rollback restores.
+    """
+    is_own = existing.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
+    return is_own and spec.ipv6 != existing.spec.ipv6 and not (spec.ipv6 is None and existing.spec.ipv6)
+
+
+def drop_unsupported_ipv6(listener: MessageListener, desired: ConvertedStack, feature_level: int) -> ConvertedStack:
+    """Return the stack without its IPv6 settings if the managers cannot store them, so that it still deploys."""
+    if feature_level >= features.IPV6:
+        return desired
+    networks = []
+    for network in desired.networks:
+        if network.spec is not None and network.spec.ipv6:
+            listener.warn(f"Warning: network {network.name} gets no IPv6 until the swarm is upgraded to 0.7.0 or later")
+        networks.append(replace(network, spec=network.spec and msgspec.structs.replace(network.spec, ipv6=None)))
+    return replace(desired, networks=networks)
+
+
+def check_external(desired: ConvertedStack, existing: Iterable[Network]) -> None:
+    """Check that all of the stack's external networks exist.
+
+    Raises:
+        SwarmError: NOT_FOUND if one is missing.
+    """
+    names = {network.name for network in existing}
+    for one in desired.networks:
+        if one.spec is None and one.name not in names:
+            raise not_found(
+                f"network {one.name} is declared as external but does not exist: create it first with `swarmpy "
+                f"network create {one.name}`"
+            )
+
+
+async def list_stack_networks(client: Client, stack: str) -> list[Network]:
+    """Return the networks that belong to a stack, sorted by name."""
+    from swarmpy.client import NetworkFilter
+
+    found = await client.networks.list(NetworkFilter(labels={STACK_LABEL: stack}))
+    return sorted(found, key=lambda network: network.name)
+
+
+async def remove_networks(listener: MessageListener, client: Client, networks: Sequence[Network]) -> None:
+    """Remove networks. Any that another service still uses is kept, with a warning."""
+    for network in networks:
+        listener.echo(f"Removing network {network.name}")
+        try:
+            await client.networks.remove(network.id)
+        except SwarmError as error:
+            if error.code is Code.FAILED_PRECONDITION:
+                listener.warn(f"Warning: {error.message}")
+            elif error.code is not Code.NOT_FOUND:
+                raise
+
+
+def unused_networks(networks: Iterable[Network], desired: ConvertedStack) -> list[Network]:
+    """Return the stack's networks that its Compose files no longer use."""
+    kept = {one.name for one in desired.networks}
+    return [network for network in networks if network.name not in kept]
+
+
+def with_network_ids(service: StackService, ids: Mapping[str, str]) -> StackService:
+    """Return a service with its network names replaced by IDs, where known."""
+    task = service.spec.task
+    attachments = tuple(msgspec.structs.replace(one, target=ids.get(one.target, one.target)) for one in task.networks)
+    spec = msgspec.structs.replace(service.spec, task=msgspec.structs.replace(task, networks=attachments))
+    return replace(service, spec=spec)

@@ -1,0 +1,92 @@
+"""The steps that `stack deploy` and `stack plan` share: pin images, drop forbidden privileges, and check volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.required_capabilities import needed_permissions
+from swarmpy.stack.convert import ConvertedStack
+from swarmpy.stack.permissions import drop_forbidden_privileges
+from swarmpy.stack.plan import DeployAction, DeployStep
+from swarmpy.stack.protection import keep_protection
+from swarmpy.stack.volume_switch import check_no_switch
+from swarmpy.stack.warning_format import join_words
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.image_resolver import ServiceImageResolver
+    from swarmpy.deploy.listener import MessageListener
+    from swarmpy.model.service import Service
+    from swarmpy.stack.order import StackService
+
+
+async def resolve_images(
+    resolver: ServiceImageResolver, services: Iterable[StackService], existing: Iterable[Service]
+) -> list[StackService]:
+    """Return the services with their images pinned as the resolver's policy requires, given the deployed ones."""
+    before = {service.name: service.spec for service in existing}
+    return [replace(one, spec=await resolver.resolve(one.spec, before.get(one.spec.name))) for one in services]
+
+
+async def drop_disallowed_settings(
+    listener: MessageListener, client: Client, desired: ConvertedStack
+) -> ConvertedStack:
+    """Return the stack without the privileged settings that no node allows, and warn about each one removed."""
+    if not any(needed_permissions(service.spec.task.container.isolation) for service in desired.services):
+        return desired
+    nodes = [node.description.capabilities for node in await client.nodes.list()]
+    services = []
+    services_by_warning: dict[str, list[str]] = {}
+    for service in desired.services:
+        spec, messages = drop_forbidden_privileges(service.spec, nodes)
+        services.append(replace(service, spec=spec))
+        for message in messages:
+            services_by_warning.setdefault(message, []).append(spec.name)
+    for message, names in services_by_warning.items():
+        listener.warn(f"Warning: {join_words(names)}: {message}")
+    return replace(desired, services=services)
+
+
+def keep_deployed_protection(
+    listener: MessageListener, desired: ConvertedStack, existing: Iterable[Service]
+) -> ConvertedStack:
+    """Return the stack with the backups and the volume affinity that its file would otherwise turn off."""
+    kept, notes = keep_protection(desired, existing)
+    for note in notes:
+        listener.warn(f"Note: {note}")
+    return kept
+
+
+async def check_volumes(client: Client, name: str, desired: ConvertedStack, existing: Sequence[Service]) -> None:
+    """Raise FAILED_PRECONDITION if a repeated declaration would switch the stack to another volume."""
+    if not desired.ambiguous_volumes:
+        return
+    try:
+        on_node = await client.volumes.list()
+    except SwarmError as error:
+        if error.code is not Code.FAILED_PRECONDITION:
+            raise
+        on_node = []  # this node runs no containers
+    specs, deployed = [one.spec for one in desired.services], [one.spec for one in existing]
+    check_no_switch(name, desired.ambiguous_volumes, specs, deployed, on_node)
+
+
+async def data_warnings(client: Client, steps: Sequence[DeployStep]) -> list[str]:
+    """Return the managers' warnings about what the steps of a deploy would mean for the services' data."""
+    warnings: list[str] = []
+    for step in steps:
+        if step.spec is None or step.action not in (DeployAction.CREATE, DeployAction.UPDATE):
+            continue
+        if writable_mounts(step.spec.task) or (step.service is not None and writable_mounts(step.service.spec.task)):
+            try:
+                check = await client.services.check(step.spec)
+            except SwarmError as error:
+                if error.code is not Code.NOT_SUPPORTED:
+                    raise
+                return []  # the managers run 0.2.0
+            warnings += (f"{step.name}: {warning}" for warning in check.warnings)
+    return warnings

@@ -1,0 +1,244 @@
+"""The input of `stack deploy` and `stack plan`."""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import KW_ONLY, dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
+from swarmpy.deploy.images import StackImages
+from swarmpy.deploy.project import OptionsError, convert_project, load_project
+from swarmpy.deploy.secret_commands import run_secret_commands
+from swarmpy.deploy.state import take_ticket
+from swarmpy.parsing.choices import parse_choice
+from swarmpy.stack.configs_secrets import load_data
+from swarmpy.stack.selection import select_services
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.listener import DeployListener
+    from swarmpy.model.deploys import DeployTicket
+    from swarmpy.stack.builds import StackImage
+    from swarmpy.stack.configs_secrets import StackConfigOrSecret
+    from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.files.load import LoadedStack
+    from swarmpy.stack.order import StackService
+
+
+@dataclass(frozen=True)
+class DeployOptions:
+    """The input of a deploy. The options are the flags of `swarmpy stack deploy`.
+
+    Attributes:
+        name: the name of the stack.
+        directory: the directory in which the default Compose file is found, and at which `files` start.
+        environ: the environment variables for interpolation, the builder, Git and the secrets' commands. They also
+            locate the Docker config that has the registry credentials.
+        files: the Compose files, as for `-c`.
+        services: if not empty, only these services are built and changed.
+        allow_commands: run the commands of the files' secrets (`x-command`). Otherwise, such files are refused.
+    """
+
+    name: str
+    directory: Path
+    environ: Mapping[str, str] = field(repr=False)
+    _: KW_ONLY
+    files: Sequence[str] = ()
+    services: Sequence[str] = ()
+    profiles: Sequence[str] = ()
+    build: bool = False
+    builder: str | None = None
+    no_cache: bool = False
+    pull: bool = False
+    prune: bool = False
+    resolve_image: str | None = None
+    strict: bool = False
+    detach: bool = False
+    with_registry_auth: bool = False
+    allow_commands: bool = False
+    no_backup: bool = False
+    allow_regressions: bool = False
+    start_empty: bool = False
+    share_data: bool = False
+
+    def __post_init__(self) -> None:
+        if any(isinstance(names, str) for names in (self.files, self.services, self.profiles)):
+            raise OptionsError("files, services and profiles are lists: put a single name in a list too")
+        for flag, value in {"--builder": self.builder, "--no-cache": self.no_cache, "--pull": self.pull}.items():
+            if value and not self.build:
+                raise OptionsError(f"{flag} needs --build")
+        if self.prune and self.services:
+            raise OptionsError("--prune concerns the whole stack, so it cannot be combined with the names of services")
+
+
+@dataclass(frozen=True)
+class MovingIn:
+    """The options for migrating a stack from Docker Compose.
+
+    Attributes:
+        projects: the stack's possible project names: its own name, and the name that Compose derives from its files.
+        arguments: the arguments that make another command read the same files, ending with the stack's name.
+    """
+
+    projects: tuple[str, ...] = ()
+    arguments: tuple[str, ...] = ()
+    project: str = ""
+    node: str = ""
+    yes: bool = False
+    start_empty: bool = False
+    share_data: bool = False
+    prepare: bool = False
+    ignore_networks: bool = False
+
+    def command(self, *flags: str) -> str:
+        return shlex.join(["swarmpy", "stack", "deploy", *flags, *self.arguments])
+
+
+@dataclass(frozen=True)
+class DeployRequest:
+    """A stack to deploy, and the command's options.
+
+    Attributes:
+        desired: only the chosen services, if there are any, and what they use.
+        data: its secrets and configs, with their contents loaded.
+        resolver_factory: creates the `ServiceImageResolver` that resolves image digests and credentials.
+        upgrade_command: returns the command that gives a service the image that its tag has moved to.
+        started_at: the Unix time before the files were read.
+        has_resolve_flag: the user has passed `--resolve-image`, which overrides each service's `pull_policy`.
+        unset_variables: the variables that the files use but that are not set, and so became empty strings.
+        whole: all services of the files if only some were chosen, and otherwise empty.
+        ticket: the start of the deploy, if it had to be marked before the secrets' commands ran.
+        takes_new_images: the user has passed `--resolve-image always`.
+        take_over: set by `--adopt`. It is called after the checks and the build, and before the first change.
+    """
+
+    name: str
+    desired: ConvertedStack
+    data: Sequence[StackConfigOrSecret]
+    images: StackImages
+    resolver_factory: Callable[[Client], ServiceImageResolver]
+    upgrade_command: Callable[[str], str]
+    environ: Mapping[str, str] = field(repr=False)
+    working_directory: Path
+    started_at: float
+    has_resolve_flag: bool = False
+    prune: bool = False
+    strict: bool = False
+    detach: bool = False
+    quiet: bool = False
+    unset_variables: tuple[str, ...] = ()
+    whole: Sequence[StackService] = ()
+    ticket: DeployTicket | None = None
+    no_backup: bool = False
+    allow_regressions: bool = False
+    takes_new_images: bool = False
+    moving_in: MovingIn = MovingIn()
+    take_over: Callable[[Client], Awaitable[None]] | None = None
+
+
+async def read_request(
+    listener: DeployListener, client: Client, options: DeployOptions, *, upload: bool, adoption: MovingIn | None = None
+) -> DeployRequest:
+    """Read the Compose files, and get the data of their secrets and configs.
+
+    Call it before `listener.start`, since progress rows would be drawn over the prompts of secret commands.
+
+    Args:
+        upload: see `StackImages`.
+        adoption: the flags that only `--adopt` has.
+    """
+    name, environ, cwd = options.name, options.environ, options.directory.absolute()
+    started_at = listener.console.now()
+    loaded, source = await load_project(listener, cwd, environ, options.files, options.profiles)
+    stack = await convert_project(listener, environ, loaded, name, strict=options.strict, build=options.build)
+    desired = select_services(stack, options.services)
+    desired = replace(desired, images=tuple(_with_build_flags(image, options) for image in desired.images))
+    whole = stack.services if len(desired.services) < len(stack.services) else []
+    images = StackImages(
+        listener,
+        environ,
+        name,
+        loaded.directory,
+        options.build,
+        options.builder,
+        upload,
+        listener.is_quiet,
+        source,
+        whole,
+    )
+    policy = parse_choice(options.resolve_image or "always", ResolveImagePolicy)
+    # Take the ticket before running secret commands. They may wait minutes for a password, and a deploy that starts
+    # meanwhile must win.
+    ticket = await _take_ticket(client) if upload and any(one.command for one in desired.data) else None
+    data = await run_secret_commands(listener, environ, desired.data, is_allowed=options.allow_commands)
+    return DeployRequest(
+        name,
+        desired,
+        await listener.console.run_blocking(partial(load_data, data, [one.spec for one in desired.services])),
+        images,
+        lambda client: ServiceImageResolver(listener, environ, client, policy, with_auth=options.with_registry_auth),
+        partial(_upgrade_command, options),
+        environ,
+        cwd,
+        started_at,
+        has_resolve_flag=options.resolve_image is not None,
+        prune=options.prune,
+        strict=options.strict,
+        detach=options.detach,
+        quiet=listener.is_quiet,
+        unset_variables=tuple(dict.fromkeys(one.variable for one in loaded.found if one.variable)),
+        whole=whole,
+        ticket=ticket,
+        no_backup=options.no_backup,
+        allow_regressions=options.allow_regressions,
+        takes_new_images=options.resolve_image == "always",
+        moving_in=_moving_in(options, loaded, adoption or MovingIn()),
+    )
+
+
+def _upgrade_command(options: DeployOptions, service: str) -> str:
+    """Return the command that gives one service the image that its tag has moved to."""
+    words = ["swarmpy", "stack", "deploy", "--resolve-image", "always"]
+    words += (word for file in options.files for word in ("-c", file))
+    words += (word for profile in options.profiles for word in ("--profile", profile))
+    words += ["--with-registry-auth"] if options.with_registry_auth else []
+    return shlex.join([*words, options.name, service])
+
+
+def _moving_in(options: DeployOptions, loaded: LoadedStack, adoption: MovingIn) -> MovingIn:
+    named = loaded.document.mapping.get("name")
+    derived = loaded.variables.get("COMPOSE_PROJECT_NAME") or (named and named.value) or loaded.directory.name
+    projects = (options.name.lower(), re.sub(r"[^-_a-z0-9]", "", str(derived).lower()).lstrip("-_"))
+    words = [word for file in options.files for word in ("-c", file)]
+    words += (word for profile in options.profiles for word in ("--profile", profile))
+    if adoption.project:
+        words += ["--from-project", adoption.project]
+    if adoption.node:
+        words += ["--from-node", adoption.node]
+    if options.build:
+        words.append("--build")
+    if options.with_registry_auth:
+        words.append("--with-registry-auth")
+    return replace(
+        adoption,
+        projects=tuple(dict.fromkeys(filter(None, projects))),
+        arguments=(*words, options.name),
+        start_empty=options.start_empty,
+        share_data=options.share_data,
+    )
+
+
+async def _take_ticket(client: Client) -> DeployTicket | None:
+    return await take_ticket(client, (await client.cluster.get()).cluster)
+
+
+def _with_build_flags(image: StackImage, options: DeployOptions) -> StackImage:
+    build = image.build
+    return replace(
+        image, build=replace(build, no_cache=build.no_cache or options.no_cache, pull=build.pull or options.pull)
+    )

@@ -1,0 +1,133 @@
+"""The review of a stack before its build: the managers' dry run, the images, the placement and the dependencies."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.deploy.admission import StackReview, review_stack
+from swarmpy.deploy.image_check import find_missing_images
+from swarmpy.deploy.images import has_placeholder
+from swarmpy.errors import Problem, SwarmError
+from swarmpy.shipping.platforms import check_runnable
+from swarmpy.stack.placement import impossible_constraints, unmet_placement
+from swarmpy.stack.refusals import deploy_error, locate
+from swarmpy.stack.renames import check_renames
+from swarmpy.stack.selection import check_dependencies
+from swarmpy.stack.warning_format import format_warnings, join_words
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.image_resolver import ServiceImageResolver
+    from swarmpy.deploy.listener import MessageListener
+    from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.node import Node
+    from swarmpy.model.service import Service
+    from swarmpy.stack.diagnostics import StackDiagnostic
+    from swarmpy.stack.order import StackService
+
+LOOKUP_GRACE_S: Final = 2.0
+"""How long a deploy that is refused anyway waits for registries, in order to report missing images too."""
+
+
+async def review_request(
+    listener: MessageListener,
+    client: Client,
+    cluster: Cluster,
+    request: DeployRequest,
+    existing: Sequence[Service],
+    resolver: ServiceImageResolver,
+) -> StackReview:
+    """Return the problems of a deploy, and report its warnings. `--strict` ignores these: nodes may still join."""
+    expected = await request.images.expect(client, cluster, request.desired)
+    _check_renames(listener, cluster, request, expected.services, existing)
+    _mention_leftovers(listener, request, existing)
+    with unwrap_exception_group():
+        async with asyncio.TaskGroup() as group:
+            is_plan = not request.images.upload
+            lookups = group.create_task(find_missing_images(client, expected, existing, resolver, is_plan=is_plan))
+            offline = resolver.without_lookups()
+            review = await review_stack(
+                listener, client, request.name, expected, request.data, existing, offline, prune=request.prune
+            )
+            nodes = await client.nodes.list()
+            found = [*_check_images(request, expected.services, nodes), *_check_placement(review, existing, nodes)]
+            if request.whole:
+                found += check_dependencies(expected.services, request.whole, {one.name for one in existing})
+            review.errors += (one for one in found if not one.is_remark)
+            if review.errors or review.refusals:
+                await asyncio.wait([lookups], timeout=LOOKUP_GRACE_S)
+                lookups.cancel()
+    if not lookups.cancelled():
+        review.errors += lookups.result()
+    for warning in format_warnings(one for one in found if one.is_remark):
+        listener.warn(f"Warning: {warning}")
+    for note in () if review.errors or review.refusals else dict.fromkeys(review.notes):
+        listener.warn(f"Note: {note}")
+    return review
+
+
+def _check_renames(
+    listener: MessageListener,
+    cluster: Cluster,
+    request: DeployRequest,
+    chosen: Sequence[StackService],
+    existing: Sequence[Service],
+) -> None:
+    """Raise an error for unsafe renames of services, and report the warnings about other renames.
+
+    This runs before the managers' dry run, which would report the same rename again, or only as a port conflict.
+    """
+    declared, deployed = [one.spec for one in request.whole or chosen], [one.effective_spec for one in existing]
+    is_safe = cluster.spec.has_safe_defaults
+    found = list(check_renames(chosen, declared, deployed, prune=request.prune, has_safe_defaults=is_safe))
+    if errors := [one for one in found if not one.is_remark]:
+        raise deploy_error("", request.name, (), errors)
+    for warning in format_warnings(found):
+        listener.warn(f"Warning: {warning}")
+
+
+def _mention_leftovers(listener: MessageListener, request: DeployRequest, existing: Sequence[Service]) -> None:
+    wanted = {one.spec.name for one in request.desired.services}
+    if not (request.prune or request.whole) and (
+        names := sorted(one.name for one in existing if one.name not in wanted)
+    ):
+        verb, pronoun = ("is", "it") if len(names) == 1 else ("are", "them")
+        listener.warn(
+            f"Note: {join_words(names)} {verb} not among the file's enabled services, and {verb} left running: add "
+            f"--prune to remove {pronoun}"
+        )
+
+
+def _check_images(
+    request: DeployRequest, services: Sequence[StackService], nodes: Sequence[Node]
+) -> Iterator[StackDiagnostic]:
+    """Yield an error for each service whose image will not be built, or only for platforms that its nodes lack."""
+    builds = {short: image.build for image in request.desired.images for short in image.services}
+    for service in filter(has_placeholder, services):
+        problem = ""
+        if not request.images.build:
+            problem = f"no image has been built for {service.short}: add --build, or set `image`"
+        elif platforms := builds[service.short].platforms:
+            try:
+                check_runnable(service.spec, platforms, nodes)
+            except SwarmError as error:
+                problem = error.message
+        if problem:
+            yield from locate(service, [Problem("build", problem)])
+
+
+def _check_placement(
+    review: StackReview, existing: Sequence[Service], nodes: Sequence[Node]
+) -> Iterator[StackDiagnostic]:
+    deployed = {one.name: one.spec.task.placement.constraints for one in existing}
+    for service in review.stack.services:
+        is_new = deployed.get(service.spec.name) != service.spec.task.placement.constraints
+        if is_new and (problems := list(impossible_constraints(service.spec))):
+            yield from locate(service, problems)
+        elif problem := unmet_placement(service.spec, nodes):
+            yield from (replace(one, is_remark=True) for one in locate(service, [problem]))

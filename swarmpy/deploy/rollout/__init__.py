@@ -1,0 +1,1 @@
+"""The reports of a wait for services: progress, early notices of problems, and failure reports."""

@@ -1,0 +1,68 @@
+"""The warnings after a rollout that has not failed: an unfinished update, and problems of ports and tasks."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from swarmpy.deploy.rollout.port_errors import port_errors_by_node
+from swarmpy.model.states import TaskState, enum_name
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.client.progress import Progress
+    from swarmpy.deploy.listener import MessageListener
+    from swarmpy.model.service import Service
+
+
+def report_next_step(listener: MessageListener, progress: Progress) -> None:
+    """Report the commands that continue and cancel an update, if it waits for the user."""
+    if progress.awaits:
+        listener.warn(
+            f"The update of {progress.name} is not finished: continue it with "
+            f"`swarmpy service {enum_name(progress.awaits)} {progress.name}`, "
+            f"or cancel it with `swarmpy service abort {progress.name}`."
+        )
+
+
+async def report_warnings(listener: MessageListener, client: Client, services: Sequence[Service]) -> None:
+    """Report warnings about the ports and tasks of services that have converged."""
+    await _warn_about_ports(listener, client, services)
+    await _warn_about_tasks(listener, client, services)
+
+
+async def _warn_about_ports(listener: MessageListener, client: Client, services: Sequence[Service]) -> None:
+    """Warn about published ports that some node cannot serve."""
+    if not any(service.spec.endpoint.ports for service in services):
+        return
+    nodes = await client.nodes.list()
+    for service in services:
+        current = (await client.services.get(service.id)).service
+        for problem in port_errors_by_node(current, nodes).values():
+            listener.warn(f"Warning: {current.name}: {problem}")
+
+
+async def _warn_about_tasks(listener: MessageListener, client: Client, services: Sequence[Service]) -> None:
+    """Warn about tasks that are away from their volume's data, have closed ports, or have not been seen to stop."""
+    from swarmpy.client import TaskFilter
+    from swarmpy.client.rollout import is_stopping
+
+    by_id = {service.id: service for service in services}
+    tasks = await client.tasks.list(TaskFilter(service_ids=tuple(by_id))) if by_id else []
+    tasks.sort(key=lambda task: (by_id[task.service_id].name, task.slot))
+    in_use = {task.place_key for task in tasks if task.is_wanted}
+    warnings = []
+    for task in tasks:
+        name = by_id[task.service_id].name
+        if task.is_wanted and task.data_warning:
+            warnings.append(f"Warning: {name}.{task.place}: {task.data_warning}")
+        if task.port_warning and not task.serves_no_port:
+            warnings.append(f"Warning: {name}: {task.port_warning.removeprefix('warning: ')}")
+        if task.smoke_test_warning:
+            warnings.append(f"Warning: {name}: {task.smoke_test_warning}")
+        if is_stopping(task) and task.desired_state is TaskState.REMOVE and task.place_key not in in_use:
+            warnings.append(
+                f"Warning: {name}.{task.place} may still be running: its node has not reported that it stopped"
+            )
+    for warning in dict.fromkeys(warnings):
+        listener.warn(warning)

@@ -1,0 +1,194 @@
+"""The steps of a deploy: check, build, submit, follow."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING
+
+from swarmpy.deploy.admission import admit_stack
+from swarmpy.deploy.behavior import StackBehavior, report_behaviors
+from swarmpy.deploy.checks import check_stack
+from swarmpy.deploy.compose_defaults import apply_compose_defaults
+from swarmpy.deploy.data import apply_data, list_data, unused_data, with_payloads
+from swarmpy.deploy.databases import UnsavedDatabases, check_data_directories
+from swarmpy.deploy.follower import DeployFollower
+from swarmpy.deploy.kept_images import KeptImages
+from swarmpy.deploy.networks import create_networks, drop_unsupported_ipv6, list_stack_networks, unused_networks
+from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection
+from swarmpy.deploy.report import DeployOrigin, DeployOutcome, conclude, repeat_unset_variables, report_next_runs
+from swarmpy.deploy.rollout.urls import await_released_ports
+from swarmpy.deploy.state import fetch_stack_state, take_ticket
+from swarmpy.errors import SwarmError
+from swarmpy.model.deploy_run import DesiredService, StackObject
+from swarmpy.shipping.git import AUTHOR, SUBJECT, read_commit_field
+from swarmpy.stack.named_hosts import with_named_hosts
+from swarmpy.stack.order import all_dependencies
+from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.listener import DeployListener
+    from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.deploys import DeployTicket, StackDeploy
+    from swarmpy.model.service import Service
+    from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.order import StackService
+
+
+class DeployRunner:
+    """Runs one deploy.
+
+    Nothing is changed before `_prepare`, and no service is changed before the deploy is submitted.
+    """
+
+    def __init__(self, listener: DeployListener, client: Client, cluster: Cluster, request: DeployRequest) -> None:
+        self._listener, self._client, self._request = listener, client, request
+        self._cluster = cluster
+        self._resolver = request.resolver_factory(client)
+        self._behavior = StackBehavior(client, cluster, request, self._resolver)
+        self._databases = UnsavedDatabases(self._listener, client, cluster, request.name)
+        self._existing: Sequence[Service] = ()
+        self._services: Sequence[StackService] = ()
+        self._steps: list[DeployStep] = []
+        self._rotated: list[str] = []  # the secrets and configs that got new data
+
+    async def run(self) -> None:
+        listener, client, cluster = self._listener, self._client, self._cluster
+        ticket = self._request.ticket or await take_ticket(client, cluster)
+        request = self._request = await check_stack(listener, client, cluster, self._request, self._resolver)
+        built = await request.images.provide(client, cluster, request.desired)
+        if request.take_over is not None:
+            await request.take_over(client)
+        self._listener.activity = "looking up the images, and storing networks, secrets and configs"
+        summary, warnings = "", list[str]()
+        try:
+            outcome = await self._carry_out(ticket, built)
+            if not request.detach:
+                if not request.quiet:
+                    report_behaviors(listener, request.name, await self._behavior.corrections())
+                if not any(progress.awaits for progress in outcome.results):
+                    self._listener.activity = "checking the routes"
+                    await await_released_ports(listener.console, client, request.name, self._existing)
+                origin = DeployOrigin(request.images.directory, request.environ, request.started_at)
+                summary, warnings = await conclude(listener, client, request.name, outcome, origin)
+                await self._databases.look_after()
+        except SwarmError:
+            self._listener.close()
+            self._databases.report_warnings()
+            raise
+        finally:
+            self._listener.close()
+            if self._steps:
+                repeat_unset_variables(listener, request)
+        report_next_runs(self._listener, [service.spec for service in self._services])
+        if summary:
+            self._listener.note(summary)
+        for warning in warnings:
+            listener.warn(warning)
+        self._databases.report_warnings()
+
+    async def _carry_out(self, ticket: DeployTicket | None, built: ConvertedStack) -> DeployOutcome:
+        assert ticket is not None, "managers that carry out deploys issue tickets"
+        request, deploys = self._request, self._client.deploys
+        begun = await self._begin(ticket, is_staged=True)
+        async with deploys.ending_on_error(begun):
+            with deploys.writing(begun):
+                await self._prepare(built)
+                services, unused = await self._desired_services(), await self._unused_objects()
+        follower = DeployFollower(
+            self._listener, self._client, self._cluster, request.name, detach=request.detach, data=self._rotated
+        )
+        return await follower.follow(
+            lambda show: deploys.run(
+                request.name,
+                services,
+                prune=request.prune,
+                unused=unused,
+                detach=request.detach,
+                show=show,
+                begun=begun,
+                skip_backup=request.no_backup,
+                allow_regressions=request.allow_regressions,
+            )
+        )
+
+    async def _begin(self, ticket: DeployTicket, *, is_staged: bool) -> StackDeploy:
+        """Record the deploy before its first change. Raises OUT_OF_SEQUENCE if one that started later has begun."""
+        request, images, subject, author = self._request, self._request.images, "", ""
+        if images.source is not None:
+            where = (images.directory, images.source.commit, images.environ)
+            subject, author = await read_commit_field(*where, SUBJECT), await read_commit_field(*where, AUTHOR)
+        return await self._client.deploys.begin(
+            request.name,
+            ticket,
+            [service.spec.name for service in request.desired.services],
+            data=[declared.name for declared in request.data if declared.spec is not None],
+            is_partial=bool(request.whole),
+            source=images.source,
+            subject=subject,
+            author=author,
+            is_staged=is_staged,
+        )
+
+    async def _prepare(self, built: ConvertedStack) -> None:
+        """Create the networks, store the secrets and configs, and complete the services' specs."""
+        listener, client, request, resolver = self._listener, self._client, self._request, self._resolver
+        existing, tasks = await fetch_stack_state(client, request.name)
+        kept = KeptImages(listener, client, self._cluster, request, resolver)
+        completed = await apply_compose_defaults(
+            client, self._cluster, resolver, await kept.apply(built, existing), existing
+        )
+        if request.take_over is None:  # skipped for an adoption, whose server already ran with these mounts
+            await check_data_directories(resolver, request.name, completed.services, existing)
+        completed = keep_deployed_protection(listener, completed, existing)
+        completed = drop_unsupported_ipv6(listener, completed, self._cluster.feature_level)
+        admitted = await admit_stack(
+            listener, client, request.name, completed, request.data, existing, resolver, prune=request.prune
+        )
+        known = await list_data(client, request.data)
+        joined = await create_networks(listener, client, await drop_disallowed_settings(listener, client, admitted))
+        own = {one.spec.name for one in (*joined, *(existing if request.whole else ()))}
+        payloads = await apply_data(listener, client, request.data, known, sorted(own))
+        declared = {(one.kind.noun, one.name) for one in request.data if not one.archive}
+        self._rotated += (
+            " ".join(key) for key, row in known.items() if key in declared and payloads[key].payload != row.payload
+        )
+        services = self._with_dependencies([with_payloads(service, payloads) for service in joined], existing)
+        self._services, self._existing = services, existing
+        self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
+        await self._databases.look_before(self._steps)
+        if not request.quiet:
+            report_behaviors(listener, request.name, await self._behavior.changes(self._steps, existing))
+
+    def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
+        """Make the services of a whole stack depend on those whose host names they mention."""
+        protected = {service.name for service in existing if service.has_safe_defaults}
+        return services if self._request.whole else with_named_hosts(services, protected)
+
+    async def _desired_services(self) -> list[DesiredService]:
+        whole = self._request.whole
+        declared = {service.short: service for service in whole or self._services}
+        specs = {
+            step.name: step.spec for step in self._steps if step.spec and step.action is not DeployAction.FREE_PORTS
+        }
+        # The managers cannot follow a chain of dependencies through a service that was not chosen.
+        after = all_dependencies(whole) if whole else {service.short: service.after for service in self._services}
+        return [
+            DesiredService(
+                specs[service.spec.name],
+                tuple(declared[short].spec.name for short in after[service.short]),
+                tuple(declared[short].spec.name for short in declared[service.short].after_healthy),
+                await self._resolver.credentials(specs[service.spec.name]),
+                service.source,
+            )
+            for service in self._services
+        ]
+
+    async def _unused_objects(self) -> list[StackObject]:
+        client, request = self._client, self._request
+        if not request.prune:
+            return []
+        networks = unused_networks(await list_stack_networks(client, request.name), request.desired)
+        names = [*(("network", network.name) for network in networks), *sorted(await unused_data(client, request))]
+        return [StackObject(noun, name) for noun, name in names]

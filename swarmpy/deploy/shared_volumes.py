@@ -1,0 +1,118 @@
+"""The check of a deploy for services that share local volumes."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from swarmpy.deploy.state import task_nodes
+from swarmpy.model import colocation
+from swarmpy.model.mounts import local_mounts
+from swarmpy.model.shared_volumes import (
+    GROUP_LABEL,
+    peak_tasks,
+    shareable_volumes,
+    sharing_services,
+    total_reservations,
+)
+from swarmpy.model.spec import NO_RESOURCES, Resources
+from swarmpy.stack.shared_volumes import GroupReview, global_readers
+
+if TYPE_CHECKING:
+    from swarmpy.client import Client
+    from swarmpy.deploy.listener import MessageListener
+    from swarmpy.model.cluster import Cluster
+    from swarmpy.model.service import Service
+    from swarmpy.model.shared_volumes import SharingServices
+    from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.diagnostics import StackDiagnostics
+    from swarmpy.stack.order import StackService
+
+
+async def check_shared_volumes(
+    listener: MessageListener,
+    client: Client,
+    cluster: Cluster,
+    services: Sequence[StackService],
+    existing: Sequence[Service],
+    found: StackDiagnostics,
+) -> dict[str, dict[str, str]]:
+    """Warn of services that share a volume and will not run on one node. Return labels by service name.
+
+    Args:
+        services: as the managers would store them.
+    """
+    specs = [one.spec for one in services]
+    groups, readers = sharing_services(specs), list(global_readers(specs))
+    if not groups and not readers:
+        return {}
+    nodes = await client.nodes.list()
+    available = colocation.available_nodes(nodes)
+    warnings = [
+        (one.name, text) for one, writer, text in readers if not colocation.are_kept_together((one, writer), available)
+    ]
+    is_safe = cluster.spec.has_safe_defaults
+    reserved = await _reserved_by_others(client, groups)
+    labels: dict[str, dict[str, str]] = {}
+    for group in groups:
+        placed = await task_nodes(client, _deployed_members(group, existing))
+        review = GroupReview(group, nodes, placed, reserved)
+        problems = list(review.warnings() if is_safe else review.warnings_without_safe_defaults())
+        warnings += problems if len(nodes) > 1 else ()
+        if is_safe:
+            labels |= dict.fromkeys((spec.name for spec in group.specs), review.labels())
+            if not problems and _is_new(group, existing) and (note := review.note()):
+                listener.warn(f"Note: {note}")
+    by_name = {one.spec.name: one for one in services}
+    for name, message in warnings:
+        if (node := by_name[name].node) is not None:
+            found.warn(node, f"services.{by_name[name].short}", message)
+    return labels
+
+
+def with_labels(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) -> ConvertedStack:
+    """Return the stack with more labels, given by service name."""
+
+    def labeled(service: StackService) -> StackService:
+        if service.spec.name not in labels:
+            return service
+        merged = {**service.spec.labels, **labels[service.spec.name]}
+        return replace(service, spec=msgspec.structs.replace(service.spec, labels=merged))
+
+    return replace(stack, services=[labeled(service) for service in stack.services])
+
+
+def _is_new(group: SharingServices, existing: Sequence[Service]) -> bool:
+    """Return whether a deploy adds a service or replicas to a group."""
+    counts = {one.name: peak_tasks(one.spec) for one in existing if GROUP_LABEL in one.spec.labels}
+    return any(peak_tasks(spec) > counts.get(spec.name, 0) for spec in group.specs)
+
+
+def _deployed_members(group: SharingServices, existing: Sequence[Service]) -> list[Service]:
+    """Return the group's deployed services that already have data, or mount one of its volumes."""
+    names, volumes = {spec.name for spec in group.specs}, set(group.volumes)
+    members = (one for one in existing if one.name in names)
+    return [
+        one for one in members if local_mounts(one.spec.task) or not volumes.isdisjoint(shareable_volumes(one.spec))
+    ]
+
+
+async def _reserved_by_others(client: Client, groups: Sequence[SharingServices]) -> dict[str, Resources]:
+    """Return what visible services outside the groups reserve, by node id; empty if the groups reserve nothing."""
+    from swarmpy.client import TaskFilter
+
+    members = [spec for group in groups for spec in group.specs]
+    if total_reservations(members) == NO_RESOURCES:
+        return {}
+    names = {spec.name for spec in members}
+    others = (listed.service for listed in await client.services.list() if listed.service.name not in names)
+    each = {one.id: one.spec.task.reservations for one in others if one.spec.task.reservations != NO_RESOURCES}
+    reserved: dict[str, Resources] = {}
+    for task in await client.tasks.list(TaskFilter(service_ids=tuple(each))) if each else ():
+        if task.occupies_node:
+            before, own = reserved.get(task.node_id, NO_RESOURCES), each[task.service_id]
+            reserved[task.node_id] = Resources(before.nano_cpus + own.nano_cpus, before.memory_bytes + own.memory_bytes)
+    return reserved

@@ -1,0 +1,100 @@
+"""The call with which a Python program deploys Compose files. The CLI's tests cover the steps of a deploy."""
+
+import os
+import signal
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.deploy import DeployListener, DeployOptions, deploy_stack
+from swarmpy.deploy.uploads import temporary_directory
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
+from swarmpy.model import features
+from tests.support.projects import write_files
+from tests.support.store import put
+from tests.support.users import access_api
+
+WITH_COMMAND = "services: {web: {image: a}}\nsecrets: {key: {x-command: [sh, -c, 'touch ran; printenv TOKEN']}}"
+
+
+class Recorder(DeployListener):
+    def __init__(self):
+        self.lines, self.warnings = [], []
+
+    def echo(self, text):
+        self.lines.append(text)
+
+    def warn(self, text):
+        self.warnings.append(text)
+
+
+@pytest.fixture
+async def api():
+    async with access_api() as api:
+        yield api
+
+
+async def deploy(api, directory, environ=None, listener=None, **flags):
+    options = DeployOptions("shop", directory, environ or {}, detach=True, resolve_image="never", **flags)
+    await deploy_stack(api.admin, options, listener)
+
+
+@pytest.mark.parametrize("level", [features.LEVEL, features.LEADER_DEPLOYS - 1])
+async def test_a_deploy_uses_its_arguments_and_reports_only_to_its_listener(api, tmp_path, monkeypatch, capsys, level):
+    (cluster,) = api.store.view().all(CLUSTERS)
+    await put(api.store, CLUSTERS, replace(cluster, feature_level=level))
+    compose = "services: {web: {image: 'web:${TAG}', environment: ['A=${FROM_FILE}', 'B=${OF_THE_PROCESS}']}}"
+    write_files(tmp_path, {"compose.yaml": compose, ".env": "FROM_FILE=a", "compose.override.yaml": "{}"})
+    monkeypatch.setenv("OF_THE_PROCESS", "b")
+    await deploy(api, tmp_path, {"TAG": "2"}, listener := Recorder())
+    (service,) = api.store.view().all(SERVICES)
+    container = service.spec.task.container
+    assert (container.image, container.env) == ("web:2", ("A=a", "B="))
+    assert listener.lines == ["Creating network shop_default", "Creating service shop_web"]
+    assert listener.warnings[0].startswith("Note: compose.override.yaml is not read")
+    assert "shop_web" not in "".join(capsys.readouterr())
+
+
+async def test_files_start_at_a_relative_directory(api, tmp_path, monkeypatch):
+    write_files(tmp_path, {"shop/prod.yaml": "services: {web: {image: a}}"})
+    monkeypatch.chdir(tmp_path)
+    await deploy(api, Path("shop"), files=["prod.yaml"])
+    assert [service.name for service in api.store.view().all(SERVICES)] == ["shop_web"]
+
+
+async def test_commands_run_only_if_they_are_allowed(api, tmp_path):
+    write_files(tmp_path, {"compose.yaml": WITH_COMMAND})
+    environ = {"PATH": os.environ["PATH"], "TOKEN": "t"}
+    with pytest.raises(SwarmError, match="runs these commands"):
+        await deploy(api, tmp_path, environ)
+    assert not (tmp_path / "ran").exists() and not api.store.view().all(SERVICES)
+    await deploy(api, tmp_path, environ, allow_commands=True)
+    assert [secret.name for secret in api.store.view().all(SECRETS)] == ["shop_key"]
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        ({}, "has no compose.yaml"),
+        ({"files": ["-"]}, "standard input"),
+        ({"files": ["gone.yaml"]}, "cannot read stack file gone.yaml"),
+        ({"files": "compose.yaml"}, "are lists"),
+        ({"pull": True}, "--pull needs --build"),
+    ],
+)
+async def test_bad_input_raises_swarm_error(api, tmp_path, flags, message):
+    with pytest.raises(SwarmError, match=message) as raised:
+        await deploy(api, tmp_path, **flags)
+    assert raised.value.code is Code.INVALID_ARGUMENT
+
+
+async def test_a_build_leaves_the_programs_signal_handlers_alone():
+    before = signal.getsignal(signal.SIGTERM)
+    with temporary_directory(DeployListener().console):
+        assert signal.getsignal(signal.SIGTERM) is before
+
+
+def test_options_do_not_show_the_environment():
+    assert "hunter2" not in repr(DeployOptions("shop", Path(), {"PASSWORD": "hunter2"}))
