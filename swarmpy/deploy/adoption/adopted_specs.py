@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import posixpath
-import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -104,8 +103,10 @@ def with_container_names(stack: ConvertedStack, adoption: Adoption, existing: Se
     deployed = {service.name: service.spec.task.networks for service in existing}
 
     def named(service: StackService) -> StackService:
-        spec, pattern = service.spec, rf"{re.escape(adoption.project)}[-_]{re.escape(service.short)}[-_]\d+"
-        names = [old.name for old in adoption.containers if re.fullmatch(pattern, old.name)]
+        spec = service.spec
+        prefixes = {f"{adoption.project}{first}{service.short}{second}" for first in "-_" for second in "-_"}
+        numbered = (old.name for old in adoption.containers if old.name[-1:].isdigit())
+        names = [name for name in numbered if name.rstrip("0123456789") in prefixes]
         if spec.name in deployed:
             names = [name for name in names if any(name in network.aliases for network in deployed[spec.name])]
         names = [name for name in names if not any(check_alias("", name))]
