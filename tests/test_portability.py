@@ -32,6 +32,7 @@ ALLOWED = {
     "daemon/client.py": {"socket.MSG_CMSG_CLOEXEC"},  # needs a connection to a swarmpyd on this machine
     "docker_json/container_network.py": {"/proc/"},  # only shown
     "files.py": {"ctypes"},  # `sync_file_system`, which only nodes call
+    "model/engines.py": {"/proc/", "/sys/"},  # only compared with paths in a container
     "stack/files/load.py": {"/proc/self/fd/"},  # only compared with a file's name
 }
 """Uses that a remote client never runs, or that do no harm."""
