@@ -89,16 +89,14 @@ def force_new_cluster(
     revision = state.revision + 1
     workers = [node for node in nodes if not node.manager and node.id != founder.node_id]
     recovered_at = now_s if founder.feature_level >= features.BACKUP_OWNERS else 0.0
-    targets = (_inherited(one, cluster) if recovered_at else one for one in state.rows(BACKUP_TARGETS).all())
+    targets = (_inherited(target, cluster) if recovered_at else target for target in state.rows(BACKUP_TARGETS).all())
+    if is_restore:  # the original swarm may still be running, and writing to the backup targets
+        targets = (msgspec.structs.replace(target, is_read_only=True) for target in targets)
     changes = [
         _put(
             CLUSTERS, msgspec.structs.replace(cluster, next_raft_id=member_id + 1, recovered_at=recovered_at), revision
         ),
-        # After a restore, make backup targets read-only: the original swarm may still be running and writing to them.
-        *(
-            _put(BACKUP_TARGETS, msgspec.structs.replace(one, is_read_only=one.is_read_only or is_restore), revision)
-            for one in targets
-        ),
+        *(_put(BACKUP_TARGETS, target, revision) for target in targets),
         *(
             _put(NODES, msgspec.structs.replace(node, spec_revision=revision), revision)
             for node in (own, *(_demote(node, now_s) for node in demoted))
@@ -138,11 +136,11 @@ def _protect_data(state: StoreState, revision: int) -> Iterator[codec.EncodedCha
 def _end_transfers(state: StoreState, revision: int) -> Iterator[codec.EncodedChange]:
     """End the transfers that were running when the snapshot was saved. Repeating one would replace newer data."""
     error = "the swarm was restored from a snapshot that was saved meanwhile; check where the data is"
-    for transfer in (one for one in state.rows(VOLUME_TRANSFERS).all() if not one.has_ended):
+    for transfer in (transfer for transfer in state.rows(VOLUME_TRANSFERS).all() if not transfer.has_ended):
         ended = msgspec.structs.replace(transfer, step=TransferStep.ENDED, error=error, message="")
         yield _put(VOLUME_TRANSFERS, ended, revision)
-        loaders = (one for one in state.rows(SERVICES).all() if is_loader_of(one.name, transfer))
-        yield from (codec.encode_change(SERVICES, one.id, None) for one in loaders)
+        loaders = (service for service in state.rows(SERVICES).all() if is_loader_of(service.name, transfer))
+        yield from (codec.encode_change(SERVICES, loader.id, None) for loader in loaders)
 
 
 def _remove_receivers(state: StoreState) -> Iterator[codec.EncodedChange]:
@@ -150,7 +148,7 @@ def _remove_receivers(state: StoreState) -> Iterator[codec.EncodedChange]:
 
     The copy's alerts would be false alarms, and its heartbeats would hide an outage of the original swarm.
     """
-    return (codec.encode_change(ALERT_RECEIVERS, one.id, None) for one in state.rows(ALERT_RECEIVERS).all())
+    return (codec.encode_change(ALERT_RECEIVERS, receiver.id, None) for receiver in state.rows(ALERT_RECEIVERS).all())
 
 
 def _sole_manager_row(known: Node | None, founder: RecoveringManagerInfo, member_id: int, now_s: float) -> Node:
