@@ -143,8 +143,12 @@ class GatewaySupervisor:
         changes = commit.changes_to(TOKENS) if commit is not None else ()
         return GatewayUpdate(
             self._has_quorum(),
-            credentials={one.after.digest: one.after.expires_at for one in changes if one.after is not None},
-            revoked=tuple(one.before.digest for one in changes if one.before is not None and one.after is None),
+            credentials={
+                change.after.digest: change.after.expires_at for change in changes if change.after is not None
+            },
+            revoked=tuple(
+                change.before.digest for change in changes if change.before is not None and change.after is None
+            ),
         )
 
     def _settings(self, cluster: Cluster) -> GatewaySettings:

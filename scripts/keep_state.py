@@ -164,12 +164,14 @@ def _files(directory: Path) -> dict[str, str]:
 
 def _check_coverage(state: StoreState) -> None:
     """Exit unless every stored type has an instance. Print the fields that no instance sets to a non-default value."""
-    found = [one for table in TABLES for row in state.rows(table).all() for one in _structs_in(row)]
+    found = [struct for table in TABLES for row in state.rows(table).all() for struct in _structs_in(row)]
     stored = {kind for table in TABLES for kind in _struct_types(msgspec.inspect.type_info(table.row))}
     for kind in sorted(stored, key=lambda kind: kind.__name__):
-        instances = [one for one in found if type(one) is kind]
+        instances = [instance for instance in found if type(instance) is kind]
         unset = [
-            name for name, value in defaults(kind).items() if all(getattr(one, name) == value for one in instances)
+            name
+            for name, value in defaults(kind).items()
+            if all(getattr(instance, name) == value for instance in instances)
         ]
         if unset:
             print(f"{kind.__name__} has only defaults in: {' '.join(unset)}")
@@ -189,7 +191,7 @@ def _structs_in(value: object) -> Iterator[msgspec.Struct]:
 
 def _struct_types(annotation: msgspec.inspect.Type) -> Iterator[type]:
     """Yield the struct types nested in an annotation. msgspec's type info is made of structs, which are walked."""
-    return (one.cls for one in _structs_in(annotation) if isinstance(one, msgspec.inspect.StructType))
+    return (part.cls for part in _structs_in(annotation) if isinstance(part, msgspec.inspect.StructType))
 
 
 def _pack(node: Node, state: StoreState, archive: Path) -> None:

@@ -69,7 +69,11 @@ def required_versions(architecture: str) -> dict[str, str]:
         if name not in pins or not requirement.specifier.contains(pins[name], prereleases=True):
             sys.exit(f"constraints.txt has no version that satisfies {requirement}: add one")
         versions[name] = pins[name]
-        needs = {(one, extra) for one in importlib.metadata.requires(name) or () for extra in ("", *requirement.extras)}
+        needs = {
+            (dependency, extra)
+            for dependency in importlib.metadata.requires(name) or ()
+            for extra in ("", *requirement.extras)
+        }
         pending += needs - seen
         seen |= needs
     return versions

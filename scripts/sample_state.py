@@ -479,7 +479,7 @@ async def _use_token(node: Node) -> None:
     await asyncio.to_thread(subprocess.run, command, env=environ, check=True, stdout=subprocess.DEVNULL)
 
     async def is_recorded() -> bool:
-        return any(one.last_used_at for one in await node.client.tokens.list())
+        return any(token.last_used_at for token in await node.client.tokens.list())
 
     await until(is_recorded, what="the token's use is stored")
 

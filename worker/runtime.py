@@ -173,7 +173,9 @@ class TaskRuntime:
             containers=self._containerd.missing or no_network,
             networks=no_network,
             encryption=no_network or ("" if node_env.is_on_mesh else encryption_unsupported_reason()),
-            generic={kind: len(one) if isinstance(one, tuple) else one for kind, one in self._resources.items()},
+            generic={
+                kind: len(value) if isinstance(value, tuple) else value for kind, value in self._resources.items()
+            },
         )
         named = ((kind, names) for kind, names in self._resources.items() if isinstance(names, tuple))
         resources = (f"{RESOURCE_PREFIX}{kind}={name}" for kind, names in named for name in names)
@@ -210,7 +212,7 @@ class TaskRuntime:
     async def _follow_hostname(self) -> None:
         while True:
             await self._clock.sleep(until_tick_s(self._clock, hostname.CHECK_INTERVAL_S))
-            tasks = (one.version.task for one in self.runner.assignments.values())
+            tasks = (assignment.version.task for assignment in self.runner.assignments.values())
             self.hostname.refresh(mount for task in tasks for mount in task.container.mounts)
 
     async def stop_containers(self) -> tuple[str, ...]:
@@ -489,7 +491,7 @@ class TaskRuntime:
         from swarmpy.worker.holder.server import ImagePeerServicer, serve_peers
 
         await self.runner.recovered.wait()
-        taken = {one.port for status in self.runner.statuses.values() for one in status.host_ports}
+        taken = {port.port for status in self.runner.statuses.values() for port in status.host_ports}
         servicer = ImagePeerServicer(self.containers.client, self.connection, identity().cluster_id, copies.report)
         async with serve_peers(servicer, identity, self._node_env.data_addr, taken) as port:
             yield port

@@ -294,9 +294,17 @@ def _is_rollback(
             history.append(change.before)
         elif change.table is DEPLOY_RECORDS and change.id == service.id:
             records.append(change.before)
-    earlier = (service.previous_spec, *(one.spec for one in history), *(one.before for one in records if one))
-    restorable = (access.restored(keep_restrictions(service.spec, one), service.spec) for one in earlier if one)
-    return any(differs_only_in(one, spec, _KEPT_BY_ROLLBACK) for one in restorable)
+    earlier = (
+        service.previous_spec,
+        *(entry.spec for entry in history),
+        *(record.before for record in records if record),
+    )
+    restorable = (
+        access.restored(keep_restrictions(service.spec, earlier_spec), service.spec)
+        for earlier_spec in earlier
+        if earlier_spec
+    )
+    return any(differs_only_in(candidate, spec, _KEPT_BY_ROLLBACK) for candidate in restorable)
 
 
 def _adds_files_to_job(before: ServiceSpec, spec: ServiceSpec) -> bool:
@@ -313,7 +321,7 @@ def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator
 
     A file can control a program, and a route's passwords decide who can use it.
     """
-    for service in (one for one in view.all(SERVICES) if one.stack == access.stack):
+    for service in (service for service in view.all(SERVICES) if service.stack == access.stack):
         in_routes = {name.casefold() for route in service.spec.routes for name in route.secret_names}
         if row.id in _mounted_ids(service.spec) or (isinstance(row, Secret) and row.name.casefold() in in_routes):
             # Other services are confined when they get the new data, but a job gets it with any restart.

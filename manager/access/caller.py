@@ -67,12 +67,12 @@ class Principal:
 
         If a deployer has only left out the stack's label, the error gives that option instead of a wider role.
         """
-        patterns = [one for grant in self.grants if grant.role is Role.DEPLOYER for one in grant.stacks]
+        patterns = [stack for grant in self.grants if grant.role is Role.DEPLOYER for stack in grant.stacks]
         if stack or not patterns:
             return self.denied(f"create {noun} {name}", Role.DEPLOYER, stack)
         prefixes = (name[:end] for end, character in enumerate(name) if character == "_" and end)
-        own = next((one for one in prefixes if self.may(Role.DEPLOYER, one)), "")
-        example = own or next((one for one in patterns if not one.endswith("*")), "STACK")
+        own = next((prefix for prefix in prefixes if self.may(Role.DEPLOYER, prefix)), "")
+        example = own or next((pattern for pattern in patterns if not pattern.endswith("*")), "STACK")
         return SwarmError(
             Code.PERMISSION_DENIED,
             f"{self.user} may not create {noun} {name} outside a stack: add `--label {STACK_LABEL}={example}`"

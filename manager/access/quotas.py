@@ -28,13 +28,13 @@ def check_quotas(view: StoreView, caller: Principal, changes: Sequence[RowChange
     for stack in dict.fromkeys(change.after.stack for change in changed if change.after is not None):
         if (quota := quota_on(caller.grants, stack)) == NO_QUOTA:
             continue
-        services = [one for one in view.all(SERVICES) if one.stack == stack]
-        earlier = [one for one in services if one.id not in changed_ids]
+        services = [service for service in view.all(SERVICES) if service.stack == stack]
+        earlier = [service for service in services if service.id not in changed_ids]
         earlier += (change.before for change in changed if change.before is not None and change.before.stack == stack)
-        before, after = ({one.name: counted(one) for one in side} for side in (earlier, services))
+        before, after = ({service.name: counted(service) for service in side} for side in (earlier, services))
         if violations := check_quota(quota, before, after, list(view.all(NODES)), is_rollback=is_rollback):
             name = violations[0].service
-            reasons = "; ".join(one.problem.message for one in violations if one.service == name)
+            reasons = "; ".join(violation.problem.message for violation in violations if violation.service == name)
             verb = "update" if name in before else "create"
             message = f"{caller.user} may not {verb} service {name}: {reasons}"
             raise SwarmError(Code.PERMISSION_DENIED, message, reason=Reason.QUOTA_EXCEEDED)

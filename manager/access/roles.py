@@ -93,7 +93,9 @@ def _check_certificate(view: StoreView, caller: Principal, host: str) -> None:
     The caller must be a deployer of a stack that has a route for the host. If no stack has such a route, only admins
     may renew the certificate.
     """
-    services = (one for one in view.all(tables.SERVICES) if any(host in route.hosts for route in one.spec.routes))
+    services = (
+        service for service in view.all(tables.SERVICES) if any(host in route.hosts for route in service.spec.routes)
+    )
     stacks = sorted({service.stack for service in services})
     if not any(caller.may(Role.DEPLOYER, stack) for stack in stacks):
         visible = next((stack for stack in stacks if caller.role_on(stack)), None)
@@ -111,7 +113,7 @@ def _has_known_credentials(
         return change.before.pull_auth == version.pull_auth
     kept: tuple[Table[Any], ...] = (tables.SERVICE_VERSIONS, tables.SERVICE_HISTORY)
     rows = [row for table in kept for row in view.find(table, "service_id", version.service_id) if row is not version]
-    rows += (one.before for one in changes if one.table in kept and one.before is not None)
+    rows += (change.before for change in changes if change.table in kept and change.before is not None)
     return any(row.pull_auth == version.pull_auth for row in rows)
 
 

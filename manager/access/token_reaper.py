@@ -33,8 +33,14 @@ class TokenReaper:
             if jumps.has_jumped():
                 steady_since_s = self._clock.monotonic()
             now_s, is_trusted = self._clock.now(), self._clock.monotonic() - steady_since_s >= TRUST_CLOCK_AFTER_S
-            tokens = (one for one in self._store.view().all(TOKENS) if is_trusted or one.kind is TokenKind.SESSION)
-            deploying = {one.run.token_id for one in self._store.view().all(STACK_DEPLOYS) if one.run and one.is_active}
+            tokens = (
+                token for token in self._store.view().all(TOKENS) if is_trusted or token.kind is TokenKind.SESSION
+            )
+            deploying = {
+                deploy.run.token_id
+                for deploy in self._store.view().all(STACK_DEPLOYS)
+                if deploy.run and deploy.is_active
+            }
             obsolete = [token.id for token in tokens if is_obsolete(token, now_s) and token.id not in deploying]
             await self._store.update_each(obsolete, _delete)
             view = self._store.view()

@@ -86,7 +86,7 @@ class FilteredView:
     def _without_hidden_services(self, node: Any) -> Any:
         if not (node.unserved_ports or node.maintenance) or self._caller.may(Role.VIEWER, ""):
             return node
-        ports = tuple(one for one in node.unserved_ports if one.port in self._ports)
+        ports = tuple(port for port in node.unserved_ports if port.port in self._ports)
         reboot = node.reboot and replace(node.reboot, message="", replicas={})
         mesh = node.mesh and replace(
             node.mesh, turn=node.mesh.turn and replace(node.mesh.turn, message="", replicas={})
@@ -115,8 +115,12 @@ class FilteredView:
     @cached_property
     def _ports(self) -> set[int]:
         """The ports that visible services publish."""
-        services = (one for one in self.base.all(tables.SERVICES) if self._caller.may(Role.VIEWER, one.stack))
-        return {port.published for one in services for port in (*one.spec.endpoint.ports, *one.endpoint.ports)}
+        services = (
+            service for service in self.base.all(tables.SERVICES) if self._caller.may(Role.VIEWER, service.stack)
+        )
+        return {
+            port.published for service in services for port in (*service.spec.endpoint.ports, *service.endpoint.ports)
+        }
 
     @cached_property
     def _exceptions(self) -> Exceptions:

@@ -237,7 +237,7 @@ def for_awaited_node(
     """
     steps = [f"bring back node {node.name}"] if node.state is NodeState.DOWN else []
     activate = () if node.spec.availability is Availability.ACTIVE else (remedies.activate_node(view, node),)
-    steps += (f"run {one.quoted}" for one in activate)
+    steps += (f"run {remedy.quoted}" for remedy in activate)
     fix = f"have an admin {' and '.join(steps)}"
     state = "down" if node.state is NodeState.DOWN else f"set to {enum_name(node.spec.availability)}"
     if node not in eligible:
@@ -368,7 +368,7 @@ def for_failed_update(service: Service, failed: Task | None, replaced: HistoryEn
 
 
 def for_waiting_update(service: Service, action: ReleaseAction) -> IssueAdvice:
-    proceed, abort = (remedies.control_update(service.name, one) for one in (action, ReleaseAction.ABORT))
+    proceed, abort = (remedies.control_update(service.name, choice) for choice in (action, ReleaseAction.ABORT))
     return IssueAdvice(
         f"version {service.spec_version} is not fully rolled out, and will not be until someone decides",
         f"continue with {proceed.quoted}, or cancel with {abort.quoted}",

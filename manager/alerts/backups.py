@@ -45,7 +45,7 @@ def restore_advice(view: StoreView, volumes: Iterable[str], now: float) -> Issue
     if not statuses:
         return None
     restore = remedies.restore_volumes(status.volume for status in statuses)
-    when = "from before it shrank" if any(one.shrinkage for one in statuses) else _age(statuses[0], now)
+    when = "from before it shrank" if any(status.shrinkage for status in statuses) else _age(statuses[0], now)
     fix = f"have an admin run {restore.quoted}, which loses the writes since its backup {when}"
     return IssueAdvice("", fix, (restore,))
 

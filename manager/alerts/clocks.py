@@ -33,7 +33,7 @@ def with_client_clock_issue(
         return issues
     leaders = (node for node in view.all(NODES) if node.manager is not None and node.manager.leader)
     found = (_issue(node, now - client_time, "this machine's") for node in leaders)
-    return [*issues, *(one for one in found if all(one.key != other.key for other in issues))]
+    return [*issues, *(issue for issue in found if all(issue.key != other.key for other in issues))]
 
 
 def _issue(node: Node, offset_s: float, reference: str) -> ClusterIssue:

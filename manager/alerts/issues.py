@@ -217,9 +217,11 @@ def _record_outages(findings: DetectedIssues, view: StoreView, down: Mapping[str
         if issue.condition not in OUTAGE_CONDITIONS:
             continue
         effects = caused.get(issue.object_id, [])
-        waiting = filter(None, (view.get(SERVICES, one.object_id) for one in effects))
+        waiting = filter(None, (view.get(SERVICES, effect.object_id) for effect in effects))
         services = [*(services_on(view, down[issue.object_id]) if issue.object_id in down else ()), *waiting]
-        severity = Severity.CRITICAL if any(one.severity == Severity.CRITICAL for one in effects) else issue.severity
+        severity = (
+            Severity.CRITICAL if any(effect.severity == Severity.CRITICAL for effect in effects) else issue.severity
+        )
         findings.outages[issue.object_id] = services
         findings.issues[index] = with_services(replace(issue, severity=str(severity)), services)
 
@@ -416,11 +418,13 @@ def _mind_data(
     if is_placed or task.has_program_fault or (task.state is TaskState.NEW and task.is_wanted):
         return found
     affinity = placement_affinity(view, task)
-    claim = next((one for one in (*affinity.binding, *affinity.latest) if one in affinity.reported), None)
+    claim = next((claim for claim in (*affinity.binding, *affinity.latest) if claim in affinity.reported), None)
     if claim is None or claim.is_released:
         return found
     node, waits = view.get(NODES, claim.node_id), claim in affinity.binding and task.is_wanted
-    restore = restore_advice(view, [one.source for one in affinity.latest if one.node_id == claim.node_id], now)
+    restore = restore_advice(
+        view, [newest.source for newest in affinity.latest if newest.node_id == claim.node_id], now
+    )
     return advice.for_task_without_data(view, service, task, found, claim, node, restore, waits=waits)
 
 
@@ -487,9 +491,9 @@ def _check_routes(certificates: HostCertificates, service: Service, has_edge: bo
             Condition.ROUTES_UNSERVED, Severity.CRITICAL, "has routes that no node serves", advice.for_unserved_routes()
         )
     routes = service.spec.routes
-    statuses = {one.host: one for route in routes for one in certificate_statuses(certificates, route, now)}
-    if troubled := [one for one in statuses.values() if one.problem]:
-        worst = min(troubled, key=lambda one: (one.expires_at, one.host))
+    statuses = {status.host: status for route in routes for status in certificate_statuses(certificates, route, now)}
+    if troubled := [status for status in statuses.values() if status.problem]:
+        worst = min(troubled, key=lambda status: (status.expires_at, status.host))
         if worst.expires_at > now and worst.state != CertificateState.NOT_YET_VALID:
             severity, summary = Severity.WARNING, f"needs a new certificate for {worst.host}"
         else:
@@ -497,7 +501,7 @@ def _check_routes(certificates: HostCertificates, service: Service, has_edge: bo
         yield _IssueDetails(
             Condition.CERTIFICATE_FAILED, severity, summary, advice.for_certificate(worst, len(troubled))
         )
-    elif any(one.state != CertificateState.VALID for one in statuses.values()):
+    elif any(status.state != CertificateState.VALID for status in statuses.values()):
         yield Condition.CERTIFICATE_FAILED
 
 

@@ -122,7 +122,7 @@ class AlertLoop:
     def _receivers(self) -> dict[str, AlertReceiver]:
         """Return the receivers that get alerts, by id."""
         receivers = self._store.view().all(ALERT_RECEIVERS)
-        return {one.id: one for one in receivers if one.kind is not ReceiverKind.HEARTBEAT}
+        return {receiver.id: receiver for receiver in receivers if receiver.kind is not ReceiverKind.HEARTBEAT}
 
 
 def _start(tx: Transaction, alert: Alert) -> None:

@@ -59,7 +59,9 @@ def _steps(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> Iterat
     """Yield the ways to get the data back, best first. Each is a description, with a command if there is one."""
     volumes, other = sorted({claim.source for claim in claims}), claims[0].other_copy
     holder = None if other is None else view.get(NODES, other.node_id)
-    held = sorted({one.source for one in claims if holder and one.other_copy and one.other_copy.node_id == holder.id})
+    held = sorted(
+        {claim.source for claim in claims if holder and claim.other_copy and claim.other_copy.node_id == holder.id}
+    )
     if holder is not None and other is not None and other.is_newer:
         adopt = remedies.adopt_volumes(view, held, holder, is_newer=True)
         yield f"node {holder.name} has a later copy: have an admin run {adopt.quoted}", adopt

@@ -26,7 +26,7 @@ def operation_issues(view: StoreView, others: Collection[ClusterIssue], now: flo
     """
     offered = {remedy.command for issue in others for remedy in issue.remedies}
     operations = list_operations(view, now)
-    waiting = {one.id for one in operations if one.waits_for}
+    waiting = {operation.id for operation in operations if operation.waits_for}
     for operation in operations:
         is_reported = any(remedy.command in offered for remedy in _remedies(operation))
         if _has_waited_long(operation, now) and not is_reported and operation.blocked_by not in waiting:

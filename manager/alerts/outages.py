@@ -29,7 +29,9 @@ OUTAGE_CONDITIONS: Final = (Condition.NODE_DOWN, Condition.PROGRAM_UNUSABLE)
 def services_on(view: StoreView, node: Node) -> list[Service]:
     """Return the services with a task that the node has not reported as stopped, whether or not it was replaced."""
     ids = {task.service_id for task in view.find(TASKS, "node_id", node.id) if task.occupies_node}
-    return [service for one in ids if (service := view.get(SERVICES, one)) and not is_helper(service.name)]
+    return [
+        service for service_id in ids if (service := view.get(SERVICES, service_id)) and not is_helper(service.name)
+    ]
 
 
 def waits_of(view: StoreView, service: Service, now: float) -> list[TaskWait]:
@@ -76,12 +78,12 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
     if task.state is not TaskState.PENDING:
         return None
     with_data = (view.get(NODES, claim.node_id) for claim in placement_affinity(view, task).binding)
-    if node := next((one for one in with_data if one is not None and _is_away(one)), None):
+    if node := next((node for node in with_data if node is not None and _is_away(node)), None):
         return node
     if eligible := only_eligible_nodes(view, service):
         return eligible[0]
-    earlier = [one for one in view.find(TASKS, "place", task.place_key) if one.node_id]
-    last = max(earlier, key=lambda one: one.created_at, default=None)
+    earlier = [other for other in view.find(TASKS, "place", task.place_key) if other.node_id]
+    last = max(earlier, key=lambda other: other.created_at, default=None)
     left = view.get(NODES, last.node_id) if last is not None and last.desired_reason else None
     return left if left is not None and _is_away(left) else None  # no other node has the capacity
 

@@ -62,10 +62,12 @@ def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float)
     present = {node.id: node for node in nodes.values() if _is_present(node)}
     paths = list(_broken_paths(present, reports, spec, now))
     # Any node's report may be the one that keeps another node's issue open.
-    is_complete = all(one.id in reports for one in present.values() if Capability.PING in one.description.capabilities)
+    is_complete = all(
+        node.id in reports for node in present.values() if Capability.PING in node.description.capabilities
+    )
     issues, undecided = [], set()
     for condition in (Condition.PEERS_UNREACHABLE, Condition.MTU_BLACK_HOLE):
-        undecided |= {issue_key(condition, one) for one in nodes if not is_complete or one not in present}
+        undecided |= {issue_key(condition, node) for node in nodes if not is_complete or node not in present}
         is_about_mtu = condition is Condition.MTU_BLACK_HOLE
         for group in _connected([path for path in paths if (path.mtu is not None) == is_about_mtu]):
             node = nodes[_most_affected(group)]

@@ -93,8 +93,8 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
         return StuckSlot(task, None, 0.0)
     is_overdue = now - task.created_at >= STARTUP_GRACE_S
     if _is_in_crash_loop(task, now) or (is_overdue and (task.state.is_stopped or task.hold_until > now)):
-        stopped = (one for one in reversed(history) if one.state.is_stopped and not one.desired_reason)
-        crashed = next((one for one in stopped if one.place == task.place), None)
+        stopped = (task for task in reversed(history) if task.state.is_stopped and not task.desired_reason)
+        crashed = next((other for other in stopped if other.place == task.place), None)
         if not task.state.is_stopped:
             crashed = task.previous_run or crashed
         return StuckSlot(task, crashed, task.attempts_since if task.attempts == task.restarts else 0.0)
@@ -114,12 +114,12 @@ def _unhealthy_predecessor(task: Task, history: Sequence[Task]) -> Task | None:
 
     A task that takes over a minute to fail resets the count of restarts, so that count does not show such a loop.
     """
-    earlier = [one for one in history if one.place == task.place and one.created_at < task.created_at][-2:]
+    earlier = [other for other in history if other.place == task.place and other.created_at < task.created_at][-2:]
     if not earlier or earlier[-1].state is not TaskState.FAILED or earlier[-1].spec_version != task.spec_version:
         return None
     last = earlier[-1]
     was_stuck = not last.ready_since and task.created_at - last.created_at >= STARTUP_GRACE_S
-    return last if was_stuck or [one.status_reason for one in earlier] == [Reason.UNHEALTHY] * 2 else None
+    return last if was_stuck or [other.status_reason for other in earlier] == [Reason.UNHEALTHY] * 2 else None
 
 
 def _was_abandoned(task: Task) -> bool:

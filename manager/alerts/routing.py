@@ -51,7 +51,7 @@ def issues_for(
 
     A service that waits for a node is left out if the receiver's alert about that node already says as much.
     """
-    wanted = [one for issue in due if not issue.muted_until and (one := _limit_to(receiver, issue, findings))]
+    wanted = [limited for issue in due if not issue.muted_until and (limited := _limit_to(receiver, issue, findings))]
     told = {issue.key: issue for issue in (*wanted, *(alert.issue for alert in alerts if alert.is_firing))}
     return (issue for issue in wanted if not _is_covered(issue, findings.awaited_nodes.get(issue.key), told))
 

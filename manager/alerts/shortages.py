@@ -46,10 +46,14 @@ def _check_disk(view: StoreView, node: Node, report: StatsReport) -> Iterator[Sh
         cause = "a file system with the node's state, images or volumes is nearly full"
         if disk.inode_ratio > disk.byte_ratio:
             summary = f"has used {disk.inode_ratio:.0%} of its disk's inodes"
-            cause += _largest("the most files", ((one.name, one.inodes) for one in disk.consumers), "{:,}".format)
+            cause += _largest(
+                "the most files", ((consumer.name, consumer.inodes) for consumer in disk.consumers), "{:,}".format
+            )
         else:
             summary = f"has used {disk.byte_ratio:.0%} of its disk"
-            cause += _largest("the largest", ((one.name, one.size_bytes) for one in disk.consumers), human_bytes)
+            cause += _largest(
+                "the largest", ((consumer.name, consumer.size_bytes) for consumer in disk.consumers), human_bytes
+            )
         writers = _by_task(view, node, report, attrgetter("written_bytes_per_s"))
         cause += _largest("writing the most", writers, lambda rate: f"{human_bytes(rate)}/s")
         fix = (

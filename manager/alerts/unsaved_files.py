@@ -39,7 +39,7 @@ def reported_by_service(view: StoreView, reports: Mapping[str, StatsReport]) -> 
 
 def unacknowledged_paths(service: Service, reported: Sequence[ReportedFiles]) -> list[str]:
     return list(
-        dict.fromkeys(path for one in reported for path in one.files.unacknowledged(service.acknowledged_files))
+        dict.fromkeys(path for task in reported for path in task.files.unacknowledged(service.acknowledged_files))
     )
 
 
@@ -63,13 +63,13 @@ def for_unsaved_files(view: StoreView, service: Service, reported: Sequence[Repo
     """Return the advice for a service's unsaved files, or None if all are acknowledged."""
     if not (paths := unacknowledged_paths(service, reported)):
         return None
-    pending = [one for one in reported if one.files.unacknowledged(service.acknowledged_files)]
-    shown = sorted(pending, key=lambda one: not one.files.volume)[:_MAX_TASKS_SHOWN]
+    pending = [task for task in reported if task.files.unacknowledged(service.acknowledged_files)]
+    shown = sorted(pending, key=lambda task: not task.files.volume)[:_MAX_TASKS_SHOWN]
     names = ", ".join(paths[:_MAX_PATHS_SHOWN]) + (" and more" if len(paths) > _MAX_PATHS_SHOWN else "")
     cause = f"its tasks have written {names} outside any lasting volume, and each new task starts without that"
-    if stopped := sum(bool(one.files.volume) for one in pending):
+    if stopped := sum(bool(task.files.volume) for task in pending):
         cause += f"; the files of {stopped} stopped task{'s' * (stopped > 1)} are kept"
-    commands = ", ".join(f"`swarmpy {shlex.join(words)}`" for one in shown for words in _save_commands(view, one))
+    commands = ", ".join(f"`swarmpy {shlex.join(words)}`" for task in shown for words in _save_commands(view, task))
     if len(pending) > len(shown):
         commands += f" (and likewise for {len(pending) - len(shown)} more tasks)"
     acknowledge = remedies.acknowledge_files(service.name)

@@ -93,7 +93,7 @@ class AllocationTransactions:
                     continue
                 wanted = self.addresses.vip_network_ids(service)
                 request, held = vip_request(service), {vip.network_id for vip in service.endpoint.vips}
-                blocked = self._reclaim(tx, budget, request, [one for one in wanted if one not in held])
+                blocked = self._reclaim(tx, budget, request, [item for item in wanted if item not in held])
                 if not budget.fits_or_defer(service_id, wanted):
                     continue
                 result = allocate_endpoint(service, self.pools)
@@ -129,8 +129,11 @@ class AllocationTransactions:
                     continue
                 wanted = cluster_network_ids(row.networks)
                 requested = {attachment.target: attachment.address for attachment in row.networks if attachment.address}
-                request, settled = container_request(row), {*requested, *(one.network_id for one in row.addresses)}
-                blocked = self._reclaim(tx, budget, request, [one for one in wanted if one not in settled])
+                request, settled = (
+                    container_request(row),
+                    {*requested, *(address.network_id for address in row.addresses)},
+                )
+                blocked = self._reclaim(tx, budget, request, [item for item in wanted if item not in settled])
                 if not budget.fits_or_defer(container_id, wanted):
                     continue
                 result = blocked or self.addresses.reallocate(
@@ -179,7 +182,9 @@ class AllocationTransactions:
     ) -> None:
         networks, now_s = allocation.networks if allocation.is_open else (), self._clock.monotonic()
         request = task_request(allocation.service, task)
-        if not all(self._permits(one, request) for one in networks):  # only then is the slot's history worth reading
+        if not all(
+            self._permits(network, request) for network in networks
+        ):  # only then is the slot's history worth reading
             request = request._replace(is_replacement=is_replacement(tx, task))
         blocked = self._reclaim(tx, budget, request, networks)
         if not budget.fits_or_defer(task.id, networks):
@@ -244,7 +249,9 @@ class AllocationTransactions:
 
     def _pending_reason(self, message: str, network_ids: Iterable[str], request: AddressRequest) -> PendingReason:
         """Return the reason for a failed allocation that needs an address on each of these networks."""
-        is_full = any(one in self.addresses and not self._permits(one, request) for one in network_ids)
+        is_full = any(
+            network_id in self.addresses and not self._permits(network_id, request) for network_id in network_ids
+        )
         cause = Reason.NO_FREE_ADDRESS if is_full else Reason.ALLOCATION_FAILED
         return PendingReason(message, (cause,) if message else ())
 

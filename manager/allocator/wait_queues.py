@@ -56,7 +56,7 @@ class AddressWaitQueues:
         """Remove and return the first `count` waiters of a network that can be served."""
         queues = self._queues.get(network_id, {})
         woken: list[AddressRequest] = []
-        for key in sorted(queues, key=lambda one: not one.is_replacement) if count else ():
+        for key in sorted(queues, key=lambda waiter: not waiter.is_replacement) if count else ():
             queue = queues[key]
             # The new slots of a version are all alike, so a long queue costs one check.
             servable = (filter if key.is_replacement else takewhile)(can_serve, queue.values())
@@ -110,7 +110,7 @@ class UnplacedTasks:
     def add(self, task: Task) -> None:
         version_id = task.service_version_id
         tasks = self._versions.setdefault(version_id, {})
-        networks = self._networks.setdefault(version_id, tuple(one.network_id for one in task.networks))
+        networks = self._networks.setdefault(version_id, tuple(network.network_id for network in task.networks))
         if tasks and task.id not in tasks:
             self._reclaimable.update(networks)
         tasks[task.id] = None
@@ -135,7 +135,7 @@ class UnplacedTasks:
     def pop(self, network_id: str) -> str:
         """Remove and return the last task of the version with the most. `reclaimable` must not be 0."""
         on_network = (version_id for version_id, networks in self._networks.items() if network_id in networks)
-        version_id = max(on_network, key=lambda one: len(self._versions[one]))
+        version_id = max(on_network, key=lambda key: len(self._versions[key]))
         task_id = next(reversed(self._versions[version_id]))
         self.discard(version_id, task_id)
         return task_id

@@ -91,7 +91,7 @@ def dns_conflicts(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
     """Yield a problem if a service uses the DNS provider's secret, or adds a wildcard route with the wrong TLS mode."""
     view = unfiltered(view)
     setting, secret = edge_settings(view).acme_dns, find_dns_secret(view)
-    names = [one.source for one in spec.task.container.secrets]
+    names = [secret.source for secret in spec.task.container.secrets]
     names += [name for route in spec.routes for name in route.secret_names]
     if _names(view, secret, *names):
         message = f"secret {setting.secret} has the DNS provider's credentials, which stay on the managers: use another"
@@ -113,6 +113,7 @@ def dns_conflicts(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
 def _names(view: StoreView, secret: Secret | None, *references: str) -> bool:
     """Return whether any of the `references` is the secret's name, its id, or a prefix of its id."""
     return secret is not None and any(
-        find_secret(view, one) == secret or (len(one) >= MIN_SPEC_ID_PREFIX and secret.id.startswith(one))
-        for one in references
+        find_secret(view, reference) == secret
+        or (len(reference) >= MIN_SPEC_ID_PREFIX and secret.id.startswith(reference))
+        for reference in references
     )

@@ -174,7 +174,9 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
     async def ListMutes(self, request: pb.ListMutesRequest, context: Any) -> pb.ListMutesResponse:
         mutes = sorted(self._store.view().all(ALERT_MUTES), key=lambda mute: mute.id)
         now = self._clock.now()
-        return pb.ListMutesResponse(mutes=[cast(pb.AlertMute, to_proto(one)) for one in mutes if one.expires_at > now])
+        return pb.ListMutesResponse(
+            mutes=[cast(pb.AlertMute, to_proto(mute)) for mute in mutes if mute.expires_at > now]
+        )
 
     def _status(self, receiver: AlertReceiver) -> ReceiverStatus:
         queues = [alerts_in_queue(self._store.view(), receiver.id, recipient) for recipient in receiver.queues]

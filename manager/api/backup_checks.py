@@ -56,7 +56,7 @@ def unsaved_update_warnings(view: StoreView, service: Service, spec: ServiceSpec
 def _unknown_target(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec) -> str:
     if spec.backup is None or (before and before.backup and before.backup.target == spec.backup.target):
         return ""
-    name, names = spec.backup.target, [one.name for one in all_targets(unfiltered(view))]
+    name, names = spec.backup.target, [target.name for target in all_targets(unfiltered(view))]
     if name in names or (names and not name):
         return ""
     choice = f"use {' or '.join(names)}, or " if names else ""

@@ -63,7 +63,7 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
             raise InvalidSpecError(problems)
         access, request_id = _checked(from_proto(request.access, TargetAccess)), checked_request_id(request)
         view = self._store.view()
-        if any(one.name == request.name and unseal_access(view, one) == access for one in all_targets(view)):
+        if any(target.name == request.name and unseal_access(view, target) == access for target in all_targets(view)):
             return pb.BackupsResponse()  # a retry
         # Checked twice, since opening the target may create a repository whose key would otherwise be lost.
         _check_new_target(view, request.name, access.url)
@@ -119,9 +119,9 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         def change(tx: Transaction) -> None:
             target = _find_target(tx, request.ref)
             users = [
-                one.name
-                for one in tx.all(SERVICES)
-                if one.spec.backup is not None and find_target(tx, one.spec.backup.target) == target
+                service.name
+                for service in tx.all(SERVICES)
+                if service.spec.backup is not None and find_target(tx, service.spec.backup.target) == target
             ]
             if users and not request.force:
                 raise precondition(
@@ -142,7 +142,9 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         view, caller = unfiltered(self._store.view()), current_caller()
         statuses = _all_statuses(view, self._clock.now())
         return _list_response(
-            one for one in statuses if caller.is_admin or (one.volume and caller.may(Role.VIEWER, one.stack))
+            status
+            for status in statuses
+            if caller.is_admin or (status.volume and caller.may(Role.VIEWER, status.stack))
         )
 
     async def ListPoints(self, request: pb.ListPointsRequest, context: Any) -> pb.ListPointsResponse:
@@ -166,7 +168,9 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
         await self._store.update(change, request_id=checked_request_id(request))
         view = unfiltered(self._store.view())
-        return _list_response(filter(None, (view.get(BACKUPS, one.id) for one in _covered_by(view, request.ref))))
+        return _list_response(
+            filter(None, (view.get(BACKUPS, covered.id) for covered in _covered_by(view, request.ref)))
+        )
 
     async def AcceptVolume(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
         view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)
@@ -245,11 +249,11 @@ def target_of_volume(view: StoreView, volume: str, target_name: str) -> BackupTa
 
 def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
     """Yield the statuses as the loop is about to store them, and then an empty one for all other data in use."""
-    statuses = {one.id: retired for one in view.all(BACKUPS) if (retired := plan.retired(one, True, now))}
-    statuses |= {key: plan.reconciled(view.get(BACKUPS, key), one, now) for key, one in coverage(view).items()}
+    statuses = {backup.id: retired for backup in view.all(BACKUPS) if (retired := plan.retired(backup, True, now))}
+    statuses |= {key: plan.reconciled(view.get(BACKUPS, key), covered, now) for key, covered in coverage(view).items()}
     yield from statuses.values()
     for service in view.all(SERVICES):
-        for claim in {(one.source, one.node_id): one for one in data_in_use(view, service)}.values():
+        for claim in {(claim.source, claim.node_id): claim for claim in data_in_use(view, service)}.values():
             name, node, status = claim.source, claim.node_name, statuses.get(claim.source)
             if not claim.is_void and (status is None or (status.schedule and status.node != node)):
                 row_id = name if status is None else f"{name}@{node}"  # another node's volume of the same name
@@ -262,8 +266,8 @@ def _covered_by(view: StoreView, ref: str) -> list[Covered]:
     if not ref:
         if not current_caller().is_admin:
             raise current_caller().denied("back up the swarm's state", Role.ADMIN)
-        states = [one for one in covered if one.claim is None]
-        if found := [one for one in states if not one.problem] or states:
+        states = [subject for subject in covered if subject.claim is None]
+        if found := [state for state in states if not state.problem] or states:
             return found
         raise precondition("there is no writable backup target: see `swarmpy backup target ls`")
     service = find_service(view, ref)
@@ -271,13 +275,15 @@ def _covered_by(view: StoreView, ref: str) -> list[Covered]:
         fix = f"run `swarmpy service update --backup-schedule @daily {service.name}`"
         raise precondition(f"service {service.name} has no backup settings: {fix}")
     volumes = {claim.source for claim in data_in_use(view, service)}
-    if found := [one for one in covered if one.claim and one.claim.source in volumes]:
+    if found := [subject for subject in covered if subject.claim and subject.claim.source in volumes]:
         return found
     raise precondition(f"service {service.name} has no data yet: wait until one of its tasks has started")
 
 
 def _covered_volume(view: StoreView, volume: str) -> Covered | None:
-    return next((one for one in coverage(view).values() if one.claim and one.claim.source == volume), None)
+    return next(
+        (subject for subject in coverage(view).values() if subject.claim and subject.claim.source == volume), None
+    )
 
 
 def _check_backups_are_unused(view: StoreView, volume: str, target: BackupTarget) -> None:
@@ -288,7 +294,9 @@ def _check_backups_are_unused(view: StoreView, volume: str, target: BackupTarget
     if (covered := coverage(view).get(volume)) is not None and covered.target and covered.target.id == target.id:
         fix = f"run `swarmpy service update --backup-schedule none {covered.service_name}` first"
         raise precondition(f"service {covered.service_name} still has volume {volume} backed up: {fix}")
-    if any(one.volume == volume for each in view.all(VOLUME_TRANSFERS) if not each.has_ended for one in each.backups):
+    if any(
+        backup.volume == volume for each in view.all(VOLUME_TRANSFERS) if not each.has_ended for backup in each.backups
+    ):
         raise precondition(f"a backup of volume {volume} is being restored: see `swarmpy volume transfers`")
 
 
@@ -321,7 +329,9 @@ def _check_new_target(view: StoreView, name: str, url: str) -> None:
 
 
 def _check_url_is_unused(view: StoreView, url: str, name: str) -> None:
-    if other := next((one for one in view.all(BACKUP_TARGETS) if one.url == url and one.name != name), None):
+    if other := next(
+        (target for target in view.all(BACKUP_TARGETS) if target.url == url and target.name != name), None
+    ):
         raise SwarmError(Code.ALREADY_EXISTS, f"backup target {other.name} already has this URL: use another path")
 
 

@@ -36,7 +36,7 @@ class ClusterKeysApi:
     def roots(self) -> list[pb.RootCertificate]:
         """Return the trusted root certificate, followed by the next one if a rotation is in progress."""
         root_ca = get_cluster(self._store.view()).root_ca
-        return [_root_to_proto(one.digest, one.cert_pem) for one in (root_ca, root_ca.next) if one is not None]
+        return [_root_to_proto(root.digest, root.cert_pem) for root in (root_ca, root_ca.next) if root is not None]
 
     async def rotate_root(
         self,
@@ -96,7 +96,7 @@ class ClusterKeysApi:
         cluster, nodes = get_cluster(view), view.all(NODES)
         response = pb.GetUnlockKeyResponse(unlock_key=cluster.unlock_key)
         for key in cluster.former_unlock_keys:
-            if names := [one.name for one in managers_locked_by(unlock_key_id(key), nodes)]:
+            if names := [node.name for node in managers_locked_by(unlock_key_id(key), nodes)]:
                 response.former.add(unlock_key=key, nodes=names)
         return response
 
@@ -134,7 +134,7 @@ def _build_next_root(current: RootCA, root: RootCaKeyPair) -> NextRoot | None:
 
 def _check_all_nodes_trust_root(view: StoreView, cluster: Cluster, now_s: float) -> None:
     """Raise FAILED_PRECONDITION if a node missed the last root CA rotation, since it would reject the next root CA."""
-    behind = [one.name for one in nodes_not_trusting_root(cluster.root_ca, view.all(NODES), now_s)]
+    behind = [node.name for node in nodes_not_trusting_root(cluster.root_ca, view.all(NODES), now_s)]
     if behind:
         named = ", ".join(behind[:MAX_NAMES_SHOWN]) + (
             f" and {len(behind) - MAX_NAMES_SHOWN} more" * (len(behind) > MAX_NAMES_SHOWN)

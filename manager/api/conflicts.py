@@ -41,7 +41,11 @@ def find_conflicts(view: StoreView, table: Table[Any], spec: Any, replaced: Coll
     elif table is NETWORKS and row is None and spec.subnet:
         yield from _raised("subnet", check_overlap, view, spec)
     elif table is SERVICES:
-        freed = {one.id for one in view.find(SERVICES, "stack", stack) if one.stack == stack and one.name in replaced}
+        freed = {
+            service.id
+            for service in view.find(SERVICES, "stack", stack)
+            if service.stack == stack and service.name in replaced
+        }
         yield from _service_conflicts(view, spec, row, freed)
 
 
@@ -67,7 +71,7 @@ def _taken_name(table: Table[Any], row: Any) -> str:
 def _service_conflicts(
     view: StoreView, spec: ServiceSpec, before: Service | None, freed: set[str]
 ) -> Iterator[Problem]:
-    others = [one for one in view.all(SERVICES) if one.id not in freed and one is not before]
+    others = [service for service in view.all(SERVICES) if service.id not in freed and service is not before]
     stored = None if before is None else before.spec
     yield from port_conflicts(view, spec, others)
     yield from edge_port_conflicts(view, spec, stored, others)

@@ -174,7 +174,7 @@ class AttachmentsServicer(attachments_pb2_grpc.AttachmentsServicer):
         )
 
     async def KeepAttached(self, request: pb.KeepAttachedRequest, context: Any) -> pb.KeepAttachedResponse:
-        reported = [from_proto(one, ContainerAttachment) for one in request.containers]
+        reported = [from_proto(container, ContainerAttachment) for container in request.containers]
         result = await self._containers.sync(self._caller(context), reported, request.revision)
         return pb.KeepAttachedResponse(revision=result.revision, again=result.again, unknown=result.unknown)
 

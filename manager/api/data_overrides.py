@@ -61,7 +61,9 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
         for claim in binding:
             transitions.release(tx, claim)
         if binding:
-            released += sorted({task.slot, *(one.slot for one in sharers if one.service == service.name.casefold())})
+            released += sorted(
+                {task.slot, *(sharer.slot for sharer in sharers if sharer.service == service.name.casefold())}
+            )
     if not released:
         name = f"{service.name}.{slot}" if slot else service.name
         raise precondition(
@@ -123,7 +125,7 @@ def override_member_wait(ref: str, now_s: float, tx: Transaction) -> Service:
         SwarmError: NOT_FOUND; FAILED_PRECONDITION if nothing waits for a member.
     """
     service = find_service(tx, ref)
-    waits = [one.missing for one in Operations(tx).member_waits(now_s) if one.service.id == service.id]
+    waits = [wait.missing for wait in Operations(tx).member_waits(now_s) if wait.service.id == service.id]
     waits += [] if service.member_wait is None else [service.member_wait.missing]
     if not waits:
         raise precondition(

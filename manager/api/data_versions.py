@@ -155,7 +155,7 @@ class ConfigOrSecretUpdater(Generic[T]):
         updated_ids, warnings = [], list(earlier_warnings)
         if not all(map(may_see, users)):
             warnings.append("services of other stacks keep their current version until an admin updates them")
-        for service in sorted(filter(may_see, users), key=lambda one: one.name):
+        for service in sorted(filter(may_see, users), key=lambda service: service.name):
             if service.name in excluded or is_helper(service.name):
                 continue
             # An update would run a job at once, unless it has a schedule.

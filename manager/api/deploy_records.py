@@ -90,7 +90,9 @@ def forget_service(tx: Transaction, service: Service) -> None:
 
     Nothing is therefore left once the stack is gone.
     """
-    removed = [one.id for one in tx.find(DEPLOY_RECORDS, "stack", service.stack) if one.change is DeployChange.REMOVED]
+    removed = [
+        record.id for record in tx.find(DEPLOY_RECORDS, "stack", service.stack) if record.change is DeployChange.REMOVED
+    ]
     for record_id in (service.id, *removed[:_MAX_DELETIONS]):
         if tx.get(DEPLOY_RECORDS, record_id) is not None:
             tx.delete(DEPLOY_RECORDS, record_id)

@@ -88,7 +88,7 @@ class DeployWriter:
             note = f"a route conflicts with {event.name}"
             events.append(DeployEvent(DeployEventKind.RELEASED, holder.name, holder.id, note, event.name))
             _keep_for_undo(tx, deploy, holder, tx.get(SERVICES, holder.id))
-        room = MAX_WARNINGS - sum(one.kind is DeployEventKind.WARNING for one in deploy.run.events)
+        room = MAX_WARNINGS - sum(event.kind is DeployEventKind.WARNING for event in deploy.run.events)
         noted = (
             DeployEvent(DeployEventKind.WARNING, event.name, note=text[:MAX_MESSAGE_LENGTH]) for text in warnings[:room]
         )

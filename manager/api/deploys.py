@@ -102,9 +102,9 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
     async def StageDeploy(self, request: pb.StageDeployRequest, context: Any) -> pb.StageDeployResponse:
         if len(request.services) > MAX_SERVICES_PER_CALL:
             raise invalid(f"one call stages {MAX_SERVICES_PER_CALL} services at most: send the others in further calls")
-        for desired in (one for one in request.services if one.HasField("source")):
+        for desired in (service for service in request.services if service.HasField("source")):
             checked_source(desired.source)
-        services, caller = [from_proto(one, DesiredService) for one in request.services], current_caller()
+        services, caller = [from_proto(service, DesiredService) for service in request.services], current_caller()
 
         def change(tx: Transaction) -> None:
             stage_services(tx, find_deploy(tx, caller, request.id), caller, services, self._clock.now())
@@ -113,9 +113,9 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         return pb.StageDeployResponse()
 
     async def CommitDeploy(self, request: pb.CommitDeployRequest, context: Any) -> pb.CommitDeployResponse:
-        unused, caller = [from_proto(one, StackObject) for one in request.unused], current_caller()
+        unused, caller = [from_proto(message, StackObject) for message in request.unused], current_caller()
         nouns = (NETWORKS.noun, SECRETS.noun, CONFIGS.noun)
-        if any(one.noun not in nouns for one in unused) or sum(len(one.name) for one in unused) > MAX_NAMES_LENGTH:
+        if any(item.noun not in nouns for item in unused) or sum(len(item.name) for item in unused) > MAX_NAMES_LENGTH:
             raise invalid(
                 f"a deploy prunes networks, secrets and configs, with names of {MAX_NAMES_LENGTH:,} characters at most"
             )
@@ -170,7 +170,7 @@ def shown_deploy(deploy: StackDeploy) -> StackDeploy:
         () if current_caller().may(Role.OPERATOR, deploy.stack) else (DeployEventKind.WARNING, DeployEventKind.REFUSED)
     )
     return with_run(
-        deploy, token_id="", address="", events=tuple(one for one in deploy.run.events if one.kind not in hidden)
+        deploy, token_id="", address="", events=tuple(event for event in deploy.run.events if event.kind not in hidden)
     )
 
 

@@ -109,8 +109,8 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         if request.detailed:
             buffers += [self._transitions, self._task_problems, self._task_starts]
         merged = heapq.merge(*(buffer.select(_may_see) for buffer in buffers))
-        recorded = without_false_ready([one for _, one in merged])
-        events = [one for one in recorded if request.since <= one.at <= (request.until or one.at)]
+        recorded = without_false_ready([event for _, event in merged])
+        events = [event for event in recorded if request.since <= event.at <= (request.until or event.at)]
         if request.detailed:
             events = [*self._gaps(buffers, request.since), *events]
         return pb.ListEventsResponse(events=_to_proto(events), revision=self._store.revision)
@@ -129,7 +129,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                         if (commit := await self._next_commit(watch, ready.next_due_at)) is not None:
                             since = commit.revision
                             self._record_pending()  # a task's event may depend on its node's return
-                            events = [one for change in _distinct(commit) for one in self._visible_events(change)]
+                            events = [event for change in _distinct(commit) for event in self._visible_events(change)]
                         if events := [*ready.release(self._clock.now()), *ready.add(events)]:
                             yield pb.ListEventsResponse(events=_to_proto(events), revision=since)
             except CompactedError:

@@ -90,9 +90,11 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                 async with aclosing(self._stored_lines(results, query.last)) as responses:
                     async for response in responses:
                         yield response
-            searched = {one.node.id: one.searched_at for one in results if one.searched_at}
+            searched = {result.node.id: result.searched_at for result in results if result.searched_at}
             # Without a pattern, a subscription can read an older node's current tasks.
-            yield pb.SearchLogsResponse(missing=_missing(one for one in results if one.is_supported or request.grep))
+            yield pb.SearchLogsResponse(
+                missing=_missing(result for result in results if result.is_supported or request.grep)
+            )
             warnings = (*_without_local_copy(self._store.view(), subject), *_without_context(results, query))
             yield pb.SearchLogsResponse(warnings=warnings)
             caught_up = pb.SearchLogsResponse(caught_up_at=min(searched.values(), default=started_at))
@@ -123,7 +125,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                 job_name = hook_job_name(subject.name)
                 results += await self._ask_nodes(LogSubject(job_name, name=job_name), None, open_requests)
         _require_found(subject, results)
-        tasks, size_bytes = sum(one.task_count for one in results), sum(one.purged_bytes for one in results)
+        tasks, size_bytes = sum(result.task_count for result in results), sum(result.purged_bytes for result in results)
         return pb.PurgeLogsResponse(tasks=tasks, size_bytes=size_bytes, missing=_missing(results))
 
     async def _ask_nodes(
@@ -269,13 +271,18 @@ def _optional(request: Any, field: str) -> int | None:
 
 
 def _missing(results: Iterable[NodeResult]) -> list[pb.MissingNode]:
-    failed = {one.node.id: one for one in results if one.problem}
-    return [pb.MissingNode(node_id=one.node.id, name=one.node.name, reason=one.problem) for one in failed.values()]
+    failed = {result.node.id: result for result in results if result.problem}
+    return [
+        pb.MissingNode(node_id=failure.node.id, name=failure.node.name, reason=failure.problem)
+        for failure in failed.values()
+    ]
 
 
 def _without_local_copy(view: StoreView, subject: LogSubject) -> list[str]:
     """Return a warning for each of the subject's services whose log driver leaves nothing to search."""
-    services = filter(None, (view.get(SERVICES, one) for one in {task.service_id for task in subject.tasks(view)}))
+    services = filter(
+        None, (view.get(SERVICES, service_id) for service_id in {task.service_id for task in subject.tasks(view)})
+    )
     return sorted(
         f"service {service.name} keeps no logs on its nodes: its log driver, {driver.name}, has no local copy"
         for service in services

@@ -42,13 +42,17 @@ class LogSubject:
 
     def services(self, view: StoreView) -> list[Service]:
         named = view.find(SERVICES, "stack", self.stack) if self.stack else view.find(SERVICES, "name", self.name)
-        return [one for one in (*named, view.get(SERVICES, self.service_id)) if one is not None and self.has(one)]
+        return [
+            service
+            for service in (*named, view.get(SERVICES, self.service_id))
+            if service is not None and self.has(service)
+        ]
 
     def tasks(self, view: StoreView) -> list[Task]:
         """Return the stored tasks that the request selects. A service's rejected tasks are omitted: they never ran."""
         if self.task_id:
             return [task] if (task := view.get(TASKS, self.task_id)) else []
-        tasks = (task for one in self.services(view) for task in view.find(TASKS, "service_id", one.id))
+        tasks = (task for service in self.services(view) for task in view.find(TASKS, "service_id", service.id))
         return [task for task in tasks if task.state is not TaskState.REJECTED]
 
 

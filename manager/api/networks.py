@@ -98,7 +98,7 @@ class NetworksApi:
 
 def remove_network(tx: Transaction, ref: str) -> str:
     network = find_network(tx, ref)
-    users = dependent_services(tx, lambda task: any(one.target == network.id for one in task.networks))
+    users = dependent_services(tx, lambda task: any(attachment.target == network.id for attachment in task.networks))
     if users:
         raise precondition(
             f"network {network.name} is in use by {format_names('service', users)}: remove them, or "
@@ -121,7 +121,7 @@ def _format_containers(view: StoreView, containers: Sequence[ContainerAttachment
     """Format containers and their nodes for an error message."""
     if not current_caller().is_admin:
         return "standalone containers"
-    nodes = ((one.name, view.get(NODES, one.node_id)) for one in containers)
+    nodes = ((container.name, view.get(NODES, container.node_id)) for container in containers)
     return format_names("container", [f"{name} on {node.name}" if node is not None else name for name, node in nodes])
 
 

@@ -72,11 +72,13 @@ def _visible_operations(view: StoreView, now: float) -> list[Operation]:
     see it.
     """
     caller = current_caller()
-    return [one for one in list_operations(unfiltered(view), now) if caller.may(Role.VIEWER, one.stack)]
+    return [
+        operation for operation in list_operations(unfiltered(view), now) if caller.may(Role.VIEWER, operation.stack)
+    ]
 
 
 def _find_operation(view: StoreView, ref: str, now: float) -> Operation:
-    found = next((one for one in _visible_operations(view, now) if one.id == ref), None)
+    found = next((operation for operation in _visible_operations(view, now) if operation.id == ref), None)
     if found is None:
         raise not_found(f"no operation {ref!r} is in progress: see `swarmpy operation ls`")
     return found

@@ -38,8 +38,8 @@ def pin_payloads(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
         return spec
     changed = msgspec.structs.replace(
         container,
-        secrets=tuple(_resolve_reference(view, SECRETS, one) for one in container.secrets),
-        configs=tuple(_resolve_reference(view, CONFIGS, one) for one in container.configs),
+        secrets=tuple(_resolve_reference(view, SECRETS, secret) for secret in container.secrets),
+        configs=tuple(_resolve_reference(view, CONFIGS, config) for config in container.configs),
     )
     return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, container=changed))
 
@@ -49,7 +49,9 @@ def unpin_payloads(spec: ServiceSpec, object_id: str | None = None) -> ServiceSp
     prefix = "" if object_id is None else f"{object_id}."
 
     def unpin(references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
-        return tuple(unpinned(one) if one.payload.startswith(prefix) else one for one in references)
+        return tuple(
+            unpinned(reference) if reference.payload.startswith(prefix) else reference for reference in references
+        )
 
     container = spec.task.container
     changed = msgspec.structs.replace(container, secrets=unpin(container.secrets), configs=unpin(container.configs))

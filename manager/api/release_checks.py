@@ -62,12 +62,12 @@ def _endpoint_move(service: Service, spec: ServiceSpec) -> str:
     old, new, aliases = task_ports(stable), task_ports(spec), port_aliases(stable, spec)
     dropped, added = old - new - set(aliases.values()), new - old - aliases.keys()
     if dropped and added:
-        return f"from port {min(one.port for one in dropped)} to port {min(one.port for one in added)}"
+        return f"from port {min(entry.port for entry in dropped)} to port {min(entry.port for entry in added)}"
     targets = dict(entry_points(stable))
     for name, target in _unserved_entry_points(service, spec):
         if name in targets:
             return f"from port {targets[name].port} to port {target.port}"
-    left, joined = (set(cluster_network_ids(one.task.networks)) for one in (stable, spec))
+    left, joined = (set(cluster_network_ids(version.task.networks)) for version in (stable, spec))
     return "from one network to another" if left - joined and joined - left else ""
 
 
@@ -82,7 +82,14 @@ def _unserved_entry_points(service: Service, spec: ServiceSpec) -> list[tuple[st
     """Return the routes and published ports that the spec adds or moves, and for which no stable task has a port."""
     stable = _stable_spec(service, spec)
     served = task_ports(stable) | port_aliases(stable, spec).keys()
-    return sorted((one for one in entry_points(spec) - entry_points(service.spec) if one[1] not in served), key=str)
+    return sorted(
+        (
+            entry_point
+            for entry_point in entry_points(spec) - entry_points(service.spec)
+            if entry_point[1] not in served
+        ),
+        key=str,
+    )
 
 
 def _traffic_warnings(service: Service, spec: ServiceSpec) -> Iterator[str]:

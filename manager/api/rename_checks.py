@@ -33,7 +33,7 @@ def check_renames(view: StoreView, spec: ServiceSpec, before: Service | None, de
     """Raise FAILED_PRECONDITION if a spec looks like a rename that endangers data; see `rename_conflicts`."""
     if deploy_id:
         return  # `swarmpy stack deploy` has already checked for renames in its dry run, which sees the whole file
-    others = (one for one in view.all(SERVICES) if now_s - one.created_at > SAME_DEPLOY_S)
+    others = (service for service in view.all(SERVICES) if now_s - service.created_at > SAME_DEPLOY_S)
     for problem in rename_conflicts(view, spec, before, others):
         raise precondition(problem.message)
 
@@ -56,7 +56,7 @@ def _second_writers(spec: ServiceSpec, others: Iterable[Service]) -> Iterator[st
     caller = current_caller()
     # Compare only with stacks that the caller may deploy. Otherwise the error would let the caller confirm a guess
     # about another stack's environment variables.
-    for other in (one for one in others if one.stack and caller.may(Role.DEPLOYER, one.stack)):
+    for other in (other for other in others if other.stack and caller.may(Role.DEPLOYER, other.stack)):
         if volume := renames.twin_volume(other.spec, spec):
             fix = "if the service was renamed, deploy with --prune"
             if other.stack != spec.labels[STACK_LABEL]:
@@ -72,7 +72,9 @@ def _empty_starts(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> It
     for old in (mount for mount in renames.kept_volumes(before) if mount.source not in mounted):
         for new in (mount for mount in renames.stack_volumes(spec) if renames.is_same_path(mount, old)):
             # If the service already mounted the new volume at another path, it does not hold the old volume's data.
-            is_moved = is_image_volume(old) and any(one.source == new.source for one in before.task.container.mounts)
+            is_moved = is_image_volume(old) and any(
+                mount.source == new.source for mount in before.task.container.mounts
+            )
             is_filled = any(claim.has_data for claim in claims_by(view, "volume", new.source))
             if new not in renames.kept_volumes(spec) or (not is_moved and (is_filled or _data_in(view, spec, new))):
                 continue
@@ -88,6 +90,6 @@ def _data_in(view: StoreView, spec: ServiceSpec, mount: Mount) -> VolumeClaim | 
     """Return a claim on the data that a replica would find through one of its mounts."""
     task = replace(spec.task, container=replace(spec.task.container, mounts=(mount,)))
     only = replace(spec, task=task)
-    implied = {one.source for one in with_known_volumes(view, only).task.container.mounts if one != mount}
+    implied = {other.source for other in with_known_volumes(view, only).task.container.mounts if other != mount}
     found = replica_data(view, only)
     return next((data.claim for data in found if data.claim.source not in implied), None)

@@ -17,7 +17,11 @@ def check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> No
     """Reject a spec that refers to a removed object. History does not prevent the removal, as Docker would not."""
     files = file_references(spec.task.container)
     missing = [f"{noun} {reference.source}" for noun, reference in files if not newest_payload(view, reference)]
-    missing += [f"network {one}" for one in cluster_network_ids(spec.task.networks) if view.get(NETWORKS, one) is None]
+    missing += [
+        f"network {network_id}"
+        for network_id in cluster_network_ids(spec.task.networks)
+        if view.get(NETWORKS, network_id) is None
+    ]
     if missing:
         raise precondition(
             f"{description} cannot be restored because {missing[0]} was removed: deploy the earlier Compose file, or "

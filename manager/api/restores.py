@@ -125,7 +125,7 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
 
         def change(tx: Transaction) -> None:
             found = lost_data.find_lost_data(tx, inventory)
-            restores.adopt(tx, [one for one in found if one.node_id == request.node_id])
+            restores.adopt(tx, [point for point in found if point.node_id == request.node_id])
 
         await self._store.update(change, request_id=checked_request_id(request))
         return pb.AdoptDataResponse()
@@ -154,13 +154,13 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         """
         view = self._store.view()
         volumes = named if request.new_name else restores.with_lost_companions(view, named)
-        targets = [target_of_volume(view, one, request.target if one in named else "") for one in volumes]
+        targets = [target_of_volume(view, volume, request.target if volume in named else "") for volume in volumes]
         points: list[list[BackupPoint]] = []
         chosen: list[BackupPoint] = []
         for volume, target in zip(volumes, targets, strict=True):
             ref = request.backup if volume in named else ""
             points.append(await restorable_points(self._calls, view, target, volume, is_explicit=bool(request.backup)))
-            point = next((one for one in points[-1] if chosen and one.run and one.run == chosen[0].run), None)
+            point = next((point for point in points[-1] if chosen and point.run and point.run == chosen[0].run), None)
             label = f"volume {volume} in {target.name}"
             chosen.append(point or select_point(points[-1], label, at=request.at, ref=ref, now=self._clock.now()))
         together = chosen if request.backup else saved_together(chosen, points)
@@ -171,7 +171,7 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
 
     async def _inventory(self) -> lost_data.Inventory:
         """Ask all nodes for their volumes. If one fails, so does this: its data may be newer than any backup."""
-        while any(lost_data.is_joining(one, self._clock.now()) for one in self._store.view().all(NODES)):
+        while any(lost_data.is_joining(node, self._clock.now()) for node in self._store.view().all(NODES)):
             await self._clock.sleep(POLL_INTERVAL_S)
         view, limit = self._store.view(), asyncio.Semaphore(MAX_NODE_CALLS)
         if not lost_data.find_lost_data(view, {}):
@@ -181,10 +181,12 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
             async with limit:
                 return await self._calls.list_volumes(node_id)
 
-        nodes = (one for one in view.all(NODES) if Capability.CONTAINER in one.description.capabilities)
+        nodes = (node for node in view.all(NODES) if Capability.CONTAINER in node.description.capabilities)
         with unwrap_exception_group():
             async with asyncio.TaskGroup() as group:
-                tasks = {one.id: group.create_task(list_volumes(one.id)) for one in nodes if not lost_data.is_lost(one)}
+                tasks = {
+                    node.id: group.create_task(list_volumes(node.id)) for node in nodes if not lost_data.is_lost(node)
+                }
         return {node_id: task.result() for node_id, task in tasks.items()}
 
 

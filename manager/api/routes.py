@@ -63,11 +63,13 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
     checked = {(route.tls_secret, host) for route in before for host in route.hosts}
     for name in {route.tls_secret for route in changed if route.tls is TlsMode.SECRET}:
         hosts = [host for route in changed if route.tls_secret == name for host in route.hosts]
-        _check_certificate(name, read_secret(view, name), [one for one in hosts if (name, one) not in checked], now_s)
+        _check_certificate(
+            name, read_secret(view, name), [host for host in hosts if (name, host) not in checked], now_s
+        )
 
 
 def _others(view: StoreView, service_id: str) -> Iterator[Service]:
-    yield from (one for one in view.all(SERVICES) if one.id != service_id)
+    yield from (service for service in view.all(SERVICES) if service.id != service_id)
 
 
 def route_conflicts(spec: ServiceSpec, before: ServiceSpec | None, others: Iterable[Service]) -> Iterator[Problem]:
@@ -115,7 +117,7 @@ def edge_port_conflicts(
         return
     edge = get_cluster(view).spec.edge
     taken = _edge_ports_published_by(edge, spec) - (_edge_ports_published_by(edge, before) if before else set())
-    if taken and (spec.routes or any(one.spec.routes for one in others)):
+    if taken and (spec.routes or any(other.spec.routes for other in others)):
         for number in sorted(taken):
             yield Problem(
                 f"endpoint.ports[{[port.published for port in spec.endpoint.ports].index(number)}]",

@@ -69,7 +69,7 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
             require_feature_level(get_cluster(tx), "a forced renewal", features.CERTIFICATE_RENEWAL)
             certificates = HostCertificates(tx)
             routes = (*(route for _, route in all_routes(visible(tx))), *certificates.listed_wildcards)
-            route = next((one for one in routes if host in one.hosts), None)
+            route = next((route for route in routes if host in route.hosts), None)
             if route is None:
                 raise not_found(f"no such host among the routes: {host[:255]}; see `swarmpy route ls`")
             row = certificates.row(certificates.owner(route, host))

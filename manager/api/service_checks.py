@@ -67,7 +67,9 @@ def _resolve_attachment(view: StoreView, attachment: NetworkAttachment) -> Netwo
 def check_ports(view: StoreView, spec: ServiceSpec, service_id: str) -> None:
     """Raise ALREADY_EXISTS for the first of a service's `port_conflicts`."""
     if spec.endpoint.ports:
-        for problem in port_conflicts(view, spec, (one for one in view.all(SERVICES) if one.id != service_id)):
+        for problem in port_conflicts(
+            view, spec, (service for service in view.all(SERVICES) if service.id != service_id)
+        ):
             raise SwarmError(Code.ALREADY_EXISTS, problem.message)
 
 
@@ -163,7 +165,7 @@ def _autoscaling_warnings(spec: ServiceSpec) -> Iterator[str]:
         return
     if not spec.mode.replicas:
         yield "with 0 replicas the service is stopped, and neither load nor clients start it: scale it to 1"
-    elif spec.autoscaling.idle_after_s and any(one.target not in PREDEFINED for one in spec.task.networks):
+    elif spec.autoscaling.idle_after_s and any(network.target not in PREDEFINED for network in spec.task.networks):
         yield (
             "tasks that call the service over its networks neither keep it up nor wake it, so it can stop while they "
             "use it: if there are any, let them use its route or published port, or remove the idle time"

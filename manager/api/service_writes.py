@@ -136,7 +136,7 @@ def remove_service(tx: Transaction, service: Service, deploy_id: str, now_s: flo
     if service.spec.at_most_one:
         for task in [task for task in tx.find(TASKS, "service_id", service.id) if task.occupies_node]:
             tx.update(TASKS, msgspec.structs.replace(task, at_most_one=True))
-    for helper in [one for one in tx.all(SERVICES) if helped_name(one.name) == service.name]:
+    for helper in [other for other in tx.all(SERVICES) if helped_name(other.name) == service.name]:
         tx.delete(SERVICES, helper.id)
     for entry in earlier_versions(tx, service.id):
         tx.delete(SERVICE_HISTORY, entry.id)
@@ -187,7 +187,9 @@ def _release_routes(tx: Transaction, spec: ServiceSpec, deploy_id: str, now_s: f
     """Remove the routes that conflict with those of `spec` from the other services of its stack."""
     stack, claims = spec.labels.get(STACK_LABEL), RouteClaims()
     claims.add(f"service {spec.name}", spec.routes)
-    for holder in [one for one in tx.all(SERVICES) if stack and one.stack == stack and one.name != spec.name]:
+    for holder in [
+        service for service in tx.all(SERVICES) if stack and service.stack == stack and service.name != spec.name
+    ]:
         if (released := without_conflicting_routes(holder.spec, claims)) is not holder.spec:
             check_spec(tx, released, holder)
             replaced = replace_spec(tx, holder, confine_spec(tx, released, holder), None, now_s)

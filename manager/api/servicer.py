@@ -249,7 +249,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         service = self._services.get(request.ref)
         version, on_each_node = self._services.version(service), service.spec.mode.kind.is_global
         found = self._scheduler().explain(version, on_each_node=on_each_node)
-        return pb.ExplainServiceResponse(nodes=[cast(types.NodeVerdict, to_proto(one)) for one in found])
+        return pb.ExplainServiceResponse(nodes=[cast(types.NodeVerdict, to_proto(verdict)) for verdict in found])
 
     async def ControlUpdate(self, request: pb.ControlUpdateRequest, context: Any) -> pb.ControlUpdateResponse:
         service = await self._services.control_update(request.ref, request.action, checked_request_id(request))
@@ -436,7 +436,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             issues = [issue for issue in issues if issue.kind == "token" or view.get(SERVICES, issue.object_id)]
         issues = [issue for issue in issues if issue.kind != "token" or view.get(TOKENS, issue.object_id)]
         issues = [issue for issue in issues if issue.kind != "receiver" or view.get(ALERT_RECEIVERS, issue.object_id)]
-        issues = [issue_for(current_caller(), one, view.get(SERVICES, one.object_id)) for one in issues[:MAX_ISSUES]]
+        issues = [
+            issue_for(current_caller(), issue, view.get(SERVICES, issue.object_id)) for issue in issues[:MAX_ISSUES]
+        ]
         return pb.ListIssuesResponse(issues=[cast(types.ClusterIssue, to_proto(issue)) for issue in issues])
 
     async def ListUnsavedDatabases(

@@ -142,7 +142,7 @@ class SsoLogins:
 
     def _provider(self, issuer: Issuer) -> ProviderClient:
         """Return an issuer's client. Of the settings that it uses, only the CA can change."""
-        current = {(one.id, one.spec.ca_pem) for one in self._store.view().all(SSO_ISSUERS)}
+        current = {(issuer.id, issuer.spec.ca_pem) for issuer in self._store.view().all(SSO_ISSUERS)}
         self._providers = {key: provider for key, provider in self._providers.items() if key in current}
         key = (issuer.id, issuer.spec.ca_pem)
         if key not in self._providers:

@@ -73,10 +73,12 @@ def find_session(view: StoreView, digest: str) -> Token | None:
 
 def _enforce_session_limits(tx: Transaction, token: Token, spec: IssuerSpec) -> None:
     """Delete the oldest session of the same identity or, if the issuer has too many, an expired one."""
-    sessions = sorted(tx.find(TOKENS, "issuer_id", token.issuer_id), key=lambda one: (one.expires_at, one.version))
-    own = [one for one in sessions if one.subject == token.subject]
+    sessions = sorted(
+        tx.find(TOKENS, "issuer_id", token.issuer_id), key=lambda token: (token.expires_at, token.version)
+    )
+    own = [session for session in sessions if session.subject == token.subject]
     if len(own) >= MAX_SESSIONS_PER_IDENTITY[spec.kind]:
-        tx.delete(TOKENS, min(own, key=lambda one: one.version).id)
+        tx.delete(TOKENS, min(own, key=lambda token: token.version).id)
     elif len(sessions) >= MAX_SESSIONS_PER_ISSUER:
         if not sessions[0].is_expired(token.created_at):
             raise precondition(f"issuer {spec.name} has {MAX_SESSIONS_PER_ISSUER} open sessions: try again later")

@@ -56,7 +56,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
             view.find(SWARM_IMAGES, "stack", request.stack) if request.HasField("stack") else view.all(SWARM_IMAGES)
         )
         uses = image_uses(unfiltered(view)) if images else {}
-        for image in sorted(images, key=lambda one: (-one.pushed_at, one.id)):
+        for image in sorted(images, key=lambda image: (-image.pushed_at, image.id)):
             fill(response.images.add(), _status(view, image, uses.get(image.id, ())))
         return response
 

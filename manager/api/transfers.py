@@ -61,7 +61,9 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
 
     async def ListTransfers(self, request: pb.ListTransfersRequest, context: Any) -> pb.ListTransfersResponse:
         response = pb.ListTransfersResponse()
-        for transfer in sorted(self._store.view().all(VOLUME_TRANSFERS), key=lambda one: (one.created_at, one.id)):
+        for transfer in sorted(
+            self._store.view().all(VOLUME_TRANSFERS), key=lambda transfer: (transfer.created_at, transfer.id)
+        ):
             fill(response.transfers.add(), transfer)
         return response
 

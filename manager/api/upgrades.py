@@ -30,7 +30,7 @@ class UpgradesServicer(upgrades_pb2_grpc.UpgradesServicer):
         return _response(self._store.view().get(UPGRADES, UPGRADE_ID))
 
     async def StartUpgrade(self, request: pb.StartUpgradeRequest, context: Any) -> pb.UpgradeResponse:
-        archives = [from_proto(one, UpgradeArchive) for one in request.archives]
+        archives = [from_proto(archive, UpgradeArchive) for archive in request.archives]
         now_s = self._clock.now()
         if request.dry_run:
             return _response(requests.start(self._store.view(), archives, request.unlock_key, now_s))

@@ -188,7 +188,7 @@ def add_token(tx: Transaction, token: Token) -> Token:
     require_feature_level(get_cluster(tx), "tokens", features.USERS)
     require_grant_features(tx, token.grants)
     named = [] if token.kind is TokenKind.SESSION else list(tx.find(TOKENS, "name", token.name))
-    for other in (one for one in named if one.kind is not TokenKind.SESSION):
+    for other in (token for token in named if token.kind is not TokenKind.SESSION):
         if not other.is_expired(token.created_at):
             raise SwarmError(
                 Code.ALREADY_EXISTS, f"token {other.name} already exists: choose another name, or revoke that token"

@@ -91,5 +91,5 @@ class CpuMeter:
         if not warm:
             return CpuLoad(silent_node_ids=frozenset(silent))
         mean = fmean(warm)
-        cores = sum(warm) + sum(min(one, mean) for one in warming)
+        cores = sum(warm) + sum(min(usage, mean) for usage in warming)
         return CpuLoad(cores, len(warm) + len(warming), len(warm) == len(ready), frozenset(silent))

@@ -186,11 +186,15 @@ class ResticCalls:
 
     async def list_volumes(self, node_id: str) -> dict[str, float]:
         async with self._connect(node_id) as node:
-            return {one.name: one.created_at for one in await node.volumes.list() if not (one.driver or one.options)}
+            return {
+                volume.name: volume.created_at
+                for volume in await node.volumes.list()
+                if not (volume.driver or volume.options)
+            }
 
     async def is_empty(self, node_id: str, volume: str) -> bool:
         async with self._connect(node_id) as node:
-            return not any(one.size_bytes for one in await node.volumes.list(sizes=True) if one.name == volume)
+            return not any(listed.size_bytes for listed in await node.volumes.list(sizes=True) if listed.name == volume)
 
     def open(self, access: RepositoryAccess) -> AbstractAsyncContextManager[Repository]:
         return open_repository(access, self._state_dir, self._node_name())

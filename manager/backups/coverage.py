@@ -59,17 +59,19 @@ class Covered:
 def coverage(view: StoreView) -> dict[str, Covered]:
     """Return everything that is to be backed up, by id."""
     by_volume: dict[str, list[Covered]] = {}
-    for service in sorted((one for one in view.all(SERVICES) if one.spec.backup), key=lambda one: one.name):
+    for service in sorted(
+        (service for service in view.all(SERVICES) if service.spec.backup), key=lambda service: service.name
+    ):
         for volume in _covered_volumes(view, service):
             by_volume.setdefault(volume.id, []).append(volume)
-    volumes = (_barred_if_foreign(view, one) for one in _one_for_each_volume(by_volume.values()))
-    covered = {one.id: one for one in volumes}
+    volumes = (_barred_if_foreign(view, subject) for subject in _one_for_each_volume(by_volume.values()))
+    covered = {volume.id: volume for volume in volumes}
     for target in all_targets(view):
         if target.is_read_only and target.ownership in (Ownership.OWN, Ownership.FOREIGN):
             continue  # an admin has chosen to make this target read-only
         own_keep_s = BackupPolicy().keep_s if target.state_keep_s is None else target.state_keep_s
         # The state is kept for as long as any volume's backups, which may need the services of their time.
-        keeps = [own_keep_s, *(one.policy.keep_s for one in covered.values() if one.target is target)]
+        keeps = [own_keep_s, *(subject.policy.keep_s for subject in covered.values() if subject.target is target)]
         status_id = swarm_status_id(target.name)
         covered[status_id] = Covered(
             status_id, BackupPolicy(keep_s=_longest(keeps)), target, problem=target.write_problem
@@ -130,16 +132,18 @@ def _one_for_each_volume(candidates: Collection[Sequence[Covered]]) -> Iterator[
     """
     keeps: dict[str, list[float]] = {}
     for sharing in candidates:
-        for one in sharing:
-            keeps.setdefault(one.service_name, []).extend(other.policy.keep_s for other in sharing)
+        for subject in sharing:
+            keeps.setdefault(subject.service_name, []).extend(other.policy.keep_s for other in sharing)
     for sharing in candidates:
         chosen = min(sharing, key=_rank) if len(sharing) > 1 else sharing[0]
-        if len({one.claim and one.claim.node_id for one in sharing}) > 1:
-            services = " and ".join(one.service_name for one in sharing)
+        if len({subject.claim and subject.claim.node_id for subject in sharing}) > 1:
+            services = " and ".join(subject.service_name for subject in sharing)
             fix = "give each its own volume, or keep them on one node"
             chosen = replace(chosen, problem=f"{services} have different data under this name, on several nodes: {fix}")
         policy = structs.replace(chosen.policy, keep_s=_longest(keeps[chosen.service_name]))
-        yield replace(chosen, policy=policy, stacks=frozenset(one.service.stack for one in sharing if one.service))
+        yield replace(
+            chosen, policy=policy, stacks=frozenset(subject.service.stack for subject in sharing if subject.service)
+        )
 
 
 def _rank(covered: Covered) -> tuple[bool, bool, float]:

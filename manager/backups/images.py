@@ -122,7 +122,7 @@ async def restore_image(
     """
     if not all(blob.digest in stored for blob in image.blobs):
         raise not_found("it has no backup of the image")
-    missing_layers = {one.blob.digest for one in await node.image_copies.prepare(image, (), ())}
+    missing_layers = {missing.blob.digest for missing in await node.image_copies.prepare(image, (), ())}
     blobs = [blob for blob in image.blobs if not blob.diff_id or blob.digest in missing_layers]
     for bundle in {stored[blob.digest] for blob in blobs}:
         async with repository.read_stream(bundle.point) as stream:

@@ -44,8 +44,10 @@ _ENDLESS_RETRIES: Final = 10**6
 def service_to_load(view: StoreView, volume: str, backup: RestoredBackup) -> Service | None:
     """Return the service whose restore command loads a dump into a volume, or None if none is deployed."""
     stack = backup.labels.get(STACK_LABEL)  # another stack's deployer must not get the dump by mounting the volume
-    users = (one for name in (volume, backup.volume) for one in writers(view, name) if stack in (None, one.stack))
-    return next((one for one in users if one.spec.backup is not None and one.spec.backup.restore_command), None)
+    users = (
+        writer for name in (volume, backup.volume) for writer in writers(view, name) if stack in (None, writer.stack)
+    )
+    return next((user for user in users if user.spec.backup is not None and user.spec.backup.restore_command), None)
 
 
 def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
@@ -120,7 +122,7 @@ def is_loader_of(service_name: str, transfer: VolumeTransfer) -> bool:
 
 def loader_ids(view: StoreView, transfer: VolumeTransfer) -> set[str]:
     """Return the ids of a transfer's loaders, including removed ones whose tasks are still stored."""
-    return {one.service_id for one in view.all(SERVICE_VERSIONS) if is_loader_of(one.name, transfer)}
+    return {version.service_id for version in view.all(SERVICE_VERSIONS) if is_loader_of(version.name, transfer)}
 
 
 def writers(view: StoreView, volume: str) -> list[Service]:

@@ -112,7 +112,9 @@ class BackupRunner:
 
         view = self._store.view()
         ids = sorted({*covered, *(status.id for status in view.all(BACKUPS))})
-        changed = [one for one in ids if self._desired(view, one, covered) != view.get(BACKUPS, one)]
+        changed = [
+            status_id for status_id in ids if self._desired(view, status_id, covered) != view.get(BACKUPS, status_id)
+        ]
         await self._store.update_each(changed, store_status)
 
     def _desired(self, view: StoreView, status_id: str, covered: Mapping[str, Covered]) -> BackupStatus | None:
@@ -159,10 +161,10 @@ class BackupRunner:
         await self._store.update(record_end)
 
     def _record_start(self, job: plan.Job, tx: Transaction) -> list[BackupStatus]:
-        now, statuses = self._clock.now(), filter(None, (tx.get(BACKUPS, one) for one in job.ids))
+        now, statuses = self._clock.now(), filter(None, (tx.get(BACKUPS, status_id) for status_id in job.ids))
         return [
-            tx.update(BACKUPS, replace(plan.with_work(one, job.work, running_since=now), updated_at=now))
-            for one in statuses
+            tx.update(BACKUPS, replace(plan.with_work(status, job.work, running_since=now), updated_at=now))
+            for status in statuses
         ]
 
     async def _perform(self, job: plan.Job, statuses: list[BackupStatus], part: int) -> dict[str, SavedBackup]:
@@ -177,7 +179,7 @@ class BackupRunner:
         access = unseal_access(self._store.view(), target)
         repositories = [repository_access(access, status.volume) for status in statuses]
         await self._owners.check_target(target, access)
-        covered = {one.id: one for one in job.covered}
+        covered = {subject.id: subject for subject in job.covered}
         for status, repository in zip(statuses, repositories, strict=True):
             await self._owners.check_stack(covered[status.id], status, repository)
         if job.work is BackupWork.TRIAL:
@@ -190,7 +192,7 @@ class BackupRunner:
             saved = await self._calls.save_volumes(job.node_id, repositories, policy, job.task_id, hostname, pinned)
         else:
             saved = [await self._calls.save_state(repositories[0], policy.keep_s, images_in_use(self._store.view()))]
-        return {status.id: one for status, one in zip(statuses, saved, strict=True)}
+        return {status.id: result for status, result in zip(statuses, saved, strict=True)}
 
 
 def _trial_part(view: StoreView, statuses: list[BackupStatus]) -> int:

@@ -69,7 +69,7 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
 
 def _host_with(view: StoreView, claim: VolumeClaim, inventory: Inventory) -> Node | None:
     """Return the one new node that has the volume of a lost node, if there is one."""
-    holders = {one.node_id for one in claims_by(view, "volume", claim.source)}
+    holders = {other.node_id for other in claims_by(view, "volume", claim.source)}
     hosts = [
         node
         for node_id, volumes in inventory.items()

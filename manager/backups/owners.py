@@ -72,7 +72,7 @@ async def restorable_points(
         problem = foreign_repository_problem(volume, owner, target.name)
         raise precondition(f"volume {volume}: {problem}. To restore a backup anyway, name it with --backup")
     own = without_other_swarms(points, await calls.list_records(repository_access(access)), get_cluster(view).identity)
-    trusted = [one for one in own if not one.shrunk_from_bytes]
+    trusted = [point for point in own if not point.shrunk_from_bytes]
     if points and not trusted:
         fix = f"name one from `swarmpy backup ls {volume}` with --backup"
         raise precondition(
@@ -88,7 +88,7 @@ async def _other_stack(
     volume, status = repository.volume, view.get(BACKUPS, repository.volume)
     if status is None or status.target != target.name:
         return None
-    if any(one.is_barred and one.volume == volume for one in view.all(BACKUPS)):
+    if any(backup.is_barred and backup.volume == volume for backup in view.all(BACKUPS)):
         return status.stack
     if status.latest is not None or not is_named_after(volume, status.stack):
         return None

@@ -68,7 +68,7 @@ class Job:
 
     @property
     def ids(self) -> tuple[str, ...]:
-        return tuple(one.id for one in self.covered)
+        return tuple(subject.id for subject in self.covered)
 
     @property
     def node_id(self) -> str:
@@ -105,7 +105,9 @@ def retired(status: BackupStatus, has_target: bool, now: float) -> BackupStatus 
 
 
 def _unscheduled(status: BackupStatus) -> BackupStatus:
-    backup, trial = (WorkStatus(requested=one.requested, served=one.requested) for one in (status.backup, status.trial))
+    backup, trial = (
+        WorkStatus(requested=work.requested, served=work.requested) for work in (status.backup, status.trial)
+    )
     return replace(
         status, schedule="", problem="", retention_error="", image_error="", overdue_at=0.0, backup=backup, trial=trial
     )
@@ -179,13 +181,13 @@ def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> 
 def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered], now: float) -> bool:
     """Return whether to stop a running job: it was canceled, its settings changed, or another operation goes first."""
 
-    def settings(one: Covered | None) -> object:
-        target = one and one.target and (one.target.id, one.target.sealed_access)
-        return one and (one.policy, target, one.problem, one.claim and one.claim.node_id)
+    def settings(subject: Covered | None) -> object:
+        target = subject and subject.target and (subject.target.id, subject.target.sealed_access)
+        return subject and (subject.policy, target, subject.problem, subject.claim and subject.claim.node_id)
 
-    if any(status.work(job.work).is_canceled for one in job.ids if (status := view.get(BACKUPS, one))):
+    if any(status.work(job.work).is_canceled for status_id in job.ids if (status := view.get(BACKUPS, status_id))):
         return True
-    has_changed = any(settings(one) != settings(covered.get(one.id)) for one in job.covered)
+    has_changed = any(settings(subject) != settings(covered.get(subject.id)) for subject in job.covered)
     # Such a job could delete the backup that is being restored. It is restarted with deletion turned off.
     could_delete_source = job.may_delete and _is_restored(view, job.ids)
     return has_changed or could_delete_source or must_wait(view, Operations(view), job, now)
@@ -193,13 +195,13 @@ def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered], now: 
 
 def _is_restored(view: StoreView, volumes: Collection[str]) -> bool:
     """Return whether a restore is reading a backup of one of the volumes. A restore does not lock the backup."""
-    sources = (one.volume for each in view.all(VOLUME_TRANSFERS) if not each.has_ended for one in each.backups)
+    sources = (backup.volume for each in view.all(VOLUME_TRANSFERS) if not each.has_ended for backup in each.backups)
     return any(volume in volumes for volume in sources)
 
 
 def must_wait(view: StoreView, operations: Operations, job: Job, now: float) -> bool:
     """Return whether a job must wait for another operation, or would pause a member while another is missing."""
-    statuses = filter(None, (view.get(BACKUPS, one) for one in job.ids))
+    statuses = filter(None, (view.get(BACKUPS, status_id) for status_id in job.ids))
     return any(operations.wait(holds.of_backup(view, status, job.work), now) for status in statuses)
 
 
@@ -218,7 +220,7 @@ def jobs_to_start(view: StoreView, covered: Mapping[str, Covered], running: Coll
         if job.work is BackupWork.TRIAL:
             is_busy = _shares_data(job, jobs)
         else:
-            is_busy = _shares_data(job, peers) or any(job.service_id == one.service_id != "" for one in peers)
+            is_busy = _shares_data(job, peers) or any(job.service_id == peer.service_id != "" for peer in peers)
         if has_capacity and not is_busy:
             jobs.append(dataclasses.replace(job, may_delete=job.may_delete and not _shares_data(job, jobs)))
     return jobs[len(running) :]
@@ -234,16 +236,20 @@ def _is_slow_dump(view: StoreView, job: Job, now: float) -> bool:
 
 
 def _rank(view: StoreView, job: Job) -> tuple[bool, bool, float]:
-    works = [_status(view, one).work(job.work) for one in job.covered]
-    return not any(one.is_requested for one in works), job.work is BackupWork.TRIAL, min(one.next_at for one in works)
+    works = [_status(view, subject).work(job.work) for subject in job.covered]
+    return (
+        not any(work.is_requested for work in works),
+        job.work is BackupWork.TRIAL,
+        min(work.next_at for work in works),
+    )
 
 
 def run_together(view: StoreView, status_id: str, work: BackupWork) -> list[BackupStatus]:
     """Return the statuses that one job updates. A backup covers all volumes of a replica; a trial restore, only one."""
     covered, ids = coverage(view), [status_id]
     if work is BackupWork.BACKUP and status_id in covered:
-        ids = [one.id for one in covered.values() if _group_key(one) == _group_key(covered[status_id])]
-    return list(filter(None, (view.get(BACKUPS, one) for one in ids)))
+        ids = [subject.id for subject in covered.values() if _group_key(subject) == _group_key(covered[status_id])]
+    return list(filter(None, (view.get(BACKUPS, member_id) for member_id in ids)))
 
 
 def _group_key(covered: Covered) -> object:
@@ -253,18 +259,18 @@ def _group_key(covered: Covered) -> object:
 
 def _due_jobs(view: StoreView, covered: Mapping[str, Covered], now: float) -> Iterator[Job]:
     groups: dict[object, list[Covered]] = {}
-    for one in covered.values():
-        if not one.problem and view.get(BACKUPS, one.id) is not None:
-            groups.setdefault(_group_key(one), []).append(one)
+    for subject in covered.values():
+        if not subject.problem and view.get(BACKUPS, subject.id) is not None:
+            groups.setdefault(_group_key(subject), []).append(subject)
     operations = Operations(view)
     for group in groups.values():
         jobs = [_job(view, BackupWork.BACKUP, group)]
-        jobs += (_job(view, BackupWork.TRIAL, [one]) for one in group if _status(view, one).latest is not None)
+        jobs += (_job(view, BackupWork.TRIAL, [member]) for member in group if _status(view, member).latest is not None)
         for job in jobs:
-            works = [_status(view, one).work(job.work) for one in job.covered]
-            is_scheduled = any(one.next_at <= now for one in works)
+            works = [_status(view, subject).work(job.work) for subject in job.covered]
+            is_scheduled = any(work.next_at <= now for work in works)
             is_scheduled = is_scheduled or _follows_volumes(view, job, now) or _follows_repair(view, job, now)
-            is_due = any(one.is_requested for one in works) or (is_scheduled and not job.obstacle)
+            is_due = any(work.is_requested for work in works) or (is_scheduled and not job.obstacle)
             if is_due and not must_wait(view, operations, job, now):
                 yield dataclasses.replace(job, may_delete=not _is_restored(view, job.ids))
 
@@ -274,14 +280,14 @@ def _follows_volumes(view: StoreView, job: Job, now: float) -> bool:
     if job.node_id or job.work is not BackupWork.BACKUP:
         return False
     state = _status(view, job.covered[0])
-    volumes = [one for one in view.all(BACKUPS) if one.volume and one.target == state.target]
+    volumes = [backup for backup in view.all(BACKUPS) if backup.volume and backup.target == state.target]
     if state.backup.error or state.latest is None:
         return False
     saved_at = state.latest.created_at
-    is_behind = any(saved_at < one.backup.ended_at <= now and not one.backup.error for one in volumes)
-    moves = (one for one in view.all(VOLUME_TRANSFERS) if one.is_committed and not one.is_in_place)
-    is_behind |= any(saved_at < one.updated_at <= now for one in moves)
-    is_round_over = not any(one.backup.running_since for one in volumes)
+    is_behind = any(saved_at < volume.backup.ended_at <= now and not volume.backup.error for volume in volumes)
+    moves = (transfer for transfer in view.all(VOLUME_TRANSFERS) if transfer.is_committed and not transfer.is_in_place)
+    is_behind |= any(saved_at < move.updated_at <= now for move in moves)
+    is_round_over = not any(volume.backup.running_since for volume in volumes)
     return is_behind and (is_round_over or now >= state.backup.ended_at + OVERDUE_AFTER_S)
 
 
@@ -290,11 +296,13 @@ def _follows_repair(view: StoreView, job: Job, now: float) -> bool:
 
     Until the new data is backed up, users would still be advised to restore the volume.
     """
-    shrunk = (status for one in job.covered if (status := _status(view, one)).shrinkage)
+    shrunk = (status for subject in job.covered if (status := _status(view, subject)).shrinkage)
     return job.work is BackupWork.BACKUP and any(
-        one.is_committed and status.volume in one.volumes and status.backup.ended_at < one.updated_at <= now
+        transfer.is_committed
+        and status.volume in transfer.volumes
+        and status.backup.ended_at < transfer.updated_at <= now
         for status in shrunk
-        for one in view.all(VOLUME_TRANSFERS)
+        for transfer in view.all(VOLUME_TRANSFERS)
     )
 
 

@@ -98,7 +98,9 @@ class BackupSource:
                 await self._calls.load_dump(transfer.node_id, self._repository(backup), backup.point, task_id, command)
                 break
             except SwarmError as error:
-                delay_s = next((one for one in LATER_DELAYS_S if one > self._clock.monotonic() - ready_s), 0.0)
+                delay_s = next(
+                    (delay_s for delay_s in LATER_DELAYS_S if delay_s > self._clock.monotonic() - ready_s), 0.0
+                )
                 if error.reason is not Reason.COMMAND_FAILED:
                     raise
                 message = masked_message(self._store.view(), task_id, error)
@@ -164,7 +166,11 @@ class BackupSource:
                 tx.delete(SERVICES, loader_id)
 
         await self._store.update_each(sorted(ids), remove)
-        while any(task.occupies_node for one in ids for task in self._store.view().find(TASKS, "service_id", one)):
+        while any(
+            task.occupies_node
+            for service_id in ids
+            for task in self._store.view().find(TASKS, "service_id", service_id)
+        ):
             if is_away(self._store.view(), transfer.node_id):
                 raise SwarmError(Code.UNAVAILABLE, f"node {transfer.node_name} is down: restore to another node")
             await self._clock.sleep(POLL_INTERVAL_S)

@@ -34,12 +34,12 @@ def with_lost_companions(view: StoreView, volumes: Sequence[str]) -> Sequence[st
     together = party(view, volumes, node_ids[0]).volumes
     if not is_lost(view.get(NODES, node_ids[0])):
         missing = {claim.source for claim in current_claims(view, together) if claim.is_missing}
-        together = tuple(one for one in together if one in missing or one in volumes)
-    statuses = (view.get(BACKUPS, one) for one in together)
-    saved = {one.volume: one.latest for one in statuses if one is not None and one.latest is not None}
+        together = tuple(name for name in together if name in missing or name in volumes)
+    statuses = (view.get(BACKUPS, name) for name in together)
+    saved = {status.volume: status.latest for status in statuses if status is not None and status.latest is not None}
     if cluster_level(view) < features.COMBINED_RESTORES and any(point.is_stream for point in saved.values()):
         return volumes
-    return (*volumes, *(one for one in saved if one not in volumes and active_transfer(view, one) is None))
+    return (*volumes, *(name for name in saved if name not in volumes and active_transfer(view, name) is None))
 
 
 def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBackup], new_name: str) -> VolumeTransfer:
@@ -51,7 +51,9 @@ def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBa
         require_feature_level(get_cluster(view), "restores of a dump with other volumes", features.COMBINED_RESTORES)
     volumes = tuple(new_name or backup.volume for backup in backups)
     covered = coverage(view)
-    old_nodes = sorted({node_id for one in volumes for node_id in _backed_up_nodes(view, one, covered.get(one))})
+    old_nodes = sorted(
+        {node_id for volume in volumes for node_id in _backed_up_nodes(view, volume, covered.get(volume))}
+    )
     if len(old_nodes) > 1:
         names = ", ".join(sorted(requests.node_name(view, node_id) for node_id in old_nodes))
         raise precondition(f"the data is on several nodes ({names}): restore the volumes of one replica at a time")
@@ -84,7 +86,7 @@ def default_node(view: StoreView, transfer: VolumeTransfer) -> str:
     node = view.get(NODES, nodes[0]) if nodes else None
     if node is None or is_lost(node):
         return ""
-    is_missing = any(one.is_missing and one.node_id == node.id for one in current_claims(view, transfer.volumes))
+    is_missing = any(claim.is_missing and claim.node_id == node.id for claim in current_claims(view, transfer.volumes))
     return "" if is_missing and node.spec.availability is not Availability.ACTIVE else node.id
 
 
@@ -95,12 +97,14 @@ def crowding(view: StoreView, transfer: VolumeTransfer, node: Node) -> tuple[int
     volumes is preferred, since they may have written new data there. Replicas of one service should not end up on the
     same node.
     """
-    specs = [one.service.spec for one in party(view, transfer.volumes, transfer.old_node_id).replicas]
+    specs = [replica.service.spec for replica in party(view, transfer.volumes, transfer.old_node_id).replicas]
     unsuited = sum(not can_run_on(spec, node) for spec in specs)
     strayed = claims.strays(view, transfer)
     has_stray = any(c.node_id == node.id and c.owner in strayed for c in current_claims(view, transfer.volumes))
-    incoming = (one for one in view.all(VOLUME_TRANSFERS) if one.node_id == node.id and not one.has_ended)
-    volumes = {volume for one in incoming for volume in one.volumes}
+    incoming = (
+        transfer for transfer in view.all(VOLUME_TRANSFERS) if transfer.node_id == node.id and not transfer.has_ended
+    )
+    volumes = {volume for transfer in incoming for volume in transfer.volumes}
     volumes |= {claim.source for claim in claims_by(view, "node_id", node.id) if claim.has_data}
     services = {claim.service for claim in current_claims(view, transfer.volumes)}
     own = {claim.source for name in services for claim in claims_by(view, "service", name)}
@@ -136,7 +140,7 @@ def _backed_up_nodes(view: StoreView, volume: str, covered: Covered | None) -> l
     nodes = data_nodes(view, volume)
     if covered is not None and covered.claim is not None and not covered.problem and covered.claim.node_id in nodes:
         return [covered.claim.node_id]
-    for node_id in sorted(nodes, key=lambda one: not is_lost(view.get(NODES, one))) if len(nodes) > 1 else ():
+    for node_id in sorted(nodes, key=lambda node_id: not is_lost(view.get(NODES, node_id))) if len(nodes) > 1 else ():
         restore = VolumeTransfer(kind=TransferKind.RESTORE, volumes=(volume,), old_node_id=node_id)
         if {claim.node_id for claim in claims.affected_claims(view, restore)} >= set(nodes):
             return [node_id]

@@ -79,7 +79,11 @@ class Problem(msgspec.Struct, frozen=True):
 
     def describe(self) -> str:
         text = self.detail or self.type or ""
-        causes = [one.detail for one in self.subproblems or () if one.detail and one.detail not in text]
+        causes = [
+            subproblem.detail
+            for subproblem in self.subproblems or ()
+            if subproblem.detail and subproblem.detail not in text
+        ]
         link = f" ({self.instance})" if self.code == "userActionRequired" and self.instance else ""
         return ": ".join([text, *causes]) + link
 
@@ -111,7 +115,7 @@ class Authorization(msgspec.Struct, frozen=True):
 
     @property
     def error(self) -> Problem | None:
-        return next((one.error for one in self.challenges or () if one.error), None)
+        return next((challenge.error for challenge in self.challenges or () if challenge.error), None)
 
 
 class Window(msgspec.Struct, frozen=True):
@@ -207,9 +211,9 @@ class AcmeClient:
             with self._translating_errors():
                 for url in reversed(self._order_urls()[-MAX_ORDERS_SEARCHED:]):
                     order = self._fetch(url, Order)
-                    if order.status in ("pending", "ready") and [one.value for one in order.identifiers or ()] == [
-                        host
-                    ]:
+                    if order.status in ("pending", "ready") and [
+                        identifier.value for identifier in order.identifiers or ()
+                    ] == [host]:
                         return url
         except msgspec.DecodeError as error:
             log.info("acme_orders_not_listed", reason=str(error))
@@ -260,7 +264,9 @@ class AcmeClient:
         return ""
 
     def _challenge_of(self, authorization: Authorization) -> Challenge:
-        challenge = next((one for one in authorization.challenges or () if one.type == self._challenge_type), None)
+        challenge = next(
+            (challenge for challenge in authorization.challenges or () if challenge.type == self._challenge_type), None
+        )
         if challenge is None:
             problem = f"the CA offers no {self._challenge_type.upper()} challenge for this name"
             raise IssuanceError(problem, _OTHER_NAME, ends_order=True)

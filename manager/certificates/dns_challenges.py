@@ -154,7 +154,14 @@ class DnsChallenges:
                 return True
             if record is not None:
                 current = dns_access(self._store.view())
-                access = next((one for one in (current, self._former_access) if one and one.spec.zone == zone), None)
+                access = next(
+                    (
+                        candidate
+                        for candidate in (current, self._former_access)
+                        if candidate and candidate.spec.zone == zone
+                    ),
+                    None,
+                )
                 try:
                     if access is None:
                         raise IssuanceError("the zone is no longer set", "")
@@ -209,7 +216,7 @@ def _store_record(tx: Transaction, zone: str, record: ChallengeRecord) -> None:
     It replaces any record with the same value: a CA may reuse a challenge for a new order.
     """
     row = tx.get(DNS_ZONES, zone) or DnsZone(id=zone)
-    others = [one for one in row.records if (one.name, one.value) != (record.name, record.value)]
+    others = [other for other in row.records if (other.name, other.value) != (record.name, record.value)]
     _update_zone(tx, zone, records=(*others, record)[-MAX_RECORDS:])
 
 
@@ -217,7 +224,7 @@ def _forget(tx: Transaction, zone: str, record: ChallengeRecord | None) -> None:
     if record is None:
         tx.delete(DNS_ZONES, zone)
     elif (row := tx.get(DNS_ZONES, zone)) is not None:
-        _update_zone(tx, zone, records=tuple(one for one in row.records if one != record))
+        _update_zone(tx, zone, records=tuple(other for other in row.records if other != record))
 
 
 def _store_check(tx: Transaction, zone: str, version: str, error: IssuanceError | None, now: float) -> None:

@@ -174,7 +174,11 @@ def _find_delegation(zone: str) -> Servers | None:
 def _servers_without(servers: Servers, name: str, value: str) -> list[str]:
     """Return the servers that respond without a TXT value, or all if none responds."""
     responses = _query_all(servers, name, "TXT")
-    return [one for one in responses if value not in _values(responses[one], "TXT")] if responses else list(servers)
+    return (
+        [response for response in responses if value not in _values(responses[response], "TXT")]
+        if responses
+        else list(servers)
+    )
 
 
 def _query_all(servers: Servers, name: str, kind: str) -> dict[str, dns.message.Message]:

@@ -164,7 +164,9 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
         return first
     claims = RouteClaims()
     claims.add(step.name, step.spec.routes)
-    holders = (one for one in _later_services(state) if without_conflicting_routes(one.spec, claims) is not one.spec)
+    holders = (
+        later for later in _later_services(state) if without_conflicting_routes(later.spec, claims) is not later.spec
+    )
     route_holders = tuple(holders) if step.spec.routes else ()
     return Write(event, step.spec, route_holders, regressions.baseline_for(state, step))
 

@@ -54,7 +54,7 @@ def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
         tx.delete(STACK_DEPLOYS, earlier.id)
     if deploy.run is None:
         supersede_running(tx, deploy, now_s)
-    for earlier in (one for one in stack_deploys(tx, deploy.stack) if not one.ended_at and not one.is_active):
+    for earlier in (other for other in stack_deploys(tx, deploy.stack) if not other.ended_at and not other.is_active):
         judged = with_result(tx, earlier, now_s)
         if not judged.ended_at and earlier.overlaps(deploy):
             if judged.result is not DeployResult.IN_PROGRESS:
@@ -85,7 +85,9 @@ def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None
         kept = {name for name, event in state.latest.items() if event.kind is DeployEventKind.KEPT}
         if is_applying and later.is_partial and all(entry.name in kept for entry in later.services):
             continue
-        if later.run and any(one.kind is DeployEventKind.REMOVED and one.successor for one in state.latest.values()):
+        if later.run and any(
+            event.kind is DeployEventKind.REMOVED and event.successor for event in state.latest.values()
+        ):
             stopped = undoing(earlier, later.summary, now_s) if is_applying else earlier
         elif is_applying and not (state.pending or run.pruned or run.unused or awaits_test(run)):
             stopped = replace(with_run(earlier, phase=DeployPhase.DONE, waits_for="", awaited=()), is_submitted=True)
@@ -148,7 +150,9 @@ def track_deploys(clock: Clock, tx: Transaction, caller: Principal, changes: Seq
             _record_removal(tx, change.before, now_s)
         elif change.table is STACK_DEPLOYS and change.after is not None and change.after.is_active:
             record_commit(tx, change.after.stack)
-    removed = (one.before for one in changes if one.table in _STACK_TABLES and one.before and one.after is None)
+    removed = (
+        change.before for change in changes if change.table in _STACK_TABLES and change.before and change.after is None
+    )
     for stack in dict.fromkeys(map(stack_of, removed)):
         if is_stack_empty(tx, stack):
             for deploy in stack_deploys(tx, stack):
@@ -165,7 +169,7 @@ def check_no_later(view: StoreView, deploy: StackDeploy, changed_data: Collectio
     An adoption that the leader has given up is refused in the same way.
     """
     check_not_given_up(view, deploy)
-    later = [one for one in stack_deploys(view, deploy.stack) if one.ticket > deploy.ticket]
+    later = [other for other in stack_deploys(view, deploy.stack) if other.ticket > deploy.ticket]
     for other in later:
         # If the history is full of later deploys, an overlapping deploy may already have been dropped from it.
         if other.overlaps(deploy) or any(name in other.data for name in changed_data) or len(later) >= MAX_DEPLOYS:
@@ -173,17 +177,22 @@ def check_no_later(view: StoreView, deploy: StackDeploy, changed_data: Collectio
 
 
 def _record_changes(tx: Transaction, deploy: StackDeploy, changes: Sequence[RowChange[Any]], now_s: float) -> None:
-    data = [row.name for one in changes if one.table in (SECRETS, CONFIGS) and (row := one.after or one.before)]
+    data = [
+        row.name for change in changes if change.table in (SECRETS, CONFIGS) and (row := change.after or change.before)
+    ]
     if deploy.run is None or deploy.run.phase is DeployPhase.STAGING:
         check_no_later(tx, deploy, data)
     if deploy.ended_at and (deploy.is_undone or deploy.run is not None):
         raise SwarmError(Code.OUT_OF_SEQUENCE, f"this deploy has been stopped: {deploy.message}")
-    written = {one.after.name: one.after for one in changes if one.table is SERVICES and one.after is not None}
+    written = {
+        change.after.name: change.after for change in changes if change.table is SERVICES and change.after is not None
+    }
     if deploy.run is not None and deploy.run.events and deploy.run.events[-1].kind is DeployEventKind.PROTECTED:
         written = {}  # a change of only the backup settings is never rolled back
     if written or (data and deploy.is_staging):
         services = (
-            _entry(written[one.name], is_changed=True) if one.name in written else one for one in deploy.services
+            _entry(written[service.name], is_changed=True) if service.name in written else service
+            for service in deploy.services
         )
         tx.update(STACK_DEPLOYS, replace(deploy, services=tuple(services), updated_at=now_s))
 
@@ -211,7 +220,7 @@ def _record_rollback(tx: Transaction, caller: Principal, before: Service, after:
     if not (restored or is_started):
         return
     for deploy in stack_deploys(tx, after.stack):
-        entry = next((one for one in deploy.services if one.name == after.name), None)
+        entry = next((service for service in deploy.services if service.name == after.name), None)
         if entry is None or deploy.result in (DeployResult.ROLLED_BACK, DeployResult.SUPERSEDED):
             continue
         if entry.spec_revision == before.spec_revision or 0 < restored < entry.spec_version:

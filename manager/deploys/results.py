@@ -60,7 +60,7 @@ def finished(deploy: StackDeploy, result: DeployResult, message: str, now_s: flo
 
 
 def find_service(view: StoreView, stack: str, name: str) -> Service | None:
-    return next((one for one in view.find(SERVICES, "name", name) if one.stack == stack), None)
+    return next((service for service in view.find(SERVICES, "name", name) if service.stack == stack), None)
 
 
 def unfinished_predecessors(view: StoreView, deploy: StackDeploy) -> Iterator[StackDeploy]:
@@ -75,7 +75,9 @@ def superseded_spec(view: StoreView, deploy: StackDeploy, service: Service) -> S
     A deploy takes over their changes, so that its undo returns every service to the same release.
     """
     unfinished = unfinished_predecessors(view, deploy)
-    stored = [one for other in unfinished for one in other.services if one.is_changed and one.name == service.name]
+    stored = [
+        record for other in unfinished for record in other.services if record.is_changed and record.name == service.name
+    ]
     if not stored or stored[0].spec_revision != service.spec_revision:
         return None
     if len(stored) == 1:
@@ -100,7 +102,7 @@ def with_result(view: StoreView, deploy: StackDeploy, now_s: float) -> StackDepl
         # Ignore the result of a service that the client has not changed yet, since this deploy did not cause it.
         if deploy.is_submitted or entry.is_changed or verdict.result is DeployResult.IN_PROGRESS:
             verdicts.append(verdict)
-    verdict = min(verdicts, key=lambda one: _PRECEDENCE.index(one.result), default=_SUCCEEDED)
+    verdict = min(verdicts, key=lambda outcome: _PRECEDENCE.index(outcome.result), default=_SUCCEEDED)
     services = [service for _, service in found if service is not None]
     if verdict is _SUCCEEDED and not deploy.is_submitted:
         verdict = _judge_client(deploy, services, now_s)
@@ -119,7 +121,7 @@ def deploy_urls(view: StoreView, deploy: StackDeploy) -> tuple[str, ...]:
 
 
 def _judge_client(deploy: StackDeploy, services: list[Service], now_s: float) -> ServiceResult:
-    active_at = max([deploy.updated_at, *(one.update_status.completed_at for one in services)])
+    active_at = max([deploy.updated_at, *(service.update_status.completed_at for service in services)])
     if now_s < active_at + SILENCE_S:
         return ServiceResult(DeployResult.IN_PROGRESS)
     return ServiceResult(DeployResult.INTERRUPTED, "the command ended before it had made all changes")
@@ -132,13 +134,13 @@ def judge_service(
         return ServiceResult(DeployResult.SUPERSEDED, f"{entry.name} was removed")
     current = current_entry(view, service)
     kept = (*reversed(earlier_versions(view, service.id)), current)
-    versions = [one for one in kept if one.number >= entry.spec_version]
+    versions = [version for version in kept if version.number >= entry.spec_version]
     if not versions or versions[0].number != entry.spec_version:
         return _replaced(view, deploy, service, current)
     # Restarts and secret rotations create new versions of the same template. They still count as this deploy's update.
     template = lasting_template(versions[0].spec)
-    own = list(takewhile(lambda one: lasting_template(one.spec) == template, versions))
-    if undone := next((one for one in own if one.outcome is VersionOutcome.ROLLED_BACK), None):
+    own = list(takewhile(lambda version: lasting_template(version.spec) == template, versions))
+    if undone := next((version for version in own if version.outcome is VersionOutcome.ROLLED_BACK), None):
         return ServiceResult(DeployResult.ROLLED_BACK, f"{service.name}: {_cause(undone)}")
     last = own[-1]
     if last is current:
@@ -163,7 +165,9 @@ def _cause(entry: HistoryEntry) -> str:
 
 def _replaced(view: StoreView, deploy: StackDeploy, service: Service, successor: HistoryEntry) -> ServiceResult:
     for later in reversed(stack_deploys(view, deploy.stack)):
-        if later.number > deploy.number and any(one.is_changed and one.name == service.name for one in later.services):
+        if later.number > deploy.number and any(
+            record.is_changed and record.name == service.name for record in later.services
+        ):
             return ServiceResult(DeployResult.SUPERSEDED, later.summary)
     by = f" by {successor.user}" if successor.user else ""
     return ServiceResult(DeployResult.SUPERSEDED, f"{service.name} was changed{by}")

@@ -83,7 +83,9 @@ def commit_deploy(
     entries = {entry.name: entry for entry in deploy.services}
     if missing := [name for name in entries if name not in staged]:
         raise precondition(f"service {missing[0]} has not been staged, so the deploy cannot be committed")
-    existing = {one.name: one for one in tx.find(SERVICES, "stack", deploy.stack) if one.stack == deploy.stack}
+    existing = {
+        service.name: service for service in tx.find(SERVICES, "stack", deploy.stack) if service.stack == deploy.stack
+    }
     services = [
         StackService(name, staged[name].spec, tuple(other for other in staged[name].after if other in entries))
         for name in entries

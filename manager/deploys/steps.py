@@ -93,10 +93,10 @@ class DeployState:
 
         def newest(references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
             return tuple(
-                replace(one, payload=newest_payload(self.view, one) or one.payload)
-                if one.payload and not one.archive_part
-                else one
-                for one in references
+                replace(reference, payload=newest_payload(self.view, reference) or reference.payload)
+                if reference.payload and not reference.archive_part
+                else reference
+                for reference in references
             )
 
         container = spec.task.container

@@ -95,7 +95,9 @@ def reason_to_stay(state: DeployState, service: Service) -> str:
         return ""
     if writable_mounts(service.effective_spec.task):
         return "its new image has started on its data, and may have migrated it"
-    owners = (one for one in state.dependencies(service.name) if writable_mounts(one.effective_spec.task))
+    owners = (
+        dependency for dependency in state.dependencies(service.name) if writable_mounts(dependency.effective_spec.task)
+    )
     if service.name not in state.run.failed and (owner := next(owners, None)) is not None:
         return f"its new image has started on the data of {owner.name}, and may have migrated it"
     return ""
@@ -110,7 +112,9 @@ def _undo(state: DeployState, event: DeployEvent) -> Step | None:
     if event.kind is DeployEventKind.CREATED:
         return _discard(state, event, service)
     staged, before = state.staged[event.name], _replaced_spec(state, service)
-    has_released = any(one.kind is DeployEventKind.RELEASED and one.name == event.name for one in state.run.events)
+    has_released = any(
+        other.kind is DeployEventKind.RELEASED and other.name == event.name for other in state.run.events
+    )
     rolled_back = DeployEvent(DeployEventKind.ROLLED_BACK, event.name, service.id)
     if event.kind is not DeployEventKind.RELEASED and state.judge(event.name).result is DeployResult.ROLLED_BACK:
         # The service has rolled itself back. That may not be enough: its rollback neither restores the ports that it
@@ -137,7 +141,7 @@ def _discard(state: DeployState, event: DeployEvent, service: Service) -> Step:
         return _stays(state, event, "it is a job")
     if reason := reason_to_stay(state, service):
         return _stays(state, event, reason)
-    has_replaced = _predecessors(state, event.name) or any(one.successor == event.name for one in state.run.events)
+    has_replaced = _predecessors(state, event.name) or any(other.successor == event.name for other in state.run.events)
     if event.name in state.run.failed and not has_replaced:
         return _stays(state, event, "it replaced nothing, and its logs show why it failed")
     discarded = Write(DeployEvent(DeployEventKind.DISCARDED, event.name, service.id))
@@ -172,7 +176,7 @@ def _recreate(state: DeployState, event: DeployEvent) -> Step:
 def _predecessors(state: DeployState, name: str) -> dict[str, ServiceSpec]:
     """Return the specs of the removed services whose place or data a service has taken, by their names."""
     desired, found = state.staged[name].desired, {}
-    for event in (one for one in state.run.events if one.kind is DeployEventKind.REMOVED):
+    for event in (event for event in state.run.events if event.kind is DeployEventKind.REMOVED):
         before = state.staged[event.name].before
         if desired is not None and before is not None and (event.successor == name or takes_data(desired.spec, before)):
             found[event.name] = before

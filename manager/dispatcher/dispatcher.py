@@ -299,7 +299,7 @@ class Dispatcher:
 
     def route_problems(self) -> dict[str, tuple[str, ...]]:
         """Return the problems of each node that has reported on its routes, by node id."""
-        reported = {key for key, one in self._sessions.items() if one.edge.applied or one.edge.problems}
+        reported = {key for key, session in self._sessions.items() if session.edge.applied or session.edge.problems}
         nodes = (*self.edge_nodes(0), *self.unusable_edge_nodes())
         return {node.node_id: node.problems for node in nodes if node.node_id in reported}
 

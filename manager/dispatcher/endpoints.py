@@ -74,7 +74,9 @@ def _volume_patterns(service: Service) -> tuple[str, ...]:
     """Return the volumes that a prune must skip, because the service needs them even while it has no container."""
     all_mounts = service.effective_spec.task.container.mounts
     mounts = (mount for mount in all_mounts if mount.type is MountType.VOLUME and mount.source)
-    needed = (one for one in mounts if service.scales_to_zero or (service.waits_for(one) and not is_per_task(one)))
+    needed = (
+        mount for mount in mounts if service.scales_to_zero or (service.waits_for(mount) and not is_per_task(mount))
+    )
     return tuple(_placeholders_as_wildcard(mount.source) for mount in needed)
 
 
@@ -146,7 +148,11 @@ def _reachability(node: Node | None) -> object:
 def changed_releases(commit: Commit) -> list[str]:
     """Return the IDs of the services whose release changes the backends of existing tasks in this commit."""
     changes = commit.changes_to(SERVICES)
-    return [one.id for one in changes if one.after and traffic_settings(one.before) != traffic_settings(one.after)]
+    return [
+        change.id
+        for change in changes
+        if change.after and traffic_settings(change.before) != traffic_settings(change.after)
+    ]
 
 
 def _with_backends(update: EndpointsUpdate, backends: Collection[Backend]) -> EndpointsUpdate:

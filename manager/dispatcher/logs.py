@@ -76,7 +76,9 @@ class ClientLogSubscription:
         for node_id, task_ids in tasks_by_node.items():
             positions = self._positions.setdefault(node_id, {})
             task_since = self._client_request.task_since
-            positions.update((one, LogCursor(START_OF_LOG if whole else task_since.get(one, 0.0))) for one in task_ids)
+            positions.update(
+                (task_id, LogCursor(START_OF_LOG if whole else task_since.get(task_id, 0.0))) for task_id in task_ids
+            )
             if (
                 node_id not in self._stalled | self._disconnected
             ):  # otherwise they are requested when the node is resumed

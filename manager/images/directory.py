@@ -66,7 +66,9 @@ class ImageDirectoryServicer(swarm_images_pb2_grpc.ImageDirectoryServicer):
                 tx.update(SWARM_IMAGES, desired(tx, image))
 
         view = self._store.view()
-        await self._store.update_each([one.id for one in view.all(SWARM_IMAGES) if desired(view, one) != one], write)
+        await self._store.update_each(
+            [image.id for image in view.all(SWARM_IMAGES) if desired(view, image) != image], write
+        )
         kept = plan.blobs_to_keep(self._store.view(), node_id)
         return pb.BlobsByStack(stacks={stack: pb.BlobDigests(digests=digests) for stack, digests in kept.items()})
 

@@ -53,7 +53,11 @@ def parse_image(
         raise invalid(f"{where} has {len(blobs)} layers and documents, more than {MAX_BLOBS}: merge some layers")
     if reader.documents.keys() - reader.blobs.keys():
         raise invalid(f"the upload of {where} has a document that the image does not refer to")
-    texts = (fingerprint, *reader.platforms, *(text for one in blobs for text in (one.media_type, one.content_digest)))
+    texts = (
+        fingerprint,
+        *reader.platforms,
+        *(text for blob in blobs for text in (blob.media_type, blob.content_digest)),
+    )
     if max(map(len, texts)) > MAX_TEXT_LENGTH:
         raise invalid(f"{where} has a platform, media type or fingerprint of more than {MAX_TEXT_LENGTH} characters")
     platforms = tuple(dict.fromkeys(reader.platforms))

@@ -49,7 +49,7 @@ def check_compression(view: StoreView, image: SwarmImage) -> None:
 def check_platforms(view: StoreView, image: SwarmImage) -> None:
     """Raise FAILED_PRECONDITION if no node could run an image."""
     described = (node.description.platform for node in view.all(NODES))
-    machines = {normalize_platform(one.os, one.arch) for one in described if one.arch}
+    machines = {normalize_platform(platform.os, platform.arch) for platform in described if platform.arch}
     offers = [Platform(*text.split("/", 2)) for text in image.platforms if "/" in text]
     if machines and offers and all(rank_platform(machine, offer) is None for machine in machines for offer in offers):
         needed = ",".join(sorted(map(str, machines)))

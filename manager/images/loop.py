@@ -77,12 +77,14 @@ class ImageReplicator:
                 tx.update(SWARM_IMAGES, wanted)
 
         view = self._store.view()
-        await self._store.update_each([one.id for one in view.all(SWARM_IMAGES) if desired(view, one) != one], write)
+        await self._store.update_each(
+            [image.id for image in view.all(SWARM_IMAGES) if desired(view, image) != image], write
+        )
 
     def _start_copies(self, group: asyncio.TaskGroup) -> None:
         view, now_s = self._store.view(), self._clock.monotonic()
         self._retry_at_s = {image_id: at_s for image_id, at_s in self._retry_at_s.items() if at_s > now_s}
-        for image in sorted(view.all(SWARM_IMAGES), key=lambda one: -one.pushed_at):
+        for image in sorted(view.all(SWARM_IMAGES), key=lambda image: -image.pushed_at):
             if len(self._copying) >= MAX_COPIES_AT_ONCE:
                 return
             if image.stack in self._copying or image.id in self._retry_at_s:

@@ -116,7 +116,11 @@ def sources(view: StoreView, image: SwarmImage) -> list[Node]:
     digests = {layer.digest for layer in image.layers}
     stack_images = sorted(view.find(SWARM_IMAGES, "stack", image.stack), key=lambda other: -other.pushed_at)
     related = (other for other in stack_images if any(layer.digest in digests for layer in other.layers))
-    nodes = (*holders(view, image), *_nodes_running(view, image), *(n for one in related for n in holders(view, one)))
+    nodes = (
+        *holders(view, image),
+        *_nodes_running(view, image),
+        *(n for other in related for n in holders(view, other)),
+    )
     return list({node.id: node for node in nodes if node.state is not NodeState.DOWN and can_hold(node)}.values())
 
 
@@ -127,7 +131,7 @@ def after_report(view: StoreView, image: SwarmImage, node_id: str, digests: Coll
     """
     has_all = all(blob.digest in digests for blob in image.blobs)
     if node_id in image.holders and not has_all:
-        return replace(image, holders=tuple(one for one in image.holders if one != node_id))
+        return replace(image, holders=tuple(holder for holder in image.holders if holder != node_id))
     if node_id not in image.holders and has_all and image.is_complete and not ready_holders(view, image):
         return replace(image, holders=(*image.holders, node_id))
     return image
@@ -147,7 +151,7 @@ def _nodes_with_blobs(image: SwarmImage) -> tuple[str, ...]:
 
 
 def _nodes_running(view: StoreView, image: SwarmImage) -> list[Node]:
-    return [node for one in sorted(nodes_with_tasks(view).get(image.id, ())) if (node := view.get(NODES, one))]
+    return [node for node_id in sorted(nodes_with_tasks(view).get(image.id, ())) if (node := view.get(NODES, node_id))]
 
 
 def _is_candidate(node: Node) -> bool:

@@ -72,8 +72,8 @@ def identities(view: StoreView) -> dict[str, tuple[str, str]]:
 def pair_problems(failures: Iterable[PingResult]) -> list[str]:
     """Return one message for each broken pair, even if it fails in both directions."""
     by_pair: dict[frozenset[str], str] = {}
-    for one in failures:
-        by_pair.setdefault(frozenset((one.source_id, one.target_id)), f"{one.cause}: {one.fix}")
+    for failure in failures:
+        by_pair.setdefault(frozenset((failure.source_id, failure.target_id)), f"{failure.cause}: {failure.fix}")
     return list(by_pair.values())
 
 

@@ -104,7 +104,7 @@ def _node_impact(view: StoreView, node: Node) -> MeshNodeImpact:
 
 def _refuse_published_port(view: StoreView, port: int) -> None:
     for service in view.all(SERVICES):
-        if any((one.published, one.transport) == (port, Transport.UDP) for one in service.spec.endpoint.ports):
+        if any((other.published, other.transport) == (port, Transport.UDP) for other in service.spec.endpoint.ports):
             raise precondition(f"service {service.name} publishes port {port}/udp: choose another one with --mesh-port")
 
 

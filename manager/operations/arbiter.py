@@ -78,28 +78,28 @@ class Conflict:
     only_older: bool = False
 
 
-def _anywhere(one: Hold, other: Hold) -> bool:
+def _anywhere(hold: Hold, other: Hold) -> bool:
     return True
 
 
-def _same_node(one: Hold, other: Hold) -> bool:
-    return not one.nodes.isdisjoint(other.nodes)
+def _same_node(hold: Hold, other: Hold) -> bool:
+    return not hold.nodes.isdisjoint(other.nodes)
 
 
-def _same_volume(one: Hold, other: Hold) -> bool:
-    return not one.volumes.isdisjoint(other.volumes)
+def _same_volume(hold: Hold, other: Hold) -> bool:
+    return not hold.volumes.isdisjoint(other.volumes)
 
 
-def _same_node_or_members(one: Hold, other: Hold) -> bool:
-    return _same_node(one, other) or not one.members.isdisjoint(other.members)
+def _same_node_or_members(hold: Hold, other: Hold) -> bool:
+    return _same_node(hold, other) or not hold.members.isdisjoint(other.members)
 
 
-def _same_volume_or_members(one: Hold, other: Hold) -> bool:
-    return _same_volume(one, other) or not one.members.isdisjoint(other.members)
+def _same_volume_or_members(hold: Hold, other: Hold) -> bool:
+    return _same_volume(hold, other) or not hold.members.isdisjoint(other.members)
 
 
-def _same_volume_or_source(one: Hold, other: Hold) -> bool:
-    return not one.volumes.isdisjoint(other.volumes | other.sources)
+def _same_volume_or_source(hold: Hold, other: Hold) -> bool:
+    return not hold.volumes.isdisjoint(other.volumes | other.sources)
 
 
 _UPGRADE: Final = (OperationKind.UPGRADE,)
@@ -148,7 +148,7 @@ restore."""
 
 def rivals(kind: OperationKind, holds: Iterable[Hold]) -> list[Hold]:
     """Return the holds that could block an operation of this kind. Filtering once avoids a quadratic search later."""
-    return [one for one in holds if (conflict := CONFLICTS.get((kind, one.kind))) and one.stage <= conflict.up_to]
+    return [hold for hold in holds if (conflict := CONFLICTS.get((kind, hold.kind))) and hold.stage <= conflict.up_to]
 
 
 def blocker(hold: Hold, holds: Iterable[Hold]) -> Hold | None:

@@ -67,11 +67,11 @@ def activities(view: StoreView) -> Iterator[Activity]:
     Drains, and backups that have not started, block nothing.
     """
     if (upgrade := view.get(UPGRADES, UPGRADE_ID)) is not None and not upgrade.has_ended:
-        yield of_upgrade(upgrade, (one.node_id for one in upgrade.waiting))
+        yield of_upgrade(upgrade, (entry.node_id for entry in upgrade.waiting))
     if (cluster := find_cluster(view)) is not None and cluster.mesh_status.phase is not MeshPhase.ACTIVE:
         yield of_conversion(view, cluster)
     yield from (of_reboot(view, node, node.reboot) for node in view.all(NODES) if node.reboot is not None)
-    yield from (of_transfer(view, one) for one in view.all(VOLUME_TRANSFERS) if not one.has_ended)
+    yield from (of_transfer(view, transfer) for transfer in view.all(VOLUME_TRANSFERS) if not transfer.has_ended)
     for status in view.all(BACKUPS):
         yield from (of_backup(view, status, work) for work in BackupWork if status.work(work).running_since)
 
@@ -103,10 +103,10 @@ def of_upgrade(upgrade: Upgrade, next_nodes: Iterable[str] = ()) -> Activity:
     if upgrade.state not in (UpgradeState.UPGRADING, UpgradeState.UPGRADED):
         problem = "it is only removing its files" if upgrade.state.is_final else "it is being rolled back already"
         operation = replace(operation, cancel=None, cancel_problem=problem)
-    switching = frozenset(one.node_id for one in upgrade.nodes_at(UpgradeStep.SWITCHING, UpgradeStep.RESTORING))
+    switching = frozenset(entry.node_id for entry in upgrade.nodes_at(UpgradeStep.SWITCHING, UpgradeStep.RESTORING))
     if upgrade.state is not UpgradeState.UPGRADING or upgrade.is_paused:
         return Activity(Hold(operation, Stage.COMMITTED, switching))
-    remaining = frozenset(one.node_id for one in upgrade.nodes_at(UpgradeStep.PENDING, UpgradeStep.STAGED))
+    remaining = frozenset(entry.node_id for entry in upgrade.nodes_at(UpgradeStep.PENDING, UpgradeStep.STAGED))
     hold = Hold(operation, Stage.COMMITTED if switching else Stage.QUEUED, switching or frozenset(next_nodes))
     return Activity(hold, Hold(operation, Stage.QUEUED, remaining))
 
@@ -194,8 +194,8 @@ def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
     Restores and imports get the priority of a repair. So does the move of a replica that is not serving.
     """
     volume, is_move = transfer.volumes[0], transfer.kind is TransferKind.MOVE
-    owners = (one.service for one in claims_by(view, "volume", volume))
-    service = next((one for name in sorted(owners) for one in view.find(SERVICES, "name", name)), None)
+    owners = (claim.service for claim in claims_by(view, "volume", volume))
+    service = next((service for name in sorted(owners) for service in view.find(SERVICES, "name", name)), None)
     problem = transfer_cancel_problem(view, transfer)
     is_swap_failing = transfer.step is TransferStep.SWAPPING and bool(transfer.message)
     operation = Operation(
@@ -214,7 +214,7 @@ def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
         cancel_problem=problem,
     )
     nodes = frozenset((transfer.node_id, transfer.old_node_id) if is_move else (transfer.node_id,))
-    volumes, sources = frozenset(transfer.volumes), frozenset(one.volume for one in transfer.backups)
+    volumes, sources = frozenset(transfer.volumes), frozenset(backup.volume for backup in transfer.backups)
     if transfer.step is not TransferStep.COPYING:
         # A failing swap does not block a restart of its node: the restart may fix it, and the swap then continues.
         held = frozenset() if is_swap_failing else nodes
@@ -256,7 +256,9 @@ def of_backup(view: StoreView, status: BackupStatus, work: BackupWork) -> Activi
         cancel=remedies.cancel_backup(status, work),
     )
     policies = (service.spec.backup for service in view.find(SERVICES, "name", status.service))
-    pauses = work is BackupWork.BACKUP and any(one is not None and one.mode is BackupMode.PAUSE for one in policies)
+    pauses = work is BackupWork.BACKUP and any(
+        policy is not None and policy.mode is BackupMode.PAUSE for policy in policies
+    )
     node = view.get(NODES, node_id) if pauses else None
     stops = [] if node is None else list(_members_that_mount(view, node, status.volume))
     nodes, volumes = frozenset(filter(None, (node_id,))), frozenset(filter(None, (status.volume,)))

@@ -27,7 +27,7 @@ class Operations:
     def __init__(self, view: StoreView) -> None:
         self._view = view
         self._activities = list(holds.activities(view))
-        held = [hold for one in self._activities for hold in (one.hold, one.later) if hold is not None]
+        held = [hold for activity in self._activities for hold in (activity.hold, activity.later) if hold is not None]
         self._rivals = {kind: arbiter.rivals(kind, held) for kind in OperationKind}
 
     def admit(self, activity: Activity) -> None:
@@ -55,12 +55,12 @@ class Operations:
 
     def member_waits(self, now: float) -> list[AwaitedMembers]:
         """Return the members that reboots, conversions, moves and backups are waiting for."""
-        found = (self._awaited_members(one, now) for one in (*self._activities, *self._due_backups(now)))
+        found = (self._awaited_members(activity, now) for activity in (*self._activities, *self._due_backups(now)))
         return list(filter(None, found))
 
     def describe(self, now: float) -> list[Operation]:
         """Return all running and waiting operations, oldest first."""
-        found = [self._described(one, now) for one in self._activities]
+        found = [self._described(activity, now) for activity in self._activities]
         for due in self._due_backups(now):
             status, operation = self._view.get(BACKUPS, due.hold.operation.object_id), self._described(due, now)
             if status is not None and status.problem:
@@ -114,8 +114,10 @@ def describe_blocker(hold: arbiter.Hold) -> str:
 
 
 def _describe_refusal(other: Operation) -> str:
-    remedies = [f"{one.quoted} to {one.description}" for one in (other.resume, other.cancel) if one is not None]
-    ways = [*([] if other.resume else ["wait for it"]), *(f"run {one}" for one in remedies)]
+    remedies = [
+        f"{remedy.quoted} to {remedy.description}" for remedy in (other.resume, other.cancel) if remedy is not None
+    ]
+    ways = [*([] if other.resume else ["wait for it"]), *(f"run {remedy}" for remedy in remedies)]
     return f"{other.label} has not ended ({other.step}): {', or '.join(ways)}"
 
 
@@ -126,7 +128,9 @@ def _drain(view: StoreView, node: Node) -> Operation | None:
     """
     if node.spec.availability is not Availability.DRAIN or node.state is NodeState.DOWN:
         return None
-    tasks = sorted((one for one in view.find(TASKS, "node_id", node.id) if one.occupies_node), key=lambda one: one.id)
+    tasks = sorted(
+        (task for task in view.find(TASKS, "node_id", node.id) if task.occupies_node), key=lambda activity: activity.id
+    )
     if not tasks:
         return None
     operation = Operation(

@@ -260,12 +260,12 @@ class _TaskCreator:
 def _with_history(tx: Transaction, task: Task) -> Task:
     """Return a new task with the restart count and the failure times of its predecessor in the same version."""
     earlier = (
-        one
-        for one in tx.find(TASKS, "place", task.place_key)
-        if (one.spec_version, one.iteration) == (task.spec_version, task.iteration)
-        and one.desired_state is not TaskState.REMOVE
+        other
+        for other in tx.find(TASKS, "place", task.place_key)
+        if (other.spec_version, other.iteration) == (task.spec_version, task.iteration)
+        and other.desired_state is not TaskState.REMOVE
     )
-    last = max(earlier, key=lambda one: one.created_at, default=None)
+    last = max(earlier, key=lambda other: other.created_at, default=None)
     if last is None or cluster_level(tx) < features.TASK_FAILURES:
         return task
     restarts = last.total_restarts + exited_on_its_own(last)

@@ -99,7 +99,7 @@ class CanarySlots:
 
     def next_deadline(self, service: Service) -> float | None:
         """Return the earliest wall-clock time by which a canary must be ready."""
-        started = min((one.since + one.grace_s for one in self._unready.values()), default=None)
+        started = min((unready.since + unready.grace_s for unready in self._unready.values()), default=None)
         return None if started is None else started + progress_deadline_s(service)
 
     def failure(self, service: Service, now: float) -> str:
@@ -112,10 +112,10 @@ class CanarySlots:
             detail = problem if task.is_wanted else task.error or task.message
             return _with_detail(f"canary task {task.id} failed", detail)
         deadline_s = progress_deadline_s(service)
-        for one in self._unready.values():
-            if one.task is not None and one.since + one.grace_s + deadline_s <= now:
-                text = f"canary task {one.task.id} was not ready within {format_deadline(service)}"
-                return _with_detail(text, one.task.readiness_problem or one.task.error)
+        for unready in self._unready.values():
+            if unready.task is not None and unready.since + unready.grace_s + deadline_s <= now:
+                text = f"canary task {unready.task.id} was not ready within {format_deadline(service)}"
+                return _with_detail(text, unready.task.readiness_problem or unready.task.error)
         return ""
 
 

@@ -62,7 +62,7 @@ class ConstraintEnforcer:
                     self._nodes.add(after.id)
             for claim in (change.after for change in commit.changes_to(VOLUME_CLAIMS) if change.after is not None):
                 copies = () if claim.is_directory else claims_by(self._store.view(), "volume", claim.source)
-                self._nodes.update(one.node_id for one in copies if one.node_id != claim.node_id and one.left_at)
+                self._nodes.update(copy.node_id for copy in copies if copy.node_id != claim.node_id and copy.left_at)
 
     async def _check_node(self, node_id: str) -> None:
         view = self._store.view()

@@ -78,7 +78,9 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     if is_free(tasks):
         return None
     is_in_rollout = context.is_in_rollout(tasks[-1])
-    finding = find_update_failure(context, [one for one in tasks if is_in_rollout and _belongs_to_update(context, one)])
+    finding = find_update_failure(
+        context, [task for task in tasks if is_in_rollout and _belongs_to_update(context, task)]
+    )
     if (task := finding.task) is not None and finding.state is VerdictState.BAD:
         hint = failure_hint(context, task, tasks)
         return SlotUpdateStatus(

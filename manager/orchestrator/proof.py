@@ -112,7 +112,9 @@ class VersionProof:
         if (previous := task.previous_run) is not None:
             return previous
         earlier = reversed(self._slot_tasks(task.place)) if task.restarts else ()
-        same = (one for one in earlier if one.created_at < task.created_at and one.spec_version == task.spec_version)
+        same = (
+            other for other in earlier if other.created_at < task.created_at and other.spec_version == task.spec_version
+        )
         return next(filter(exited_on_its_own, same), None)
 
     def min_uptime_s(self, task: Task) -> float:

@@ -485,7 +485,7 @@ def stored_context(
 
     def peers() -> Iterable[tuple[Service, Collection[Task]]]:
         others = view().find(SERVICES, "stack", service.stack) if service.stack else ()
-        return [(one, view().find(TASKS, "service_id", one.id)) for one in others if one.id != service.id]
+        return [(other, view().find(TASKS, "service_id", other.id)) for other in others if other.id != service.id]
 
     return ServiceContext(
         service,

@@ -122,8 +122,10 @@ def spec_to_restore(view: StoreView, service: Service, entry: HistoryEntry) -> S
     """
     spec = entry.spec
     if spec.task != service.spec.task:
-        later = (one.spec for one in reversed(earlier_versions(view, service.id)) if one.number > entry.number)
-        for before, after in pairwise((spec, *takewhile(lambda one: one.task == entry.spec.task, later))):
+        later = (
+            version.spec for version in reversed(earlier_versions(view, service.id)) if version.number > entry.number
+        )
+        for before, after in pairwise((spec, *takewhile(lambda spec: spec.task == entry.spec.task, later))):
             spec = apply_live_change(before, after, spec)
     return spec
 

@@ -62,7 +62,9 @@ def aliases_by_version(view: StoreView, service: Service) -> dict[int, PortAlias
     if service.spec_version == 1 or not (current := entry_points(service.spec)):
         return {}
     # In the order of age, newest first. The stable spec outlasts its history entry if many updates fail.
-    specs = {service.spec_version: service.spec} | {one.number: one.spec for one in earlier_versions(view, service.id)}
+    specs = {service.spec_version: service.spec} | {
+        version.number: version.spec for version in earlier_versions(view, service.id)
+    }
     if service.previous_spec is not None:
         specs[0] = service.previous_spec
     if all(entry_points(spec) <= current for spec in specs.values()):

@@ -44,11 +44,15 @@ def with_probation(view: StoreView, service: Service, task: Task, history: PortH
     if view.count(TASKS, "service_id", service.id) > _MAX_TASKS:
         return history
     tasks = list(view.find(TASKS, "service_id", service.id))
-    if any(one.ready_since if is_first else one.is_endpoint for one in tasks if one.spec_version == task.spec_version):
+    if any(
+        other.ready_since if is_first else other.is_endpoint
+        for other in tasks
+        if other.spec_version == task.spec_version
+    ):
         return history
-    serving = (one for one in tasks if one.is_endpoint)
+    serving = (task for task in tasks if task.is_endpoint)
     # Prefer the highest slot as the reference, since an update replaces it last.
-    reference = max(serving, key=lambda one: (not one.serves_no_port, one.place), default=None)
+    reference = max(serving, key=lambda task: (not task.serves_no_port, task.place), default=None)
     probation_s = min(service.spec.update.monitor_s, MAX_PROBATION_S) if reference else 0.0
     return replace(history, probation_s=probation_s, smoke_test=_smoke_test(view, service, tasks, reference))
 
@@ -60,7 +64,7 @@ def excused_tasks(view: StoreView, commit: Commit) -> Iterator[Task]:
     """
     for change in commit.changes_to(SERVICES):
         if change.before and change.after and _only_warns(change.after) and not _only_warns(change.before):
-            yield from (one for one in view.find(TASKS, "service_id", change.id) if one.is_wanted and not one.ready)
+            yield from (task for task in view.find(TASKS, "service_id", change.id) if task.is_wanted and not task.ready)
 
 
 def _only_warns(service: Service) -> bool:
@@ -75,10 +79,12 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
     test = first_request(spec) if is_default and not is_judged_by_traffic else None
     if test is None:
         return None
-    newest_first = sorted(tasks, key=lambda one: one.created_at, reverse=True)
+    newest_first = sorted(tasks, key=lambda task: task.created_at, reverse=True)
     statuses = (
-        one.http_status if one.ready_since and one.spec_version != service.spec_version else one.previous_http_status
-        for one in newest_first
+        task.http_status
+        if task.ready_since and task.spec_version != service.spec_version
+        else task.previous_http_status
+        for task in newest_first
     )
     previous_status = next(filter(None, statuses), service.baseline.http_status if service.baseline else 0)
     test = replace(test, previous_status=previous_status, only_warns=_only_warns(service))

@@ -94,7 +94,7 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> V
         return None
     container = version.task.container
     values = []
-    for reference in (one for one in container.secrets if not one.archive_part):
+    for reference in (secret for secret in container.secrets if not secret.archive_part):
         if (data := read_secret(view, reference.payload)) is None:
             return None
         values.append(data.decode(errors="replace"))
@@ -104,7 +104,7 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> V
             return None
         entries = [] if others else _small_archive(data, capacity_bytes)
         capacity_bytes -= content_bytes(entries)
-        values += (one.data.decode(errors="replace") for one in entries if b"\0" not in one.data)
+        values += (entry.data.decode(errors="replace") for entry in entries if b"\0" not in entry.data)
     return ValueMasker(values, (entry for entry in container.env if not (for_log_reader and is_plain_path(entry))))
 
 

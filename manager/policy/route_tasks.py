@@ -55,4 +55,4 @@ def serving_tasks(view: StoreView, service: Service) -> Iterator[tuple[Task, Por
 
 
 def _listens_on(task: Task, port: TargetPort) -> bool:
-    return port not in task.closed_ports and any(one.target_port == port for one in task.host_ports)
+    return port not in task.closed_ports and any(host_port.target_port == port for host_port in task.host_ports)

@@ -57,14 +57,16 @@ def has_task_with(view: StoreView, node_id: str, image: SwarmImage) -> bool:
     version_ids = {
         task.service_version_id for task in view.find(TASKS, "node_id", node_id) if not task.state.is_stopped
     }
-    versions = (view.get(SERVICE_VERSIONS, one) for one in version_ids)
+    versions = (view.get(SERVICE_VERSIONS, version_id) for version_id in version_ids)
     return any(version is not None and version.task.container.image == image.id for version in versions)
 
 
 def _live_tasks(view: StoreView) -> Iterator[Task]:
     """Yield the tasks with swarm images that have not stopped."""
     versions = {
-        one.id: one.service_id for one in view.all(SERVICE_VERSIONS) if is_swarm_image(one.task.container.image)
+        version.id: version.service_id
+        for version in view.all(SERVICE_VERSIONS)
+        if is_swarm_image(version.task.container.image)
     }
     for service_id in set(versions.values()):
         for task in view.find(TASKS, "service_id", service_id):

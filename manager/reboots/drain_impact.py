@@ -31,9 +31,12 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
     claims = [claim for claim in claims if claim.service not in stuck]
     volumes = sorted({claim.source for claim in claims})
     moving = {claim.service for claim in claims} if moves_volumes else set()
-    moving.update(one.service.name.casefold() for one in (party(view, volumes, node.id).replicas if moving else ()))
+    moving.update(
+        replica.service.name.casefold() for replica in (party(view, volumes, node.id).replicas if moving else ())
+    )
     active, drained = (
-        replace(node, spec=replace(node.spec, availability=one)) for one in (Availability.ACTIVE, Availability.DRAIN)
+        replace(node, spec=replace(node.spec, availability=availability))
+        for availability in (Availability.ACTIVE, Availability.DRAIN)
     )
     warnings = node_warnings(view, active, drained, ignored_services=moving - stuck)
     warnings += (
@@ -50,7 +53,7 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
 
 def _is_member_without_place(view: StoreView, name: str, node: Node) -> bool:
     """Return whether a service's replicas have their own volumes, and no other node can take the replica on `node`."""
-    others = [one for one in available_nodes(view.all(NODES)) if one.id != node.id]
+    others = [other for other in available_nodes(view.all(NODES)) if other.id != node.id]
     return any(
         has_members(service.spec) and not any(has_room(view, service, other, 1) for other in others)
         for service in view.find(SERVICES, "name", name)

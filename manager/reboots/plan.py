@@ -238,7 +238,7 @@ class Turn:
     def proceed(self, step: RebootStep | None, *obstacles: Iterable[str]) -> SetReboot | None:
         """Take the next step (None: end the reboot), or else record the first obstacle."""
         reboot = self.reboot
-        if message := next((one for kind in obstacles for one in kind), ""):
+        if message := next((obstacle for kind in obstacles for obstacle in kind), ""):
             return None if message == reboot.message else SetReboot(self.node, replace(reboot, message=message))
         if step is RebootStep.DRAINING:
             reboot = replace(reboot, replicas=self._replicas_before())
@@ -264,7 +264,7 @@ class Turn:
     def _risks(self) -> Iterator[str]:
         """Yield the reasons why the cluster cannot do without the node now."""
         yield from self._missing_managers()
-        yield from (f"waits because {one}" for one in conflicts(self.view, self.node, self.reboot))
+        yield from (f"waits because {conflict}" for conflict in conflicts(self.view, self.node, self.reboot))
         if wait := Operations(self.view).wait(self.activity, self.now_s):
             yield wait
 
@@ -287,7 +287,7 @@ class Turn:
             for task in tasks:
                 if task.slot and not stays_with_its_data(self.view, task):
                     slot = self.view.find(TASKS, "place", task.place_key)
-                    if not any(one.is_wanted and one.pending_reason and not one.node_id for one in slot):
+                    if not any(task.is_wanted and task.pending_reason and not task.node_id for task in slot):
                         yield f"waits for {service.name} to be ready on other nodes"
 
     def _unrecovered(self) -> Iterator[str]:

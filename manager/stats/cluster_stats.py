@@ -80,10 +80,12 @@ class ClusterStats:
         self._table.prune(self._store.view(), self._clock.monotonic())
         rows = sum(size + ROWS_PER_MESSAGE for size in self._table.report_sizes())
         self.period_s = round_period_s(rows / MAX_ROWS_PER_S)
-        services = {one.id: (one.usage, one.measured_tasks < one.running_tasks) for one in await self.services()}
+        services = {
+            stats.id: (stats.usage, stats.measured_tasks < stats.running_tasks) for stats in await self.services()
+        }
         self._service_history.add(self._clock.monotonic(), services)
         await asyncio.sleep(0)
-        self._node_history.add(self._clock.monotonic(), {one.id: (one.usage, False) for one in self.nodes()})
+        self._node_history.add(self._clock.monotonic(), {stats.id: (stats.usage, False) for stats in self.nodes()})
 
     def nodes(self, chosen: Sequence[Node] = ()) -> list[NodeStats]:
         """Return the latest usage of the `chosen` nodes, or of all, in order of name."""

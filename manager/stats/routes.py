@@ -73,4 +73,4 @@ class RouteTotals:
 
 def _existing_routes(view: StoreView, service_ids: set[str]) -> set[_Key]:
     services = (view.get(SERVICES, service_id) for service_id in service_ids)
-    return {(one.id, route.address) for one in services if one is not None for route in one.spec.routes}
+    return {(service.id, route.address) for service in services if service is not None for route in service.spec.routes}

@@ -130,10 +130,10 @@ class NodeStatsTable:
 
     def prune(self, view: StoreView, now_s: float) -> None:
         """Drop outdated samples, and everything about objects that were removed."""
-        self._samples = {key: one for key, one in self._samples.items() if self._current(view, key, now_s)}
+        self._samples = {key: sample for key, sample in self._samples.items() if self._current(view, key, now_s)}
         self._invalid = {key for key in self._invalid if view.get(NODES, key) is not None}
-        self._service_totals = {key: one for key, one in self._service_totals.items() if view.get(SERVICES, key)}
-        self._task_totals = {key: one for key, one in self._task_totals.items() if view.get(TASKS, key)}
+        self._service_totals = {key: total for key, total in self._service_totals.items() if view.get(SERVICES, key)}
+        self._task_totals = {key: total for key, total in self._task_totals.items() if view.get(TASKS, key)}
         self._route_totals.prune(view)
 
     def current_samples(self, view: StoreView, now_s: float) -> dict[str, NodeStatsSample]:
@@ -144,15 +144,18 @@ class NodeStatsTable:
         """Return the nodes with a load balancer that are not down, and have no sample or an overdue one."""
         punctual = {
             key
-            for key, one in self._samples.items()
-            if now_s - one.received_s <= _OVERDUE_PERIODS * one.report.period_s
+            for key, sample in self._samples.items()
+            if now_s - sample.received_s <= _OVERDUE_PERIODS * sample.report.period_s
         }
         return [node for node in view.all(NODES) if node.may_serve_clients and node.id not in punctual]
 
     def report_sizes(self) -> list[int]:
         """Return the number of rows in each node's latest report."""
-        reports = (one.report for one in self._samples.values())
-        return [len(one.tasks) + len(one.traffic or ()) + len(one.routes.rows if one.routes else ()) for one in reports]
+        reports = (sample.report for sample in self._samples.values())
+        return [
+            len(report.tasks) + len(report.traffic or ()) + len(report.routes.rows if report.routes else ())
+            for report in reports
+        ]
 
     def _current(self, view: StoreView, node_id: str, now_s: float) -> NodeStatsSample | None:
         sample, node = self._samples.get(node_id), view.get(NODES, node_id)

@@ -40,6 +40,6 @@ def _replaced_node(view: StoreView, volume: str, node: Node) -> str:
     """Return the id of the node whose copy of a volume is to be replaced; empty if no replica has had one."""
     holders = data_nodes(view, volume)
     if len(holders) > 1 and node.id not in holders:
-        names = ", ".join(sorted(node_name(view, one) for one in holders))
+        names = ", ".join(sorted(node_name(view, holder) for holder in holders))
         raise precondition(f"the replicas have separate copies of volume {volume} on the nodes {names}: choose one")
     return node.id if node.id in holders else next(iter(holders), "")

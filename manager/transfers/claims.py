@@ -39,9 +39,15 @@ def affected_users(view: StoreView, transfer: VolumeTransfer) -> list[VolumeUser
     users = {u.task.id: u for u in volume_users(view, transfer.volumes) if u.task.node_id in nodes or u.slot in slots}
     if not transfer.is_in_place:
         replicas = party(view, transfer.volumes, transfer.old_node_id, transfer.node_id).replicas
-        coming = {(one.service.id, one.slot) for one in replicas if one.volumes.issubset(transfer.volumes)}
+        coming = {
+            (replica.service.id, replica.slot) for replica in replicas if replica.volumes.issubset(transfer.volumes)
+        }
         on_old_node = tasks_on(view, transfer.old_node_id)
-        users |= {one.task.id: one for one in on_old_node if (one.task.service_id, one.task.slot) in coming}
+        users |= {
+            replica.task.id: replica
+            for replica in on_old_node
+            if (replica.task.service_id, replica.task.slot) in coming
+        }
     return sorted(users.values(), key=lambda user: user.name)
 
 
@@ -60,15 +66,17 @@ def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
     sharers = {claim.owner for claim in claims if claim.node_id in homes}
     sharers.update(user.slot for user in users if user.task.node_id in homes)
     away = {claim.owner for claim in current} | {user.slot for user in users if user.task.is_wanted}
-    nodes = list(filter(None, (view.get(NODES, one) for one in (transfer.old_node_id, transfer.node_id))))
+    nodes = list(filter(None, (view.get(NODES, node_id) for node_id in (transfer.old_node_id, transfer.node_id))))
 
     def belongs(slot: Slot, service: Service) -> bool:
         group = group_of_service(view, service)
         is_member = group is not None and not group.shared.isdisjoint(transfer.volumes)
         follows_data = bool(shareable_volumes(service.spec))
-        return follows_data and (is_member or slot in sharers) and all(can_run_on(service.spec, one) for one in nodes)
+        return follows_data and (is_member or slot in sharers) and all(can_run_on(service.spec, node) for node in nodes)
 
-    return {slot for slot in away - at_home for one in view.find(SERVICES, "name", slot[0]) if belongs(slot, one)}
+    return {
+        slot for slot in away - at_home for service in view.find(SERVICES, "name", slot[0]) if belongs(slot, service)
+    }
 
 
 def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mapping[str, VolumeCopy]) -> None:

@@ -57,7 +57,7 @@ class Destinations:
         if problem := _needed_data_problem(view, transfer, users, coming):
             return problem
         service_ids = sorted({task.service_id for task, _ in users if task.is_wanted and not task.iteration})
-        services = filter(None, (view.get(SERVICES, one) for one in service_ids))
+        services = filter(None, (view.get(SERVICES, service_id) for service_id in service_ids))
         node = view.get(NODES, transfer.node_id)
         # A cordon is temporary, and the transfer waits for it to end, so allow for that one obstacle.
         passing = int(node is not None and node.is_cordoned and not node.is_off_mesh)

@@ -75,7 +75,9 @@ class TransferRunner:
 
     async def _follow(self, group: asyncio.TaskGroup, watch: Watch) -> None:
         while True:
-            unfinished = {one.id for one in self._store.view().all(VOLUME_TRANSFERS) if not one.has_ended}
+            unfinished = {
+                transfer.id for transfer in self._store.view().all(VOLUME_TRANSFERS) if not transfer.has_ended
+            }
             for transfer_id in sorted(unfinished - self._started):
                 group.create_task(self._execute(transfer_id))
             self._started = unfinished
@@ -123,7 +125,7 @@ class TransferRunner:
         if transfer.deploy_id and await self._write(transfer, lambda _, stored: replace(stored, is_staged=True)):
             return
         while True:
-            await self._wait(transfer, lambda view, one: plan.stop_wait(view, one, self._clock.now()))
+            await self._wait(transfer, lambda view, transfer: plan.stop_wait(view, transfer, self._clock.now()))
             await self._require(prepare)  # the copy may have taken hours
             if await self._write(transfer, partial(plan.stop_tasks, self._clock.now())):
                 return

@@ -125,7 +125,7 @@ def sync_wait(view: StoreView, transfer: VolumeTransfer) -> str:
         return user.task.occupies_node and not is_away(view, user.task.node_id)
 
     return next(
-        (f"waits for {one.name} to stop" for one in claims.affected_users(view, transfer) if may_write(one)), ""
+        (f"waits for {user.name} to stop" for user in claims.affected_users(view, transfer) if may_write(user)), ""
     )
 
 
@@ -158,14 +158,14 @@ def _start_waits(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Ite
             and abs(now_s - task.ready_since) >= settle_s  # the node's clock may be ahead
             for task in tasks
         ):
-            has_failed = any(one.state is TaskState.FAILED and one.created_at > transfer.created_at for one in tasks)
+            has_failed = any(task.state is TaskState.FAILED and task.created_at > transfer.created_at for task in tasks)
             hint = f"; it has failed: see `swarmpy service logs {service.name}`" if has_failed else ""
             yield f"waits for {service.name}.{newest.place} to be ready{hint}"
 
 
 def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
     """End `cleaning`, and forget the oldest transfer if there are too many."""
-    ended = [one for one in tx.all(VOLUME_TRANSFERS) if one.has_ended]
+    ended = [transfer for transfer in tx.all(VOLUME_TRANSFERS) if transfer.has_ended]
     if len(ended) >= MAX_ENDED:
-        tx.delete(VOLUME_TRANSFERS, min(ended, key=lambda one: one.updated_at).id)
+        tx.delete(VOLUME_TRANSFERS, min(ended, key=lambda task: task.updated_at).id)
     return replace(transfer, step=TransferStep.ENDED, message=sanitize_text(message))

@@ -110,8 +110,8 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
         yield "it has not connected since the swarm was restored: wait for it, or add another node"
     if node.spec.availability is not Availability.ACTIVE:
         yield f"its availability is {enum_name(node.spec.availability)}: set it to active"
-    for one in nodes:
-        if problem := release_problem(one):
+    for candidate in nodes:
+        if problem := release_problem(candidate):
             yield problem
     if transfer.kind is TransferKind.MOVE and node.description.predates("0.5") and not release_problem(node):
         yield f"node {node.name} {UNSAFE_RECEIVER}"
@@ -207,7 +207,9 @@ def _group_problems(
             yield from _split_problems(transfer, group, stopped)
     tasks = [*tasks_on(view, node.id), *(user for user in users if user.task.node_id != node.id)]
     reserved = {user.task.place_key: user.version.task.reservations for user in tasks}.values()
-    total = Resources(sum(one.nano_cpus for one in reserved), sum(one.memory_bytes for one in reserved))
+    total = Resources(
+        sum(resources.nano_cpus for resources in reserved), sum(resources.memory_bytes for resources in reserved)
+    )
     size = node.description.resources
     if len(users) > 1 and not covers(size.nano_cpus, size.memory_bytes, total):
         yield "together, the replicas reserve more than the node has free: choose another node"

@@ -113,36 +113,36 @@ class UpgradeRunner:
             await self._store.update(record)
 
         async with asyncio.TaskGroup() as group:
-            for one in nodes:
-                group.create_task(run_and_record(one))
+            for node in nodes:
+                group.create_task(run_and_record(node))
 
-    async def _run_on_node(self, upgrade: Upgrade, one: NodeUpgrade, step: _Step) -> NodeUpgrade:
+    async def _run_on_node(self, upgrade: Upgrade, entry: NodeUpgrade, step: _Step) -> NodeUpgrade:
         """Repeat a step until it has an outcome. A node is unreachable for a while whenever it restarts."""
         deadline_s, cause = self._clock.monotonic() + NODE_TIMEOUT_S, ""
-        async with self._connect(one.node_id) as releases:
+        async with self._connect(entry.node_id) as releases:
             while self._clock.monotonic() < deadline_s:
-                node = self._store.view().get(NODES, one.node_id)
-                if node is None or (node.state is NodeState.DOWN and one.step is UpgradeStep.PENDING):
-                    return replace(one, step=UpgradeStep.SKIPPED, message=plan.absence(node))
+                node = self._store.view().get(NODES, entry.node_id)
+                if node is None or (node.state is NodeState.DOWN and entry.step is UpgradeStep.PENDING):
+                    return replace(entry, step=UpgradeStep.SKIPPED, message=plan.absence(node))
                 try:
-                    if outcome := await step(upgrade, one, node, releases):
+                    if outcome := await step(upgrade, entry, node, releases):
                         return outcome
                     cause = "it responds, but is not ready"
                 except SwarmError as error:
                     cause = error.message.removeprefix(f"node {node.name}: ")  # the plan names the node
                     if error.code in _REFUSALS:  # the node still works, so a rollback can continue without it
-                        refused = UpgradeStep.SKIPPED if one.step is UpgradeStep.RESTORING else UpgradeStep.FAILED
-                        return replace(one, step=refused, message=cause)
+                        refused = UpgradeStep.SKIPPED if entry.step is UpgradeStep.RESTORING else UpgradeStep.FAILED
+                        return replace(entry, step=refused, message=cause)
                 await self._clock.sleep(POLL_INTERVAL_S)
         message = f"it did not complete the step within {NODE_TIMEOUT_S:g} s ({cause})"
-        return replace(one, step=UpgradeStep.FAILED, message=message)
+        return replace(entry, step=UpgradeStep.FAILED, message=message)
 
-    async def _stage(self, upgrade: Upgrade, one: NodeUpgrade, node: Node, releases: NodeReleases) -> NodeUpgrade:
+    async def _stage(self, upgrade: Upgrade, entry: NodeUpgrade, node: Node, releases: NodeReleases) -> NodeUpgrade:
         if Capability.UPGRADE not in node.description.capabilities:
-            return replace(one, step=UpgradeStep.SKIPPED, message=NOT_INSTALLED)
+            return replace(entry, step=UpgradeStep.SKIPPED, message=NOT_INSTALLED)
         archive, mismatch = upgrade.archive_for(node), upgrade.mismatch(node)
         if archive is None or mismatch:  # it was down or had not joined when the upgrade was checked
-            return replace(one, step=UpgradeStep.SKIPPED, message=mismatch)
+            return replace(entry, step=UpgradeStep.SKIPPED, message=mismatch)
         try:
             running, skip_reason = await releases.stage(archive)
         except SwarmError as error:
@@ -154,23 +154,23 @@ class UpgradeRunner:
             await releases.upload(path, archive.sha256)
             running, skip_reason = await releases.stage(archive)
         if skip_reason:
-            return replace(one, step=UpgradeStep.SKIPPED, message=skip_reason)
+            return replace(entry, step=UpgradeStep.SKIPPED, message=skip_reason)
         # After an attempt that timed out, the node may run the target already, and must still be confirmed.
-        step = UpgradeStep.UPGRADED if running == archive.release and not one.attempt else UpgradeStep.STAGED
-        return replace(one, step=step, target=archive.release, previous=one.previous or running)
+        step = UpgradeStep.UPGRADED if running == archive.release and not entry.attempt else UpgradeStep.STAGED
+        return replace(entry, step=step, target=archive.release, previous=entry.previous or running)
 
-    async def _switch(self, _: Upgrade, one: NodeUpgrade, node: Node, releases: NodeReleases) -> NodeUpgrade | None:
-        is_rollback, raft = one.step is UpgradeStep.RESTORING, self._raft.status()
+    async def _switch(self, _: Upgrade, entry: NodeUpgrade, node: Node, releases: NodeReleases) -> NodeUpgrade | None:
+        is_rollback, raft = entry.step is UpgradeStep.RESTORING, self._raft.status()
         is_done = await releases.switch(
-            one.previous if is_rollback else one.target,
-            one.attempt,
+            entry.previous if is_rollback else entry.target,
+            entry.attempt,
             may_restart=may_restart(node, raft),
             may_confirm=plan.may_confirm(node, raft),
         )
         if is_done:
-            return replace(one, step=UpgradeStep.RESTORED if is_rollback else UpgradeStep.UPGRADED, message="")
+            return replace(entry, step=UpgradeStep.RESTORED if is_rollback else UpgradeStep.UPGRADED, message="")
         wait = plan.quorum_wait(node, self._store.view().all(NODES), raft)
-        return None if wait == one.message else replace(one, message=wait)
+        return None if wait == entry.message else replace(entry, message=wait)
 
     async def _prune(self, nodes: Sequence[NodeUpgrade]) -> None:
         limit = asyncio.Semaphore(MAX_PRUNING)
@@ -183,5 +183,5 @@ class UpgradeRunner:
                 _log.warning("releases_not_pruned", node=node_id, reason=error.message)
 
         async with asyncio.TaskGroup() as group:
-            for one in nodes:
-                group.create_task(prune(one.node_id))
+            for node in nodes:
+                group.create_task(prune(node.node_id))

@@ -86,15 +86,17 @@ def next_action(upgrade: Upgrade, nodes: Mapping[str, Node], raft: RaftStatus, t
         return None
     if upgrade.state.is_final:
         kept = upgrade.not_restored  # they need their previous release for another rollback
-        return Prune([one for one in upgrade.nodes if one not in kept and not absence(nodes.get(one.node_id))])
+        return Prune([node for node in upgrade.nodes if node not in kept and not absence(nodes.get(node.node_id))])
     if switching := upgrade.nodes_at(UpgradeStep.SWITCHING, UpgradeStep.RESTORING):
-        is_next = any(member_id_of(nodes.get(one.node_id)) == raft.member_id for one in switching)
+        is_next = any(member_id_of(nodes.get(entry.node_id)) == raft.member_id for entry in switching)
         return HandOver() if is_next and len(raft.conf.voters) > 1 else Switch(switching)
     if upgrade.is_paused:
         return None
     if upgrade.state is UpgradeState.ROLLING_BACK:
         steps = (UpgradeStep.PENDING, UpgradeStep.STAGED, UpgradeStep.UPGRADED)
-        return _plan_switch(upgrade, [one for one in upgrade.nodes_at(*steps) if one.attempt], nodes, raft, turn_wait)
+        return _plan_switch(
+            upgrade, [entry for entry in upgrade.nodes_at(*steps) if entry.attempt], nodes, raft, turn_wait
+        )
     if pending := upgrade.nodes_at(UpgradeStep.PENDING)[:MAX_STAGING]:
         return _skip_absent(upgrade, pending, nodes) or Stage(pending)
     if upgrade.state is not UpgradeState.UPGRADING:
@@ -112,11 +114,11 @@ def _plan_switch(
     is_rollback = upgrade.state is UpgradeState.ROLLING_BACK
     if not waiting:
         return Save(_completed(_without_waits(upgrade)))
-    member_ids = {one.node_id: member_id_of(nodes.get(one.node_id)) for one in upgrade.nodes}
-    workers = [one for one in waiting if not member_ids[one.node_id]]
-    managers = [one for one in waiting if member_ids[one.node_id]]
+    member_ids = {node.node_id: member_id_of(nodes.get(node.node_id)) for node in upgrade.nodes}
+    workers = [entry for entry in waiting if not member_ids[entry.node_id]]
+    managers = [entry for entry in waiting if member_ids[entry.node_id]]
     is_first = not any(
-        one.attempt for one in upgrade.nodes_at(UpgradeStep.RESTORED if is_rollback else UpgradeStep.UPGRADED)
+        entry.attempt for entry in upgrade.nodes_at(UpgradeStep.RESTORED if is_rollback else UpgradeStep.UPGRADED)
     )
     if workers and is_first:
         batch = workers[:1]
@@ -124,17 +126,17 @@ def _plan_switch(
         # An unresponsive manager goes first: it may be down, or broken by the release that is being rolled back.
         responsive = responsive_members(raft)
         order = {key: (member in responsive, member == raft.member_id) for key, member in member_ids.items()}
-        batch = [min(managers, key=lambda one: order[one.node_id])]
+        batch = [min(managers, key=lambda entry: order[entry.node_id])]
     else:
         batch = workers[: math.ceil(sum(not member for member in member_ids.values()) / WORKER_BATCHES)]
     if skip := _skip_absent(upgrade, batch, nodes):
         return skip
     wait = quorum_wait(nodes[batch[0].node_id], nodes.values(), raft)  # a manager is alone in its batch
-    if wait := wait or turn_wait(upgrade, (one.node_id for one in batch)):
+    if wait := wait or turn_wait(upgrade, (entry.node_id for entry in batch)):
         changed = [msgspec.structs.replace(batch[0], message=wait)]
     else:
         step = UpgradeStep.RESTORING if is_rollback else UpgradeStep.SWITCHING
-        changed = [msgspec.structs.replace(one, step=step, attempt=upgrade.version, message="") for one in batch]
+        changed = [msgspec.structs.replace(entry, step=step, attempt=upgrade.version, message="") for entry in batch]
     planned = with_nodes(_without_waits(upgrade), changed)
     return None if planned == upgrade else Save(planned)
 
@@ -144,7 +146,7 @@ def _completed(upgrade: Upgrade) -> Upgrade:
         return msgspec.structs.replace(upgrade, state=UpgradeState.UPGRADED)
     message = f"it ran {upgrade.release_version} before this upgrade, so it has no release to return to"
     remaining = upgrade.nodes_at(UpgradeStep.UPGRADED)
-    skipped = [msgspec.structs.replace(one, step=UpgradeStep.SKIPPED, message=message) for one in remaining]
+    skipped = [msgspec.structs.replace(entry, step=UpgradeStep.SKIPPED, message=message) for entry in remaining]
     return msgspec.structs.replace(with_nodes(upgrade, skipped), state=UpgradeState.ROLLED_BACK)
 
 
@@ -156,7 +158,7 @@ def after_recovery(upgrade: Upgrade) -> Upgrade:
     if upgrade.state not in (UpgradeState.UPGRADING, UpgradeState.ROLLING_BACK):
         return upgrade
     unchecked = upgrade.nodes_at(UpgradeStep.STAGED, UpgradeStep.SWITCHING, UpgradeStep.RESTORING)
-    changed = [msgspec.structs.replace(one, step=UpgradeStep.PENDING, message="") for one in unchecked]
+    changed = [msgspec.structs.replace(entry, step=UpgradeStep.PENDING, message="") for entry in unchecked]
     message = "the swarm was recovered from a state that may be outdated: check the versions in `swarmpy node ls`"
     first = (unchecked or upgrade.nodes)[0]
     return with_nodes(upgrade, [*changed, msgspec.structs.replace(first, step=UpgradeStep.FAILED, message=message)])
@@ -167,7 +169,7 @@ def quorum_wait(node: Node, nodes: Iterable[Node], raft: RaftStatus) -> str:
     if may_restart(node, raft):
         return ""
     silent = frozenset(raft.conf.voters) - responsive_members(raft) - {member_id_of(node)}
-    names = " or ".join(sorted(one.name for one in nodes if member_id_of(one) in silent))
+    names = " or ".join(sorted(node.name for node in nodes if member_id_of(node) in silent))
     return (
         f"waits for manager {names} to respond, since a restart now would lose the quorum: "
         f"start, unlock or demote {names}"
@@ -186,30 +188,30 @@ def with_outcome(upgrade: Upgrade, before: NodeUpgrade, after: NodeUpgrade) -> U
     is_overtaken = upgrade.state is UpgradeState.ROLLING_BACK and before.step is not UpgradeStep.RESTORING
     if is_overtaken and after.step in (UpgradeStep.FAILED, UpgradeStep.SKIPPED):
         after = msgspec.structs.replace(after, step=UpgradeStep.PENDING, message="")  # it must not pause the rollback
-    if after.step is UpgradeStep.FAILED and not any(one.attempt for one in upgrade.nodes):
+    if after.step is UpgradeStep.FAILED and not any(node.attempt for node in upgrade.nodes):
         upgrade = msgspec.structs.replace(upgrade, state=UpgradeState.CANCELED)
     return with_nodes(upgrade, [after])
 
 
 def with_nodes(upgrade: Upgrade, changed: Sequence[NodeUpgrade]) -> Upgrade:
-    by_id = {one.node_id: one for one in changed}
-    return msgspec.structs.replace(upgrade, nodes=tuple(by_id.get(one.node_id, one) for one in upgrade.nodes))
+    by_id = {entry.node_id: entry for entry in changed}
+    return msgspec.structs.replace(upgrade, nodes=tuple(by_id.get(node.node_id, node) for node in upgrade.nodes))
 
 
 def with_new_nodes(upgrade: Upgrade, nodes: Iterable[Node]) -> Upgrade:
     """Return the plan with a pending step for each of these nodes that it lacks."""
-    known = {one.node_id for one in upgrade.nodes}
+    known = {node.node_id for node in upgrade.nodes}
     joined = sorted((node.name, node.id) for node in nodes if node.id not in known)
     return msgspec.structs.replace(upgrade, nodes=(*upgrade.nodes, *(NodeUpgrade(key, name) for name, key in joined)))
 
 
 def _without_waits(upgrade: Upgrade) -> Upgrade:
-    return with_nodes(upgrade, [msgspec.structs.replace(one, message="") for one in upgrade.waiting])
+    return with_nodes(upgrade, [msgspec.structs.replace(entry, message="") for entry in upgrade.waiting])
 
 
 def _skip_absent(upgrade: Upgrade, batch: Sequence[NodeUpgrade], nodes: Mapping[str, Node]) -> Save | None:
-    reasons = ((one, absence(nodes.get(one.node_id))) for one in batch)
-    skipped = [msgspec.structs.replace(one, step=UpgradeStep.SKIPPED, message=why) for one, why in reasons if why]
+    reasons = ((entry, absence(nodes.get(entry.node_id))) for entry in batch)
+    skipped = [msgspec.structs.replace(entry, step=UpgradeStep.SKIPPED, message=why) for entry, why in reasons if why]
     return Save(with_nodes(upgrade, skipped)) if skipped else None
 
 

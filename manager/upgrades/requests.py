@@ -79,7 +79,9 @@ def control(view: StoreView, action: UpgradeAction) -> Upgrade:
 def _check_archives(archives: Sequence[UpgradeArchive]) -> None:
     for archive in archives:
         upload_name(archive.sha256)
-    if len({one.version for one in archives}) != 1 or len({one.architecture for one in archives}) != len(archives):
+    if len({archive.version for archive in archives}) != 1 or len(
+        {archive.architecture for archive in archives}
+    ) != len(archives):
         raise invalid("an upgrade needs archives of one version, and only one for each architecture")
 
 
@@ -92,12 +94,14 @@ def _left_behind(view: StoreView, last: Upgrade) -> list[NodeUpgrade]:
     """Return new entries for the nodes that still await the last rollback, so that the next one can restore them."""
     versions = {node.id: node.description.engine_version for node in view.all(NODES)}
     return [
-        NodeUpgrade(one.node_id, one.name, previous=one.previous, attempt=one.attempt)
-        for one in last.not_restored
-        if versions.get(one.node_id) == last.release_version
+        NodeUpgrade(entry.node_id, entry.name, previous=entry.previous, attempt=entry.attempt)
+        for entry in last.not_restored
+        if versions.get(entry.node_id) == last.release_version
     ]
 
 
 def _retried(upgrade: Upgrade) -> Upgrade:
     stopped = upgrade.nodes_at(UpgradeStep.FAILED, UpgradeStep.SKIPPED)
-    return with_nodes(upgrade, [msgspec.structs.replace(one, step=UpgradeStep.PENDING, message="") for one in stopped])
+    return with_nodes(
+        upgrade, [msgspec.structs.replace(entry, step=UpgradeStep.PENDING, message="") for entry in stopped]
+    )

@@ -179,5 +179,7 @@ def _mounted_copies(
 
 def _first_slot(view: StoreView, service: str) -> int:
     """Return the lowest slot that a service uses. Scaling down may have removed slot 1, whose data is then stale."""
-    tasks = (task for one in view.find(SERVICES, "name", service) for task in view.find(TASKS, "service_id", one.id))
+    tasks = (
+        task for named in view.find(SERVICES, "name", service) for task in view.find(TASKS, "service_id", named.id)
+    )
     return min((task.slot for task in tasks if task.slot and task.desired_state is not TaskState.REMOVE), default=1)

@@ -66,19 +66,19 @@ def party(view: StoreView, volumes: Sequence[str], old_node_id: str, node_id: st
         )
         if not is_needed and not is_abandoned:
             return False
-        count = sum(one.service.id == replica.service.id for one in (*staying, *moving))
+        count = sum(other.service.id == replica.service.id for other in (*staying, *moving))
         can_restart = spec.mode.kind is ModeKind.REPLICATED and spec.restart.condition is not RestartCondition.NONE
         return bool(replica.volumes) or (can_restart and (node is None or has_room(view, replica.service, node, count)))
 
     while True:
         leaving = _names(moving)
-        rules = (rule for one in moving for rule in needed_services(one.service.spec.task))
+        rules = (rule for mover in moving for rule in needed_services(mover.service.spec.task))
         needs = [rule for rule in rules if not is_met(rule, arrived | leaving)]
-        if not (more := [one for one in staying if must_move(one, needs, leaving)]):
+        if not (more := [candidate for candidate in staying if must_move(candidate, needs, leaving)]):
             return Party((*volumes, *sorted(taken.difference(volumes))), tuple(moving))
         moving += more
-        staying = [one for one in staying if one not in more]
-        taken.update(*(one.volumes for one in more))
+        staying = [candidate for candidate in staying if candidate not in more]
+        taken.update(*(companion.volumes for companion in more))
 
 
 def needed_services(task: TaskSpec) -> list[Constraint]:
@@ -137,7 +137,7 @@ def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Rep
     node, users = view.get(NODES, node_id) or Node(id=node_id), list(tasks_on(view, node_id))
     mounted = {user.task.id: mounted_volumes(user.version, user.task, node) for user in users}
     sources = {claim.source for claim in claims_by(view, "node_id", node_id)}.union(*mounted.values())
-    claims = [one for one in current_claims(view, sources) if one.node_id == node_id and not one.is_directory]
+    claims = [claim for claim in current_claims(view, sources) if claim.node_id == node_id and not claim.is_directory]
     with_data = {claim.source for claim in claims if not claim.is_released}.union(named)
     found: dict[Slot, set[str]] = {}
     for user in users:

@@ -80,7 +80,9 @@ def data_image(view: StoreView, spec: ServiceSpec, prefix: str = "") -> str:
         prefix: only the data of services whose names start with it counts.
     """
     claims = [*claims_by(view, "service", spec.name.casefold()), *(data.claim for data in replica_data(view, spec))]
-    images = (one.image for one in newest_first(claims) if one.has_data and one.service.startswith(prefix.casefold()))
+    images = (
+        claim.image for claim in newest_first(claims) if claim.has_data and claim.service.startswith(prefix.casefold())
+    )
     return next((image for image in images if is_from_tag(image, spec.task.container.image)), "")
 
 
@@ -120,7 +122,7 @@ def _data_locations(view: StoreView, spec: ServiceSpec) -> Iterator[tuple[str, s
             yield claim.node_id, claim.location
     # A volume that was removed, or never used, has no claim until its transfer is committed.
     mounts = () if spec.task.placement.volume_affinity is VolumeAffinity.NONE else local_mounts(spec.task)
-    sources = {one.source for one in claims} | {one.source for one in mounts}
+    sources = {claim.source for claim in claims} | {mount.source for mount in mounts}
     for transfer in view.all(VOLUME_TRANSFERS):
         if not (transfer.is_committed or transfer.is_canceled or transfer.error):
             for volume in sorted(sources.intersection(transfer.volumes)):
@@ -181,7 +183,9 @@ def node_warnings(
             volumes = (
                 mount.source for mount in local_mounts(service.effective_spec.task) if mount.type is MountType.VOLUME
             )
-            warnings += (f"{service.name} will stop on node {node.name}, which has volume {one}" for one in volumes)
+            warnings += (
+                f"{service.name} will stop on node {node.name}, which has volume {volume}" for volume in volumes
+            )
         if changed is None:
             left = (claim for claim in data_left_behind(view, service.name) if claim.node_id == node.id)
             warnings += (f"{service.name}.{claim.slot} has left earlier data in {claim.location}" for claim in left)
@@ -202,13 +206,15 @@ def _group_warnings(view: StoreView, service: Service, group: VolumeGroup) -> It
     If a deploy has set the group label, it has already given these warnings. They are repeated only if the data is on a
     node where the group has no task, since the deploy could not see the data of removed services.
     """
-    others = (one for one in group.services.values() if one.id != service.id and one.stack == service.stack)
-    members = [service, *sorted(others, key=lambda one: one.name)]
+    others = (other for other in group.services.values() if other.id != service.id and other.stack == service.stack)
+    members = [service, *sorted(others, key=lambda other: other.name)]
     with_data = {claim.node_id for claim in group.data if group.is_available(claim)}
     is_announced = GROUP_LABEL in service.spec.labels
-    if is_announced and with_data <= {task.node_id for one in members for task in _tasks(view, one) if task.is_wanted}:
+    if is_announced and with_data <= {
+        task.node_id for member in members for task in _tasks(view, member) if task.is_wanted
+    }:
         return
-    problems = list(colocation.obstacles([one.spec for one in members], view.all(NODES), {"": with_data}))
+    problems = list(colocation.obstacles([member.spec for member in members], view.all(NODES), {"": with_data}))
     for name, problem, fix in problems:
         subject = "it" if name == service.name else name
         yield (

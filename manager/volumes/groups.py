@@ -116,7 +116,9 @@ class VolumeGroup:
     def stranded_data(self, node_id: str) -> VolumeClaim | None:
         """Return a claim on any data that only this node has, and that would not move if the node were lost."""
         elsewhere = {claim.source for claim in self.data if claim.node_id != node_id}
-        return next((one for one in self.data if one.source not in elsewhere and not self._will_move(one)), None)
+        return next(
+            (claim for claim in self.data if claim.source not in elsewhere and not self._will_move(claim)), None
+        )
 
     def leads(self, affinity: VolumeNodeAffinity) -> bool:
         """Return whether a slot with this affinity has written to a shared volume."""
@@ -138,7 +140,7 @@ class VolumeGroup:
         # The slot's own claim is released. It still waits for a node that is away, since leaving without the other
         # writers would split the group.
         if self.leads(affinity):
-            awaited = tuple(one for one in awaited if self._is_away(one.node_id))
+            awaited = tuple(claim for claim in awaited if self._is_away(claim.node_id))
         return VolumeNodeAffinity(awaited, awaited, awaited) if awaited else affinity
 
     def required_claims(self, task: Task) -> list[VolumeClaim]:
@@ -161,7 +163,9 @@ class VolumeGroup:
     def sharing(self, claims: Collection[VolumeClaim]) -> list[VolumeClaim]:
         """Return the claims of all members on the same shared copies as `claims`."""
         copies = {(claim.source, claim.node_id) for claim in claims if claim.source in self.shared}
-        return [one for one in self.claims if (one.source, one.node_id) in copies and one.service in self.services]
+        return [
+            claim for claim in self.claims if (claim.source, claim.node_id) in copies and claim.service in self.services
+        ]
 
     def displaced_with(self, left: VolumeClaim) -> Iterator[VolumeClaim]:
         """Yield the other members' claims on a copy that a leader has left behind, unless their slots stay with it.
@@ -176,7 +180,7 @@ class VolumeGroup:
             if self._is_away(claim.node_id) or not self._is_in_use(claim):
                 yield claim
                 stored = claims_by(self._view, "slot", slot_key(*claim.owner))
-                yield from (one for one in stored if one.source == claim.source and one.used_at < claim.used_at)
+                yield from (other for other in stored if other.source == claim.source and other.used_at < claim.used_at)
 
     @cached_property
     def claims(self) -> list[VolumeClaim]:
@@ -241,7 +245,9 @@ class VolumeGroup:
         if claim.source not in self.shared or (is_own and not claim.is_released):
             return False
         nodes = {
-            one.node_id for one in self._current(claim.source) if one.service in self.services and not one.is_released
+            other.node_id
+            for other in self._current(claim.source)
+            if other.service in self.services and not other.is_released
         }
         if claim.is_released:
             nodes = nodes or {task.node_id for task in self.placed_tasks}
@@ -286,7 +292,7 @@ class VolumeGroup:
             return all(explain_placement_mismatch(placement, node) is None for placement in placements)
 
         node = self._view.get(NODES, node_id)
-        others = (one for one in self._view.all(NODES) if one.id != node_id and not self._is_away(one.id))
+        others = (node for node in self._view.all(NODES) if node.id != node_id and not self._is_away(node.id))
         return node is not None and suits_all(node) and not any(map(suits_all, others))
 
     def _is_away(self, node_id: str) -> bool:
@@ -316,7 +322,7 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
         if volume in users or (volume.startswith(f"{service.stack}_") and not _is_remote(view, volume)):
             shared.add(volume)
     for volume in (name for name in users.keys() & mounts.keys() if mounts[name].read_only):
-        if any(one.has_data and is_orphaned(view, one) for one in claims_by(view, "volume", volume)):
+        if any(claim.has_data and is_orphaned(view, claim) for claim in claims_by(view, "volume", volume)):
             shared.add(volume)
     return None if shared.isdisjoint(mounts) else VolumeGroup(view, version, services, shared)
 
@@ -360,8 +366,10 @@ def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: Volu
     name = owner_name(service_name).casefold()
     if claim.service == name and (claim.slot == task.slot or is_hook_job(service_name)):
         return False
-    writers = (one for one in view.find(SERVICES, "name", claim.service) if _writes(one, claim.source))
-    return any(other.is_wanted for one in writers for other in view.find(TASKS, "place", f"{one.id}/{claim.slot}"))
+    writers = (service for service in view.find(SERVICES, "name", claim.service) if _writes(service, claim.source))
+    return any(
+        other.is_wanted for writer in writers for other in view.find(TASKS, "place", f"{writer.id}/{claim.slot}")
+    )
 
 
 def _writes(service: Service, volume: str) -> bool:
@@ -410,10 +418,10 @@ def _is_remote(view: StoreView, volume: str) -> bool:
     return any(task is not None and task.occupies_node for task in tasks)
 
 
-def _is_same_volume(one: Mount, other: Mount) -> bool:
+def _is_same_volume(mount: Mount, other: Mount) -> bool:
     """Return whether two mounts with the same volume name can share the volume.
 
     They cannot if they belong to different stacks and one is a deployer's, since nodes refuse such a mount.
     """
-    stacks = {mount.labels.get(OWNER_LABEL) or mount.labels.get(STACK_LABEL) for mount in (one, other)} - {None}
-    return len(stacks) < 2 or not any(OWNER_LABEL in mount.labels for mount in (one, other))
+    stacks = {mount.labels.get(OWNER_LABEL) or mount.labels.get(STACK_LABEL) for mount in (mount, other)} - {None}
+    return len(stacks) < 2 or not any(OWNER_LABEL in mount.labels for mount in (mount, other))

@@ -126,7 +126,9 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
             service_ids.add(service.id)
     for cluster in commit.changes_to(CLUSTERS):
         if cluster.before and cluster.after and cluster.before.feature_level != cluster.after.feature_level:
-            service_ids.update(one.id for one in view.all(SERVICES) if one.stack and one.has_safe_defaults)
+            service_ids.update(
+                service.id for service in view.all(SERVICES) if service.stack and service.has_safe_defaults
+            )
     return (task for key in service_ids for task in view.find(TASKS, "service_id", key) if task.is_wanted)
 
 

@@ -165,10 +165,13 @@ def _of_successors(claims: Sequence[VolumeClaim], others: Sequence[VolumeClaim])
     A service that only had a volume of the same name on another node is no successor.
     """
     names = {
-        one.service for one in others for old in claims if one.node_id == old.node_id and one.used_at >= old.used_at
+        claim.service
+        for claim in others
+        for old in claims
+        if claim.node_id == old.node_id and claim.used_at >= old.used_at
     }
-    direct = [one for one in others if one.service in names]
-    return direct and direct + _of_successors(direct, [one for one in others if one.service not in names])
+    direct = [claim for claim in others if claim.service in names]
+    return direct and direct + _of_successors(direct, [claim for claim in others if claim.service not in names])
 
 
 def mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:

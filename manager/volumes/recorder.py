@@ -197,7 +197,9 @@ class VolumeClaimRecorder:
         await self._store.update_each(outdated, partial(transitions.apply_reports, self._volumes))
         view = self._store.view()
         claims = claims_by(view, "node_id", node_id)
-        await self._store.update_each([one for one in claims if rejoined_host(view, one, self._volumes)], self._follow)
+        await self._store.update_each(
+            [claim for claim in claims if rejoined_host(view, claim, self._volumes)], self._follow
+        )
         await self._store.update_each(_obsolete_claims(self._store.view(), node_id), transitions.forget)
         view = self._store.view()
         if any(depends_on_other_nodes(view, claim) for claim in claims_by(view, "node_id", node_id)):

@@ -143,7 +143,7 @@ def repoint(
     """
     can_store_copy = cluster_level(tx) >= features.VOLUME_COPIES
     users, claims = list(volume_users(tx, volumes)), claims_on(tx, volumes)
-    elsewhere = {_key(one) for one in current_claims(tx, volumes) if one.node_id not in (old_node_id, node.id)}
+    elsewhere = {_key(claim) for claim in current_claims(tx, volumes) if claim.node_id not in (old_node_id, node.id)}
     # If a user has removed the volume during the transfer, an older copy has become its slot's current one.
     latest = {_key(claim): claim for claim in claims}.values()
     removed = (claim for claim in latest if claim.is_pinned and claim.node_id == old_node_id)

@@ -50,7 +50,7 @@ def claimed_mount(view: StoreView, claim: VolumeClaim) -> Mount | None:
     for service in view.find(SERVICES, "name", claim.service):
         task = next_task(service, claim.slot)
         if (version := view.get(SERVICE_VERSIONS, task.service_version_id)) is not None:
-            mounts = {expand_source(one, version, task, node): one for one in writable_mounts(version.task)}
+            mounts = {expand_source(mount, version, task, node): mount for mount in writable_mounts(version.task)}
             return mounts.get(claim.source)
     return None
 
@@ -136,7 +136,10 @@ def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
 
 def active_transfer(view: StoreView, volume: str) -> VolumeTransfer | None:
     """Return the transfer of a volume that has not ended, if there is one."""
-    return next((one for one in view.all(VOLUME_TRANSFERS) if volume in one.volumes and not one.has_ended), None)
+    return next(
+        (transfer for transfer in view.all(VOLUME_TRANSFERS) if volume in transfer.volumes and not transfer.has_ended),
+        None,
+    )
 
 
 def holding_transfers(view: StoreView) -> list[VolumeTransfer]:

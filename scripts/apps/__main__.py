@@ -59,10 +59,10 @@ def _select(args: argparse.Namespace, output: Path) -> AdoptionSuite | Compariso
         return JourneySuite(output, cases=args.projects or JOURNEYS)
     if args.part == "deploys":
         return DeploySuite(output, select_cases(args.projects, args.cases))
-    projects = [one for one in PROJECTS if one.name in args.projects or not (args.projects or args.keep)]
+    projects = [project for project in PROJECTS if project.name in args.projects or not (args.projects or args.keep)]
     if args.part == "adopt":
         return AdoptionSuite(output, projects, has_trials=not args.projects)
-    events = [one for one in EVENTS if one.name in args.events or not args.events]
+    events = [event for event in EVENTS if event.name in args.events or not args.events]
     return Comparison(output, projects, events, sides=args.sides, keep=args.keep)
 
 

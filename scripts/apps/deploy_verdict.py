@@ -133,8 +133,8 @@ def judge_deploys(cases: Sequence[Case], outcomes: Mapping[str, Outcome]) -> Ver
                 "-" if outcome.status is None else str(outcome.status),
                 f"{outcome.command_s:.0f}",
                 "-" if outcome.serves_after_s is None else f"{outcome.serves_after_s:.0f}",
-                f"{sum(bool(one.error) for one in requests)} of {len(requests)} failed" if requests else "-",
-                f"{max(one.duration_s for one in requests):.0f}" if requests else "-",
+                f"{sum(bool(request.error) for request in requests)} of {len(requests)} failed" if requests else "-",
+                f"{max(request.duration_s for request in requests):.0f}" if requests else "-",
                 f"{outcome.down_s:.0f}" if requests else "-",
                 "FAILED" if problems else describe_success(case, outcome),
             )

@@ -281,7 +281,9 @@ class _Stack:
         services = json.loads(await self._app.shell.run("swarmpy", "service", "inspect", *names, quiet=True))
         statuses = {service["Spec"]["Name"]: service.get("UpdateStatus") or {} for service in services}
         return {
-            (name, one["StartedAt"]) for name, one in statuses.items() if one.get("State", "").startswith("rollback")
+            (name, status["StartedAt"])
+            for name, status in statuses.items()
+            if status.get("State", "").startswith("rollback")
         }
 
 
@@ -304,6 +306,10 @@ def _listening(containers: Sequence[Container]) -> set[str]:
 def _versions(containers: Sequence[Container]) -> set[tuple[str, str, frozenset[str]]]:
     per_task = ("SWARMPY_", "HOSTNAME=")
     return {
-        (one.service, one.image_id, frozenset(entry for entry in one.environment if not entry.startswith(per_task)))
-        for one in containers
+        (
+            container.service,
+            container.image_id,
+            frozenset(entry for entry in container.environment if not entry.startswith(per_task)),
+        )
+        for container in containers
     }

@@ -106,7 +106,9 @@ class Swarmpy:
 
     def __init__(self, site: Site, servers: Servers, laptop: Shell) -> None:
         self.site, self._servers = site, servers
-        self.shells: Mapping[str, Shell] = {"laptop": laptop} | {one.name: servers.shell(one) for one in servers.nodes}
+        self.shells: Mapping[str, Shell] = {"laptop": laptop} | {
+            node.name: servers.shell(node) for node in servers.nodes
+        }
 
     async def deploy(self, project: Shell, *, pull: str = "", prune: bool = False) -> str:
         builds = "build:" in (project.directory / "compose.yaml").read_text()
@@ -132,7 +134,7 @@ class Swarmpy:
         await self._servers.reboot()
 
     async def containers(self, project: Shell) -> list[Container]:
-        return [one for node in self._servers.nodes for one in await self._containers_on(node, project)]
+        return [container for node in self._servers.nodes for container in await self._containers_on(node, project)]
 
     async def has_issue(self, project: Shell) -> bool:
         return f"{project.directory.name}_" in await project.run("swarmpy", "alert", "issues")

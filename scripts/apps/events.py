@@ -92,15 +92,24 @@ def _all_keep_running(project: Project, before: _Containers, after: _Containers)
 
 
 def _database_keeps_running(project: Project, before: _Containers, after: _Containers) -> Checks:
-    return _all_keep_running(project, [one for one in before if one.service == project.database], after)
+    return _all_keep_running(
+        project, [container for container in before if container.service == project.database], after
+    )
 
 
 def _has_variable(project: Project, before: _Containers, after: _Containers) -> Checks:
-    return {"variable": "" if any(_SETTING in one.environment for one in after) else "no container has the new value"}
+    return {
+        "variable": ""
+        if any(_SETTING in container.environment for container in after)
+        else "no container has the new value"
+    }
 
 
 def _has_new_image(project: Project, before: _Containers, after: _Containers) -> Checks:
-    old, new = ({one.image_id for one in side if one.service == project.release.service} for side in (before, after))
+    old, new = (
+        {container.image_id for container in side if container.service == project.release.service}
+        for side in (before, after)
+    )
     return {"image": "" if new - old else f"{project.release.service} runs its old image"}
 
 

@@ -82,7 +82,7 @@ def _build(layer: Layer, scratch: Path) -> Path:
 
     run("mkdir", "root", "lower", "work", "merged")
     below = layer.chain[:-1]
-    if packages := _with_dependencies(layer.debian).difference(*(_with_dependencies(one.debian) for one in below)):
+    if packages := _with_dependencies(layer.debian).difference(*(_with_dependencies(lower.debian) for lower in below)):
         run(*_APT_GET, "-qq", "-o", "APT::Sandbox::User=root", "download", *packages)
     for package in sorted(scratch.glob("*.deb")):
         run("dpkg-deb", "--extract", package, "root")
@@ -94,8 +94,8 @@ def _build(layer: Layer, scratch: Path) -> Path:
         run("npm", "install", "--loglevel=error", *options, *layer.npm.split())
     run("sh", "-ec", f"cd root; rm -rf {_UNUSED_FILES}")
     if layer.script:
-        for one in below:
-            run("tar", "-xf", layer_file(one), "--numeric-owner", "-C", "lower")
+        for lower in below:
+            run("tar", "-xf", layer_file(lower), "--numeric-owner", "-C", "lower")
         run("unshare", "--mount", "--net", "sh", "-ec", _SET_UP, "sh", layer.script)
     run("tar", "-cf", "layer.tar", "--numeric-owner", "--sort=name", "-C", "root", ".")
     return scratch / "layer.tar"

@@ -51,7 +51,11 @@ def parse_differences(page: str) -> list[Difference]:
 
 
 def needs_issue(differences: Sequence[Difference], project: str, event: str, checks: Checks) -> bool:
-    return any(one.raises_issue and one.covers(project, event, name) for one in differences for name in _failed(checks))
+    return any(
+        difference.raises_issue and difference.covers(project, event, name)
+        for difference in differences
+        for name in _failed(checks)
+    )
 
 
 def is_valid_reference(checks: Checks | None) -> bool:
@@ -91,10 +95,10 @@ def _compare(
         return " ".join(("?", *_failed(ours))), [f"no result from Compose: {reason}"]
     words, failures = [], []
     for check in _failed(ours):
-        covering = [one for one in differences if one.covers(project, event, check)]
+        covering = [difference for difference in differences if difference.covers(project, event, check)]
         if theirs.get(check):
             words.append(f"({check})")
-        elif any(not one.raises_issue or ours.get(REPORTED) == "" for one in covering):
+        elif any(not difference.raises_issue or ours.get(REPORTED) == "" for difference in covering):
             words.append(f"[{check}]")
         else:
             words.append(check.upper())

@@ -221,7 +221,9 @@ def median_interval(values: Sequence[float]) -> tuple[float, float]:
 
 async def measure(args: argparse.Namespace) -> None:
     async with AsyncExitStack() as stack:
-        results = [(one, await run_rounds(one.timers, one.share * args.seconds)) for one in await prepare(stack, args)]
+        results = [
+            (case, await run_rounds(case.timers, case.share * args.seconds)) for case in await prepare(stack, args)
+        ]
     rows: list[Row] = []
     for operation, rounds in results:
         baseline_ms = median([times[BASELINE] for times in rounds])

@@ -87,8 +87,8 @@ async def restore(client: Client) -> None:
 async def wait_for_trials(client: Client) -> None:
     """Wait for the work that follows a first backup, so that it does not run during a measurement."""
     while True:
-        statuses = [one for one in await client.backups.list() if one.latest or not one.volume]
-        if all(one.trial.ended_at and not one.backup.running_since for one in statuses):
+        statuses = [backup for backup in await client.backups.list() if backup.latest or not backup.volume]
+        if all(status.trial.ended_at and not status.backup.running_since for status in statuses):
             return
         await asyncio.sleep(_SAMPLE_INTERVAL_S)
 
@@ -97,7 +97,7 @@ async def sample_memory(node: Node, peaks_mb: dict[str, float]) -> None:
     daemons = {name: node.pid(name) for name in ("manager", "worker")}
     while True:
         children = proc.read(daemons["worker"], f"task/{daemons['worker']}/children").split()
-        for name, pid in (*daemons.items(), *(("restic", int(one)) for one in children)):
+        for name, pid in (*daemons.items(), *(("restic", int(child)) for child in children)):
             with contextlib.suppress(OSError):  # restic has ended
                 peaks_mb[name] = max(peaks_mb[name], memory_mb(pid)[0])
         await asyncio.sleep(_SAMPLE_INTERVAL_S)
@@ -192,7 +192,7 @@ async def time_until_running(client: Client, work: BackupWork) -> float:
     """Return how long it takes until the volume's backup or trial restore has started."""
     started_s = time.monotonic()
     while True:
-        if any(one.volume and one.work(work).running_since for one in await client.backups.list()):
+        if any(backup.volume and backup.work(work).running_since for backup in await client.backups.list()):
             return time.monotonic() - started_s
         await asyncio.sleep(_POLL_INTERVAL_S)
 

@@ -114,7 +114,7 @@ def _docker_config_creator(api: DockerApi) -> ConfigCreator:
 
 
 def medians(taken: Sequence[RoundResult]) -> tuple[float, ...]:
-    return tuple(median([getattr(one, field.name) for one in taken]) for field in fields(RoundResult))
+    return tuple(median([getattr(result, field.name) for result in taken]) for field in fields(RoundResult))
 
 
 def measure(clients: Sequence[int], rounds: int, seconds: float) -> None:
@@ -134,10 +134,10 @@ def measure(clients: Sequence[int], rounds: int, seconds: float) -> None:
         ]
     print_table(["what", "clients", "per s", "p50 ms", "p99 ms", "manager CPU ms", "client CPU ms", "target"], rows)
     for count in clients:
-        per_s = median([one.per_s for one in found["swarmpy"][count]])
-        p50_ms = median([one.p50_ms for one in found["swarmpy"][count]])
+        per_s = median([result.per_s for result in found["swarmpy"][count]])
+        p50_ms = median([result.p50_ms for result in found["swarmpy"][count]])
         theirs = found.get("Docker Swarm", {}).get(count)
-        peer = median([one.per_s for one in theirs]) if theirs else DOCKER_PER_S.get(count)
+        peer = median([result.per_s for result in theirs]) if theirs else DOCKER_PER_S.get(count)
         report(
             f"config_create_{count}", per_s, peer, "configs/s", p50_ms=round(p50_ms, 3), **dockers.peer_source(reason)
         )

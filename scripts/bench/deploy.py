@@ -81,9 +81,9 @@ class DockerDeveloper:
 
         async def are_replaced() -> bool:
             running = [
-                one for one in await self._manager.api.call("GET", "/tasks") if one["Status"]["State"] == "running"
+                task for task in await self._manager.api.call("GET", "/tasks") if task["Status"]["State"] == "running"
             ]
-            return [one["Spec"]["ContainerSpec"]["Image"].partition("@")[0] for one in running] == [image] * NODES
+            return [task["Spec"]["ContainerSpec"]["Image"].partition("@")[0] for task in running] == [image] * NODES
 
         await until(are_replaced, what="all of Docker's tasks are replaced", deadline_s=TIMEOUT_S)
         return Deployment(time.monotonic() - started_s, self._host.sent_bytes() - before_bytes)
@@ -92,7 +92,9 @@ class DockerDeveloper:
         await self._docker(self._manager, "stack", "rm", STACK)
 
         async def is_gone() -> bool:
-            return all(one["Name"] != f"{STACK}_default" for one in await self._manager.api.call("GET", "/networks"))
+            return all(
+                network["Name"] != f"{STACK}_default" for network in await self._manager.api.call("GET", "/networks")
+            )
 
         await until(is_gone, what="Docker has removed the stack's network", deadline_s=TIMEOUT_S)
 
@@ -143,10 +145,15 @@ async def measure_first(directory: Path, megabytes: int, rounds: int, builder: s
             results["Docker"].append(await docker.deploy_image(name))
             print(f"Docker: {results['Docker'][-1].seconds:.2f} s", flush=True)
             await docker.remove_stack()
-    seconds = {system: round(median([one.seconds for one in some]), 3) for system, some in results.items()}
+    seconds = {
+        system: round(median([deployment.seconds for deployment in some]), 3) for system, some in results.items()
+    }
     print_table(
         ("system", "first deploy s", "sent bytes"),
-        [(system, seconds[system], median([one.sent_bytes for one in some])) for system, some in results.items()],
+        [
+            (system, seconds[system], median([deployment.sent_bytes for deployment in some]))
+            for system, some in results.items()
+        ],
     )
     details = {"megabytes": megabytes, "builder": builder, **probe.results()}
     report("first_deploy", seconds["swarmpy"], seconds["Docker"], "s", **details)
@@ -171,11 +178,16 @@ async def measure_change(directory: Path, megabytes: int, rounds: int) -> None:
                 await asyncio.to_thread(os.sync)
                 changes[name].append(await deploy())
                 print(f"{name}: {changes[name][-1].seconds:.2f} s", flush=True)
-    seconds = {name: round(median([one.seconds for one in some]), 3) for name, some in changes.items()}
+    seconds = {name: round(median([deployment.seconds for deployment in some]), 3) for name, some in changes.items()}
     print_table(
         ("system", "change s", "change: sent bytes", "first deploy: sent bytes"),
         [
-            (name, seconds[name], median([one.sent_bytes for one in some]), first[name].result().sent_bytes)
+            (
+                name,
+                seconds[name],
+                median([deployment.sent_bytes for deployment in some]),
+                first[name].result().sent_bytes,
+            )
             for name, some in changes.items()
         ],
     )

@@ -90,8 +90,8 @@ async def measure_interleaved(
     """Return each engine's median, excluding the first round as warm-up."""
     taken: list[list[float]] = [[] for _ in sides]
     for _ in range(rounds + 1):
-        for one, found in zip(sides, taken, strict=True):
-            found.append(await measure(one))
+        for side, found in zip(sides, taken, strict=True):
+            found.append(await measure(side))
     return [median(found[1:]) for found in taken]
 
 

@@ -89,7 +89,7 @@ async def measure_docker(windows: int, window_s: float) -> tuple[float, float, f
         await asyncio.sleep(SETTLE_S)
         pids = [pid, find_containerd_pid(pid)]
         share = median(await cpu_percentages(pids, windows, window_s))
-        return sum(memory_mb(one)[0] for one in pids), unique_resident_mb(pids), share
+        return sum(memory_mb(pid)[0] for pid in pids), unique_resident_mb(pids), share
 
 
 def find_containerd_pid(pid: int) -> int:

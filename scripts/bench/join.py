@@ -160,7 +160,7 @@ async def run_rounds(rounds: int, entries: int) -> tuple[list[RoundResult], int]
 
 def measure(rounds: int, entries: int) -> None:
     found, log_entries = asyncio.run(run_rounds(rounds, entries))
-    took, longest = [one.took_s for one in found], [one.longest_ms for one in found]
+    took, longest = [result.took_s for result in found], [result.longest_ms for result in found]
     rows: list[Row] = [
         ("join until voting and serving, s", median(took), " ".join(map(format_cell, took)), TARGET_S),
         ("max write latency during join, ms", max(longest), " ".join(map(format_cell, longest)), WRITE_TARGET_MS),

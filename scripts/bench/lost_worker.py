@@ -126,27 +126,29 @@ async def run_round(swarm: OverlaySwarm, targets: Mapping[Path, Sequence[Target]
         for service in SERVICES:
             await swarm.running(service, len(swarm.nodes))
         await asyncio.sleep(SETTLE_S)
-    shifted = (msgspec.structs.replace(one, start_s=one.start_s - lost_s) for one in requests)
-    return [one for one in shifted if one.start_s > -GRACE_S]
+    shifted = (msgspec.structs.replace(request, start_s=request.start_s - lost_s) for request in requests)
+    return [request for request in shifted if request.start_s > -GRACE_S]
 
 
 def summarize(requests: Sequence[Request]) -> tuple[int, int, int, int, float]:
     """Return the numbers of all, failed, slow and late requests, and the longest duration."""
-    slow = [one for one in requests if one.duration_s > SLOW_S]
-    failed, late = sum(bool(one.error) for one in requests), sum(one.start_s > GRACE_S for one in slow)
-    return len(requests), failed, len(slow), late, max(one.duration_s for one in requests)
+    slow = [request for request in requests if request.duration_s > SLOW_S]
+    failed, late = sum(bool(request.error) for request in requests), sum(request.start_s > GRACE_S for request in slow)
+    return len(requests), failed, len(slow), late, max(request.duration_s for request in requests)
 
 
 async def measure(rounds: int, *, mesh: bool) -> None:
     async with OverlaySwarm(3, mesh=mesh) as swarm:
         targets = await deploy(swarm)
         await asyncio.sleep(SETTLE_S)
-        requests = [one for _ in range(rounds) for one in await run_round(swarm, targets)]
+        requests = [request for _ in range(rounds) for request in await run_round(swarm, targets)]
     names = [target.name for group in targets.values() for target in group]
-    rows = [(name, *summarize([one for one in requests if one.target == name])) for name in names]
+    rows = [(name, *summarize([request for request in requests if request.target == name])) for name in names]
     print_table(("path", "requests", "failed", "slow", "late", "longest s"), rows)
-    for one in [one for one in requests if one.error or (one.duration_s > SLOW_S and one.start_s > GRACE_S)][:20]:
-        print(f"{one.target}: at {one.start_s:+.2f} s, took {one.duration_s:.2f} s {one.error}")
+    for request in [
+        request for request in requests if request.error or (request.duration_s > SLOW_S and request.start_s > GRACE_S)
+    ][:20]:
+        print(f"{request.target}: at {request.start_s:+.2f} s, took {request.duration_s:.2f} s {request.error}")
     total, failed, slow, late, longest_s = summarize(requests)
     more = {"requests": total, "slow": slow, "late": late, "longest_s": round(longest_s, 2)}
     report(f"lost_worker_failed{'_mesh' if mesh else ''}", failed, None, "requests", **more)

@@ -59,12 +59,15 @@ async def measure() -> None:
             print((await swarm.manager.cli("swarm", "update", "--mesh", "--yes", timeout_s=TIMEOUT_S)).out)
             duration_s = time.time() - started_s
             await asyncio.sleep(lost_worker.SETTLE_S)
-    requests = [one for one in requests if one.start_s >= started_s]
-    summaries = {t.name: lost_worker.summarize([one for one in requests if one.target == t.name]) for t in targets}
+    requests = [request for request in requests if request.start_s >= started_s]
+    summaries = {
+        t.name: lost_worker.summarize([request for request in requests if request.target == t.name]) for t in targets
+    }
     rows = [(name, total, failed, slow, longest_s) for name, (total, failed, slow, _, longest_s) in summaries.items()]
     print_table(("path", "requests", "failed", "slow", "longest s"), rows)
-    for one in [one for one in requests if one.error][:20]:
-        print(f"{one.target}: at {one.start_s - started_s:+.2f} s, took {one.duration_s:.2f} s {one.error}")
+    for request in [request for request in requests if request.error][:20]:
+        timing = f"at {request.start_s - started_s:+.2f} s, took {request.duration_s:.2f} s"
+        print(f"{request.target}: {timing} {request.error}")
     total, failed, slow, _, longest_s = lost_worker.summarize(requests)
     more = {"requests": total, "slow": slow, "longest_s": round(longest_s, 2), "duration_s": round(duration_s, 1)}
     report("mesh_conversion_failed", failed, None, "requests", **more)

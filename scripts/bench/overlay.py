@@ -110,9 +110,11 @@ async def wait_for_containers(
 
     async def poll() -> list[tuple[DockerDaemon, dict[str, Any]]] | None:
         rows = [
-            (one, row) for one in daemons for row in await one.api.call("GET", f"/containers/json?filters={filters}")
+            (daemon, row)
+            for daemon in daemons
+            for row in await daemon.api.call("GET", f"/containers/json?filters={filters}")
         ]
-        found = [(one, await one.api.call("GET", f"/containers/{row['Id']}/json")) for one, row in rows]
+        found = [(daemon, await daemon.api.call("GET", f"/containers/{row['Id']}/json")) for daemon, row in rows]
         return found if len(found) == count and all(row["State"]["Running"] for _, row in found) else None
 
     return await until(poll, what=f"Docker runs {name}", deadline_s=TIMEOUT_S)

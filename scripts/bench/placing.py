@@ -155,21 +155,21 @@ def measure(tasks: int, nodes: int, services: int, rounds: int) -> None:
     for _ in range(rounds):
         ours.append(asyncio.run(run_once(tasks, nodes, services, places=True)))
         floor.append(asyncio.run(run_once(tasks, nodes, services, places=False)))
-    cpu_s, floor_s = median([one[0] for one in ours]), median([one[0] for one in floor])
+    cpu_s, floor_s = median([sample[0] for sample in ours]), median([sample[0] for sample in floor])
     print_table(
         ["what", "CPU s", "rounds", "wall s", "target"],
         [
             (
                 "scheduled",
                 cpu_s,
-                " ".join(format_cell(one[0]) for one in ours),
-                median([one[1] for one in ours]),
+                " ".join(format_cell(sample[0]) for sample in ours),
+                median([sample[1] for sample in ours]),
                 TARGET_S,
             ),
             (
                 "store writes only",
                 floor_s,
-                " ".join(format_cell(one[0]) for one in floor),
+                " ".join(format_cell(sample[0]) for sample in floor),
                 median([o[1] for o in floor]),
                 None,
             ),

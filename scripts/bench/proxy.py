@@ -224,7 +224,7 @@ def summarize(bench: str, samples: dict[str, list[Sample]], kind: str = "") -> d
 
 def median_ratio(above: Sequence[float], below: Sequence[float]) -> float:
     """Return the median of per-round ratios, since the machine's speed varies between rounds."""
-    return round(statistics.median(one / other for one, other in zip(above, below, strict=True)), 3)
+    return round(statistics.median(rate / other for rate, other in zip(above, below, strict=True)), 3)
 
 
 async def configure(path: Path, backends: Sequence[int], tcp_port: int, http_port: int) -> None:

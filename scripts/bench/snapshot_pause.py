@@ -107,7 +107,7 @@ async def run_rounds(directory: Path, count: int, rounds: int) -> list[RoundResu
 def measure(count: int, rounds: int) -> None:
     with tempfile.TemporaryDirectory(prefix="bench-snapshot-") as name:
         found = asyncio.run(run_rounds(Path(name) / "raft", count, rounds))
-    longest = [one.longest_ms for one in found]
+    longest = [result.longest_ms for result in found]
     rows: list[Row] = [
         ("max write latency during snapshot, ms", max(longest), " ".join(map(format_cell, longest)), TARGET_MS),
         (

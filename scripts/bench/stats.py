@@ -73,14 +73,14 @@ async def measure_leader(workers: int, tasks: int, services: int, seconds: float
         await fleet.run_command("started", replicas * services)
 
         async def all_running() -> bool:
-            return sum(one.running_tasks for one in await client.stats.nodes()) == replicas * services
+            return sum(stats.running_tasks for stats in await client.stats.nodes()) == replicas * services
 
         await until(all_running, what="all tasks are RUNNING", deadline_s=LONG_TIMEOUT_S)
         before_mb = resident_mb(pid)
         await fleet.run_command("report-stats")
         await asyncio.sleep(4 * MIN_PERIOD_S)  # until every worker has learned the period for a cluster of this size
         reporting, watched = await cpu_percent(pid, seconds), await cpu_percent(pid, seconds / 2, client)
-        cores = sum(one.usage.cpu_cores or 0 for one in await client.stats.services())
+        cores = sum(stats.usage.cpu_cores or 0 for stats in await client.stats.services())
         if not math.isclose(cores, replicas * services * TASK_CORES, rel_tol=1e-3):
             raise RuntimeError(f"the leader sums {cores} cores, but {replicas * services * TASK_CORES} were reported")
         growth_mb = resident_mb(pid) - before_mb

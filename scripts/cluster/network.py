@@ -139,10 +139,10 @@ class Namespaces:
         """The network namespace with the device `bridge`, which all traffic crosses."""
         return self._spaces.path(_HUB)
 
-    def cut(self, one: int, other: int, *, both_ways: bool = True) -> None:
-        """Drop all traffic from node `one` to `other`, and by default in the reverse direction too."""
-        self._cut |= {(one, other), (other, one)} if both_ways else {(one, other)}
-        self._apply((one, other))
+    def cut(self, number: int, other: int, *, both_ways: bool = True) -> None:
+        """Drop all traffic from node `number` to `other`, and by default in the reverse direction too."""
+        self._cut |= {(number, other), (other, number)} if both_ways else {(number, other)}
+        self._apply((number, other))
 
     def isolate(self, number: int) -> None:
         """Cut a node off from all others."""
@@ -152,18 +152,18 @@ class Namespaces:
     def split(self, group: Iterable[int]) -> None:
         """Partition the network into `group` and all other nodes."""
         inside = set(group)
-        for one in inside:
+        for number in inside:
             for other in self._numbers - inside:
-                self.cut(one, other)
+                self.cut(number, other)
 
-    def restore(self, one: int, other: int) -> None:
+    def restore(self, number: int, other: int) -> None:
         """Restore the link between two nodes."""
-        self._cut -= {(one, other), (other, one)}
-        self._apply((one, other))
+        self._cut -= {(number, other), (other, number)}
+        self._apply((number, other))
 
     def restore_all(self) -> None:
-        for one, other in sorted(self._cut):
-            self.restore(one, other)
+        for number, other in sorted(self._cut):
+            self.restore(number, other)
 
     def unplug(self, number: int) -> None:
         """Drop all of a node's traffic at the switch. Its own link stays up."""

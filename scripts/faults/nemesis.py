@@ -134,9 +134,9 @@ class Nemesis:
         await self._cut(rng, hold, both_ways=False)
 
     async def _cut(self, rng: random.Random, hold: Hold, *, both_ways: bool) -> None:
-        one, other = rng.sample(range(1, len(self._cluster.nodes) + 1), 2)
-        self.note(f"from node{one} to node{other}")
-        self._links.cut(one, other, both_ways=both_ways)
+        first, other = rng.sample(range(1, len(self._cluster.nodes) + 1), 2)
+        self.note(f"from node{first} to node{other}")
+        self._links.cut(first, other, both_ways=both_ways)
         await hold()
         self._links.restore_all()
 

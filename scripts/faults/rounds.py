@@ -47,7 +47,7 @@ class RoundOutcome:
         return (
             f"{self.plan.managers} managers, {self.operations} operations ({self.unanswered} without a response), "
             f"{self.appends} appends, {self.duration_s:.0f} s{', inconclusive' * self.undecided}: "
-            + ", ".join(" while ".join(one.fault.value for one in episodes) for episodes in self.plan.episodes)
+            + ", ".join(" while ".join(episode.fault.value for episode in episodes) for episodes in self.plan.episodes)
         )
 
 

@@ -61,7 +61,7 @@ async def wait_for_convergence(nodes: Sequence[Node]) -> list[ManagerState]:
             again = [await _fetch_state(node) for node in nodes]
         except SwarmError:
             return None
-        return states if len({one.revision for one in (*states, *again)}) == 1 else None
+        return states if len({state.revision for state in (*states, *again)}) == 1 else None
 
     return await until(poll, what="all managers are at the same revision", deadline_s=CONVERGENCE_TIMEOUT_S)
 
@@ -109,9 +109,9 @@ def judge(history: History, appends: Iterable[Append], states: Mapping[str, Mana
 
 
 def _check_states_match(states: Mapping[str, ManagerState]) -> list[str]:
-    if len({(one.revision, one.chain, one.digest) for one in states.values()}) == 1:
+    if len({(state.revision, state.chain, state.digest) for state in states.values()}) == 1:
         return []
-    return ["the managers' states differ: " + "; ".join(f"{name}: {one}" for name, one in states.items())]
+    return ["the managers' states differ: " + "; ".join(f"{name}: {state}" for name, state in states.items())]
 
 
 def _check_append(append: Append, known: Mapping[str, str]) -> list[str]:

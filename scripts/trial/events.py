@@ -201,7 +201,7 @@ async def lost_disk(production: Production) -> None:
 
     async def missing_data() -> dict[str, ClusterIssue]:
         issues = await production.control_host.client.cluster.issues()
-        return {one.name: one for one in issues if one.condition == Condition.DATA_MISSING}
+        return {issue.name: issue for issue in issues if issue.condition == Condition.DATA_MISSING}
 
     async def names_both() -> bool:
         return (await missing_data()).keys() == set(_SHOP_DATA)

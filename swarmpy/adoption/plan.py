@@ -68,12 +68,12 @@ def plan_adoption(docker: DockerSwarm, existing: ExistingObjects, *, with_volume
     """
     skipped: list[str] = []
     networks = [spec for spec in _convert_networks(docker.networks, skipped) if spec.name not in existing.networks]
-    configs = [parse_data_spec(ConfigSpec, JsonObject(one["Spec"])) for one in docker.configs]
-    names = {one["Id"]: one["Name"] for one in docker.networks}
+    configs = [parse_data_spec(ConfigSpec, JsonObject(config["Spec"])) for config in docker.configs]
+    names = {network["Id"]: network["Name"] for network in docker.networks}
     services = [
         spec for spec in _convert_services(docker.services, names, skipped) if spec.name not in existing.services
     ]
-    missing = {one["Spec"]["Name"] for one in docker.secrets} - existing.secrets
+    missing = {secret["Spec"]["Name"] for secret in docker.secrets} - existing.secrets
     volumes = {} if with_volumes else {spec.name: found for spec in services if (found := _local_volume_names(spec))}
     waiting = {spec.name for spec in services if _secret_names(spec) & missing} | volumes.keys()
     wanted = {_node_name(node): node["Spec"].get("Labels") or {} for node in docker.nodes}
@@ -98,33 +98,37 @@ def plan_adoption(docker: DockerSwarm, existing: ExistingObjects, *, with_volume
 
 def _convert_networks(found: Iterable[Document], skipped: list[str]) -> Iterator[NetworkSpec]:
     """Yield the user-created swarm networks, and add a message to `skipped` for each that cannot be migrated."""
-    for one in found:
-        if one.get("Scope") == "swarm" and one.get("Driver") == "macvlan":
+    for network in found:
+        if network.get("Scope") == "swarm" and network.get("Driver") == "macvlan":
             skipped.append(
-                f"network {one['Name']}: Docker's containers have addresses on that LAN; create the network "
+                f"network {network['Name']}: Docker's containers have addresses on that LAN; create the network "
                 "manually, with an --ip-range that they do not use"
             )
-        if one.get("Scope") != "swarm" or one.get("Ingress") or one.get("Driver") not in ("overlay", "bridge"):
+        if (
+            network.get("Scope") != "swarm"
+            or network.get("Ingress")
+            or network.get("Driver") not in ("overlay", "bridge")
+        ):
             continue
         options = {
             key: value
-            for key, value in (one.get("Options") or {}).items()
+            for key, value in (network.get("Options") or {}).items()
             if not key.startswith(_OVERLAY_OPTION_PREFIX)
         }
         try:
-            yield parse_network_request(JsonObject({**one, "Options": options}))
+            yield parse_network_request(JsonObject({**network, "Options": options}))
         except SwarmError as error:
-            skipped.append(f"network {one['Name']}: {error.message}")
+            skipped.append(f"network {network['Name']}: {error.message}")
 
 
 def _convert_services(
     found: Iterable[Document], networks: Mapping[str, str], skipped: list[str]
 ) -> Iterator[ServiceSpec]:
-    for one in found:
+    for service in found:
         try:
-            spec = parse_service_request(JsonObject(one["Spec"]))
+            spec = parse_service_request(JsonObject(service["Spec"]))
         except SwarmError as error:
-            skipped.append(f"service {one['Spec']['Name']}: {error.message}")
+            skipped.append(f"service {service['Spec']['Name']}: {error.message}")
             continue
         joined = tuple(_with_network_name(network, networks) for network in spec.task.networks)
         yield msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, networks=joined))
@@ -136,7 +140,7 @@ def _with_network_name(joined: NetworkAttachment, networks: Mapping[str, str]) -
 
 
 def _secret_names(spec: ServiceSpec) -> Set[str]:
-    return {one.source for one in spec.task.container.secrets}
+    return {secret.source for secret in spec.task.container.secrets}
 
 
 def _local_volume_names(spec: ServiceSpec) -> Set[str]:

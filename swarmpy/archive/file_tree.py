@@ -55,7 +55,7 @@ def pack_tree(entries: Sequence[TreeEntry], max_part_bytes: int) -> dict[str, by
     """Pack entries into an archive, and return its parts in order. Part names stay the same when files are edited."""
     count = 1 << (content_bytes(entries) // _BUCKET_BYTES).bit_length()
     buckets: list[list[TreeEntry]] = [[] for _ in range(count)]
-    for entry in sorted(entries, key=lambda one: one.path):
+    for entry in sorted(entries, key=lambda entry: entry.path):
         buckets[zlib.crc32(entry.path) % count].append(entry)
     parts = {}
     for number, bucket in enumerate(buckets, 1):
@@ -81,7 +81,7 @@ def unpack_tree(parts: Iterable[bytes], max_bytes: int = MAX_BYTES, max_entries:
         raise _malformed_error(str(error)) from error
     if content_bytes(entries) > max_bytes:
         raise _too_large_error()
-    entries.sort(key=lambda one: one.path)
+    entries.sort(key=lambda entry: entry.path)
     _check_structure(entries)
     return entries
 

@@ -272,7 +272,7 @@ def _with_mount_digests(dockerfile: str, spec: BuildSpec) -> str:
 
     def digest(origin: str | None, source: str) -> str:
         if origin is None:  # a stage may depend on any input of the build
-            return ascii((dockerfile, spec.arguments, [of_path(Path(one)) for one in directories.values()]))
+            return ascii((dockerfile, spec.arguments, [of_path(Path(directory)) for directory in directories.values()]))
         if origin not in directories:
             return ""
         inside = "" if set(source) & set("$\"'") else posixpath.normpath(f"/{source}").lstrip("/")

@@ -178,7 +178,9 @@ def with_mount_digests(dockerfile: str, digest: Callable[[str | None, str], str]
         binds = [mount for mount in parse_mounts(rest.split()) if mount.get("type", "bind") == "bind"]
         if word == "RUN" and binds:
             places = [(mount.get("from", ""), mount.get("source", mount.get("src", "."))) for mount in binds]
-            value = "".join(digest(None if one.lower() in stages or one.isdigit() else one, at) for one, at in places)
+            value = "".join(
+                digest(None if source.lower() in stages or source.isdigit() else source, at) for source, at in places
+            )
             count += 1
             lines[numbers.start] = f"ARG SWARMPY_MOUNTS_{count}={hex_digest(value)}\n{lines[numbers.start]}"
     return "\n".join(lines)

@@ -53,7 +53,7 @@ class StageState:
         """Return the state after FROM, given the `config` object of the image's configuration."""
         if settings.get("OnBuild"):
             return cls()
-        env = dict(one.partition("=")[::2] for one in settings.get("Env") or ())
+        env = dict(entry.partition("=")[::2] for entry in settings.get("Env") or ())
         return cls(settings.get("WorkingDir") or "/", env, is_env_known=True)
 
     def expand(self, text: str) -> str:
@@ -106,7 +106,7 @@ def _after(
     def value(text: str) -> str:
         return _UNKNOWN if has_literal_dollar else state.expand(text)
 
-    pairs = [one.partition("=") for one in words]
+    pairs = [word.partition("=") for word in words]
     match word:
         case "WORKDIR":
             return replace(state, workdir=posixpath.join(state.workdir, value(" ".join(words))))

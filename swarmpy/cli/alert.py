@@ -197,7 +197,7 @@ def unmute(session: Session, /, **target: Any) -> None:
 @click.pass_obj
 def mutes(session: Session, format_: str, quiet: bool) -> None:
     """List the mutes that are in effect."""
-    rows = [_mute_row(one, session.now()) for one in session.run(lambda client: client.alerts.mutes())]
+    rows = [_mute_row(mute, session.now()) for mute in session.run(lambda client: client.alerts.mutes())]
     show_list(session, MUTE_COLUMNS, rows, format_=format_, quiet=quiet)
 
 
@@ -209,10 +209,10 @@ def issues(session: Session, exit_code: bool, as_json: bool) -> int:
     """Show what is wrong right now, with causes and fixes."""
     found = session.run(lambda client: client.cluster.issues())
     if as_json:
-        show_json(session, *(one.as_document() for one in found))
+        show_json(session, *(issue.as_document() for issue in found))
     else:
-        session.echo("\n\n".join(_format_issue(one, session.now()) for one in found) or "No issues.")
-    return int(exit_code and any(not one.muted_until for one in found))
+        session.echo("\n\n".join(_format_issue(issue, session.now()) for issue in found) or "No issues.")
+    return int(exit_code and any(not issue.muted_until for issue in found))
 
 
 def _format_issue(issue: ClusterIssue, now: float) -> str:
@@ -247,7 +247,7 @@ def _read_headers(session: Session, values: Sequence[str]) -> dict[str, str]:
     headers: dict[str, str] = {}
     for text in values:
         lines = _read_secret(session, text, 2 * MAX_HEADERS * MAX_HEADER_LENGTH).splitlines()
-        for line in [one for one in lines if one.strip()] or [""]:
+        for line in [line for line in lines if line.strip()] or [""]:
             name, separator, value = line.partition(":")
             if not separator or name in headers:
                 raise usage_error("--header needs the form 'NAME: VALUE', and each name only once")
@@ -290,13 +290,13 @@ def _row(receiver: ReceiverStatus, now: float) -> dict[str, Any]:
     }
 
 
-def _mute_row(one: AlertMute, now: float) -> dict[str, Any]:
+def _mute_row(mute: AlertMute, now: float) -> dict[str, Any]:
     return {
-        "ID": one.id,
-        "Type": one.kind.value,
-        "Name": one.name,
-        "Ends": _format_end(one.expires_at, now),
-        "EndsAt": format_timestamp(one.expires_at),
-        "CreatedBy": one.created_by,
-        "Comment": one.comment,
+        "ID": mute.id,
+        "Type": mute.kind.value,
+        "Name": mute.name,
+        "Ends": _format_end(mute.expires_at, now),
+        "EndsAt": format_timestamp(mute.expires_at),
+        "CreatedBy": mute.created_by,
+        "Comment": mute.comment,
     }

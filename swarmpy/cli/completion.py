@@ -95,7 +95,7 @@ async def _list_names(client: Client, kind: str) -> set[str]:
         case "CONTAINER":
             found = await client.containers.list(every=True)
             # Skip finished service containers: there are many, and users rarely refer to them by name.
-            return {one.name for one in found if not (one.service_id and one.state.is_over)}
+            return {container.name for container in found if not (container.service_id and container.state.is_over)}
         case "NODE":
             return {node.name for node in await client.nodes.list()}
         case "NETWORK":

@@ -56,11 +56,11 @@ class ConfigOrSecretCommandSettings:
     change: str
 
 
-def config_inspect_document(one: Config) -> Document:
+def config_inspect_document(config: Config) -> Document:
     """Return the `inspect` JSON document for a config."""
     from swarmpy.template import Base64Bytes
 
-    document = config_document(one)
+    document = config_document(config)
     document["Spec"]["Data"] = Base64Bytes(document["Spec"]["Data"])
     return document
 
@@ -143,7 +143,8 @@ def _ls_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
             return found
 
         rows = [
-            _row(one, session.now()) for one in sorted(session.run(work), key=lambda one: natural_sort_key(one.name))
+            _row(item, session.now())
+            for item in sorted(session.run(work), key=lambda item: natural_sort_key(item.name))
         ]
         show_list(session, kind.columns, rows, format_=format_, quiet=quiet)
 
@@ -165,14 +166,14 @@ def _inspect_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
             raise usage_error("--format and --pretty are mutually exclusive")
 
         async def get(client: Client, ref: str) -> Config | Secret:
-            one: Config | Secret = await kind.calls(client).get(ref)
-            return one
+            item: Config | Secret = await kind.calls(client).get(ref)
+            return item
 
         found, failed = collect_each(session, refs, get)
         if pretty:
-            show_pretty(session, (_format_pretty(one) for _, one in found))
+            show_pretty(session, (_format_pretty(item) for _, item in found))
         else:
-            show_objects(session, [kind.document(one) for _, one in found], format_=format_)
+            show_objects(session, [kind.document(item) for _, item in found], format_=format_)
         return failed
 
     return inspect
@@ -224,28 +225,28 @@ def _rm_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
     return rm
 
 
-def _row(one: Config | Secret, now_s: float) -> dict[str, Any]:
+def _row(item: Config | Secret, now_s: float) -> dict[str, Any]:
     return {
-        "ID": one.id,
-        "Name": one.name,
-        "CreatedAt": format_ago(one.created_at, now_s),
-        "UpdatedAt": format_ago(one.updated_at, now_s),
-        "Labels": sorted_by_key(one.spec.labels),
+        "ID": item.id,
+        "Name": item.name,
+        "CreatedAt": format_ago(item.created_at, now_s),
+        "UpdatedAt": format_ago(item.updated_at, now_s),
+        "Labels": sorted_by_key(item.spec.labels),
         "Driver": "",
     }
 
 
-def _format_pretty(one: Config | Secret) -> str:
-    labels = [f" - {key}={value}" for key, value in sorted_by_key(one.spec.labels).items()]
+def _format_pretty(item: Config | Secret) -> str:
+    labels = [f" - {key}={value}" for key, value in sorted_by_key(item.spec.labels).items()]
     return "\n".join(
         (
-            f"ID:\t\t\t{one.id}",
-            f"Name:\t\t\t{one.name}",
-            f"Version:\t\t{one.number}",
+            f"ID:\t\t\t{item.id}",
+            f"Name:\t\t\t{item.name}",
+            f"Version:\t\t{item.number}",
             *(["Labels:", *labels] if labels else []),
-            f"Created at:\t\t{format_timestamp(one.created_at)}",
-            f"Updated at:\t\t{format_timestamp(one.updated_at)}",
-            *(["Data:", one.spec.data.decode("utf-8", "replace")] if isinstance(one, Config) else []),
+            f"Created at:\t\t{format_timestamp(item.created_at)}",
+            f"Updated at:\t\t{format_timestamp(item.updated_at)}",
+            *(["Data:", item.spec.data.decode("utf-8", "replace")] if isinstance(item, Config) else []),
         )
     )
 

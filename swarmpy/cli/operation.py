@@ -32,7 +32,7 @@ def operation() -> None:
 @click.pass_obj
 def ls(session: Session, format_: str, quiet: bool) -> None:
     """List the operations that are running, and those that are waiting, each with what it waits for."""
-    rows = [_row(one, session.now()) for one in session.run(lambda client: client.operations.list())]
+    rows = [_row(operation, session.now()) for operation in session.run(lambda client: client.operations.list())]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet)
 
 
@@ -62,17 +62,17 @@ def cancel(session: Session, refs: Sequence[str]) -> int:
     return collect_each(session, refs, cancel_one)[1]
 
 
-def _row(one: Operation, now: float) -> dict[str, Any]:
+def _row(operation: Operation, now: float) -> dict[str, Any]:
     return {
-        "ID": one.id,
-        "Kind": one.kind,
-        "Subject": one.subject,
-        "Service": one.service,
-        "Stack": one.stack,
-        "Step": one.step,
-        "Since": format_ago(one.since, now),
-        "Status": one.waits_for or "in progress",
-        "WaitsFor": one.waits_for,
-        "BlockedBy": one.blocked_by,
-        "CancelProblem": one.cancel_problem,
+        "ID": operation.id,
+        "Kind": operation.kind,
+        "Subject": operation.subject,
+        "Service": operation.service,
+        "Stack": operation.stack,
+        "Step": operation.step,
+        "Since": format_ago(operation.since, now),
+        "Status": operation.waits_for or "in progress",
+        "WaitsFor": operation.waits_for,
+        "BlockedBy": operation.blocked_by,
+        "CancelProblem": operation.cancel_problem,
     }

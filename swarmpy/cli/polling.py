@@ -72,8 +72,12 @@ async def with_waits_printed(
     async def print_waits() -> T:
         follower = ProgressFollower(session)
         while True:
-            waiting = (one for one in await follower.poll(read) if one.waits_for and selects(one))
-            lines = sorted(f"{one.label[0].upper()}{one.label[1:]} {one.waits_for}" for one in waiting)
+            waiting = (
+                operation for operation in await follower.poll(read) if operation.waits_for and selects(operation)
+            )
+            lines = sorted(
+                f"{operation.label[0].upper()}{operation.label[1:]} {operation.waits_for}" for operation in waiting
+            )
             follower.show({line: line for line in lines})
 
     return await race(work, print_waits())

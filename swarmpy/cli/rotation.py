@@ -43,7 +43,9 @@ async def follow_rollout(
         if error.retryable:
             raise
         failures.append(error.message)
-    behind = sorted(one.service.name for one in await client.services.list() if _is_behind(one.service, latest))
+    behind = sorted(
+        service.service.name for service in await client.services.list() if _is_behind(service.service, latest)
+    )
     if failures or behind:
         outcome = f"{noun} {latest.name} is at version {latest.number}"
         if behind:

@@ -66,7 +66,7 @@ async def _fetch(client: Client, sort: str) -> tuple[list[NodeStats], list[Servi
 
 
 def _busiest_first(rows: Sequence[Stats], sort: str) -> list[Stats]:
-    return sorted(rows, key=lambda one: -(getattr(one.usage, SORT_FIELDS[sort]) or 0))
+    return sorted(rows, key=lambda stats: -(getattr(stats.usage, SORT_FIELDS[sort]) or 0))
 
 
 async def _follow(session: Session, client: Client, sort: str) -> None:
@@ -106,14 +106,14 @@ def render(
         rows = max(2, height - len(notes) - 5)  # the summary, two blank lines and two headers
         shown_nodes = min(len(nodes), max(1, rows // 3, rows - len(services)))
         shown_services = min(len(services), rows - shown_nodes)
-    tasks = sum(one.running_tasks for one in nodes)
+    tasks = sum(node.running_tasks for node in nodes)
     return [
         f"Nodes: {_count(shown_nodes, nodes)}   Services: {_count(shown_services, services)}   Running tasks: {tasks}",
         *notes,
         "",
-        *_table(NODE_COLUMNS, [node_row(one) for one in nodes[:shown_nodes]], width),
+        *_table(NODE_COLUMNS, [node_row(node) for node in nodes[:shown_nodes]], width),
         "",
-        *_table(SERVICE_COLUMNS, [service_row(one) for one in services[:shown_services]], width),
+        *_table(SERVICE_COLUMNS, [service_row(service) for service in services[:shown_services]], width),
     ]
 
 

@@ -127,7 +127,7 @@ class Alerts:
     async def list(self, *, timeout_s: float | None = None) -> list[ReceiverStatus]:
         """Return the receivers with their delivery status, in order of name."""
         response = await self._call(self._stub.ListReceivers, pb.ListReceiversRequest(), timeout_s)
-        return [from_proto(one, ReceiverStatus) for one in response.receivers]
+        return [from_proto(receiver, ReceiverStatus) for receiver in response.receivers]
 
     async def mute(
         self, kind: MuteKind, name: str, duration_s: float, *, comment: str = "", timeout_s: float | None = None
@@ -150,7 +150,7 @@ class Alerts:
     async def mutes(self, *, timeout_s: float | None = None) -> builtins.list[AlertMute]:
         """Return the mutes that are in effect, except those of stacks that the caller may not see."""
         response = await self._call(self._stub.ListMutes, pb.ListMutesRequest(), timeout_s)
-        return [from_proto(one, AlertMute) for one in response.mutes]
+        return [from_proto(mute, AlertMute) for mute in response.mutes]
 
     async def _require_level(self, level: int, what: str, timeout_s: float | None) -> None:
         """Raise FAILED_PRECONDITION if the leader might be of an earlier release, which would ignore new fields."""

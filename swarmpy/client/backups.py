@@ -114,18 +114,18 @@ class Backups:
     async def targets(self, *, timeout_s: float | None = None) -> Sequence[BackupTarget]:
         """Return the targets, oldest first."""
         response = await self._call(self._stub.ListTargets, pb.ListTargetsRequest(), timeout_s)
-        return [from_proto(one, BackupTarget) for one in response.targets]
+        return [from_proto(target, BackupTarget) for target in response.targets]
 
     async def list(self, *, timeout_s: float | None = None) -> Sequence[BackupStatus]:
         """Return the status of each volume's backups, also for services' volumes and directories that have none."""
         response = await self._call(self._stub.ListBackups, pb.ListBackupsRequest(), timeout_s)
-        return [from_proto(one, BackupStatus) for one in response.backups]
+        return [from_proto(backup, BackupStatus) for backup in response.backups]
 
     async def points(self, volume: str = "", *, target: str = "") -> Sequence[BackupPoint]:
         """Return the backups of a volume, or by default of the swarm's state, oldest first."""
         request = pb.ListPointsRequest(volume=volume, target=target)
         response = await self._call(self._stub.ListPoints, request, TARGET_TIMEOUT_S)
-        return [from_proto(one, BackupPoint) for one in response.points]
+        return [from_proto(point, BackupPoint) for point in response.points]
 
     async def accept(self, volume: str) -> None:
         """Accept a volume's current data, and request a backup.
@@ -143,7 +143,9 @@ class Backups:
     async def start(self, service: str = "", work: BackupWork = BackupWork.BACKUP) -> Sequence[BackupStatus]:
         """Request a backup or a trial restore of a service's volumes, or by default of the swarm's state."""
         request = pb.RunBackupsRequest(request_id=self._call.request_id(), ref=service, work=work)
-        return [from_proto(one, BackupStatus) for one in (await self._call(self._stub.RunBackups, request)).backups]
+        return [
+            from_proto(backup, BackupStatus) for backup in (await self._call(self._stub.RunBackups, request)).backups
+        ]
 
     async def wait(
         self, started: Sequence[BackupStatus], work: BackupWork = BackupWork.BACKUP
@@ -155,16 +157,16 @@ class Backups:
         """
         while True:
             statuses = {status.id: status for status in await self.list()}
-            for one in started:
-                status = statuses.get(barred_status_id(one.volume, one.stack)) or statuses.get(
-                    one.id, BackupStatus(id=one.id)
+            for status_before in started:
+                status = statuses.get(barred_status_id(status_before.volume, status_before.stack)) or statuses.get(
+                    status_before.id, BackupStatus(id=status_before.id)
                 )
-                if status.problem or not status.schedule or status.target != one.target:
+                if status.problem or not status.schedule or status.target != status_before.target:
                     raise precondition(
-                        f"{one.label}: {status.problem or 'its backup settings have changed: try again'}"
+                        f"{status_before.label}: {status.problem or 'its backup settings have changed: try again'}"
                     )
-            if all(statuses[one.id].work(work).served >= one.work(work).requested for one in started):
-                return [statuses[one.id] for one in started]
+            if all(statuses[before.id].work(work).served >= before.work(work).requested for before in started):
+                return [statuses[before.id] for before in started]
             await self._call.clock.sleep(_POLL_INTERVAL_S)
 
     async def plan_restore(
@@ -230,7 +232,7 @@ class Backups:
     async def lost_data(self) -> Sequence[LostData]:
         """Return the volumes and directories that replicas have on nodes that are down or removed."""
         response = await self._call(self._restores.FindLostData, restores_pb2.FindLostDataRequest(), TARGET_TIMEOUT_S)
-        return [from_proto(one, LostData) for one in response.lost]
+        return [from_proto(message, LostData) for message in response.lost]
 
     async def adopt(self, node_id: str) -> None:
         """Send replicas to the node on which `lost_data` has found their data."""
@@ -258,7 +260,7 @@ class NodeBackups:
         for repository in repositories:
             fill(request.repositories.add(), repository)
         response = await self._call(self._stub.SaveVolumes, request, _WORK_TIMEOUT_S)
-        return [from_proto(one, SavedBackup) for one in response.backups]
+        return [from_proto(backup, SavedBackup) for backup in response.backups]
 
     async def verify(self, repository: RepositoryAccess, point: BackupPoint, *, prune: bool, part: int = 0) -> None:
         request = pb.VerifyBackupRequest(prune=prune, part=part)
@@ -284,4 +286,6 @@ class NodeBackups:
         """Return the chunks of a snapshot file. It is kept in memory, since it has the swarm's keys."""
         request = pb.FetchStateRequest(at=at)
         fill(request.repository, repository_access(target))
-        return [data async for data in self._call.stream(lambda: self._stub.FetchState(request), lambda one: one.data)]
+        return [
+            data async for data in self._call.stream(lambda: self._stub.FetchState(request), lambda chunk: chunk.data)
+        ]

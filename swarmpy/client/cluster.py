@@ -47,8 +47,10 @@ class ClusterCalls:
         """Return the cluster, without its secrets, and the leader's address."""
         response = await self._call(self._stub.GetCluster, pb.GetClusterRequest(), timeout_s)
         roots = tuple(
-            RootCertificate(digest=one.digest, cert_pem=one.cert_pem, subject=one.subject, public_key=one.public_key)
-            for one in response.roots
+            RootCertificate(
+                digest=root.digest, cert_pem=root.cert_pem, subject=root.subject, public_key=root.public_key
+            )
+            for root in response.roots
         )
         return ClusterInfo(cluster=from_proto(response.cluster, Cluster), leader_addr=response.leader_addr, roots=roots)
 
@@ -183,7 +185,9 @@ class ClusterCalls:
 
 
 def _to_unlock_keys(response: pb.GetUnlockKeyResponse) -> UnlockKeys:
-    former = tuple(FormerUnlockKey(unlock_key=one.unlock_key, nodes=tuple(one.nodes)) for one in response.former)
+    former = tuple(
+        FormerUnlockKey(unlock_key=former.unlock_key, nodes=tuple(former.nodes)) for former in response.former
+    )
     return UnlockKeys(unlock_key=response.unlock_key, former=former)
 
 

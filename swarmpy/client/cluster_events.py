@@ -46,13 +46,13 @@ async def follow_events(
     )
     if since:
         swarm_events, position = await _fetch_history(client, since, until, on_interruption, detailed=detailed)
-        local = [one async for one in local_events(since=since, until=min(until or started_at, started_at))]
+        local = [event async for event in local_events(since=since, until=min(until or started_at, started_at))]
         swarm_events.sort(key=attrgetter("at"))  # gap markers come first, whatever their time
         for document in heapq.merge(map(node_event, local), map(swarm_event, swarm_events), key=itemgetter("timeNano")):
             await emit(document)
     if until and until <= started_at:
         return
-    emitted = {(one.at, one.id, one.action) for one in local}
+    emitted = {(event.at, event.id, event.action) for event in local}
 
     async def forward(documents: AsyncGenerator[dict[str, Any], None]) -> None:
         async with aclosing(documents):
@@ -169,7 +169,7 @@ async def _follow_detailed(
 async def _fetch_known_objects(client: Client) -> dict[str, Any]:
     """Return the existing services and networks by id, or nothing if no manager responds."""
     try:
-        services = {one.service.id: one.service for one in await client.services.list()}
+        services = {service.service.id: service.service for service in await client.services.list()}
         return {**services, **{network.id: network for network in await client.networks.list()}}
     except SwarmError as error:
         if error.code is Code.INTERNAL:

@@ -177,8 +177,10 @@ class Containers:
         request = pb.ListContainersRequest(all=every, sizes=sizes)
         response = await self._call(self._stub.List, request, FILES_TIMEOUT_S if sizes else None)
         # Most containers are unchanged since the last call, and comparing bytes is ten times faster than decoding.
-        rows = [(one.SerializeToString(deterministic=True), one) for one in response.containers]
-        self._list_cache = {data: self._list_cache.get(data) or from_proto(one, Container) for data, one in rows}
+        rows = [(container.SerializeToString(deterministic=True), container) for container in response.containers]
+        self._list_cache = {
+            data: self._list_cache.get(data) or from_proto(message, Container) for data, message in rows
+        }
         return [self._list_cache[data] for data, _ in rows]
 
     async def get(self, ref: str, *, size: bool = False) -> Container:
@@ -191,7 +193,7 @@ class Containers:
 
     async def top(self, ref: str) -> Sequence[ContainerProcess]:
         response = await self._call(self._stub.Top, pb.ContainerRequest(ref=ref))
-        return [_to_struct(one, ContainerProcess) for one in response.processes]
+        return [_to_struct(process, ContainerProcess) for process in response.processes]
 
     async def stats(
         self, refs: Sequence[str] = (), *, interval_s: float = 0.0
@@ -200,7 +202,7 @@ class Containers:
         request = pb.ContainerStatsRequest(refs=refs, interval_s=interval_s)
         async with aclosing(self._call.stream(lambda: self._stub.Stats(request), _identity)) as responses:
             async for response in responses:
-                yield [_to_struct(one, ContainerFigures) for one in response.figures]
+                yield [_to_struct(figure, ContainerFigures) for figure in response.figures]
 
     async def logs(
         self, ref: str, *, follow: bool = False, tail: int | None = None, since: float = 0.0, until: float = 0.0
@@ -324,7 +326,7 @@ class Containers:
     async def diff(self, ref: str) -> Sequence[FileChange]:
         """Return the container's file system changes relative to its image."""
         response = await self._call(self._stub.Diff, pb.ContainerRequest(ref=ref), FILES_TIMEOUT_S)
-        return [_to_struct(one, FileChange) for one in response.changes]
+        return [_to_struct(change, FileChange) for change in response.changes]
 
     async def commit(
         self,

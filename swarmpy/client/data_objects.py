@@ -54,7 +54,7 @@ class DataObjects(Generic[SpecT, RowT, UpdatedT]):
         wanted = {"ids": selection.ids, "names": selection.names, "labels": selection.labels}
         method, request = self._prepare("List{}s", filter=wanted, page=pb.Page(limit=PAGE_SIZE))
         pages = self._call.pages(method, request, timeout_s)
-        return [from_proto(one, self._row) async for page in pages for one in getattr(page, f"{self._noun}s")]
+        return [from_proto(message, self._row) async for page in pages for message in getattr(page, f"{self._noun}s")]
 
     async def update(
         self,

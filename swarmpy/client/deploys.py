@@ -108,7 +108,7 @@ class Deploys:
     async def list(self, stack: str) -> Sequence[StackDeploy]:
         """Return the latest deploys of a stack with their results, newest first."""
         response = await self._call(self._stub.ListDeploys, pb.ListDeploysRequest(stack=stack))
-        return [from_proto(one, StackDeploy) for one in response.deploys]
+        return [from_proto(deploy, StackDeploy) for deploy in response.deploys]
 
     async def ticket(self) -> DeployTicket:
         """Return a ticket that marks when a deploy started. Of two overlapping deploys, the later ticket wins."""

@@ -57,17 +57,21 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
         node = await client.nodes.get(node.id)
         if node.spec.availability is not Availability.DRAIN:
             raise precondition(f"the availability of node {node.name} was changed during its drain")
-        services = {one.service.id: one.service for one in await client.services.list()}
+        services = {service.service.id: service.service for service in await client.services.list()}
         moved = await client.tasks.list(affected) if present else []
         successors = [task for task in moved if task.place_key in displaced and _must_become_ready(task, services)]
         held = _held_by_node(node, moved, services, clock.now())
         successors = [task for task in successors if task.place_key not in held]
         awaited = [task for task in successors if task.place_key in were_ready]  # the others may never be ready
-        failing = [one for one in awaited if not one.is_endpoint and one.restarts >= max_restarts[one.place_key]]
+        failing = [task for task in awaited if not task.is_endpoint and task.restarts >= max_restarts[task.place_key]]
         awaited = [task for task in awaited if task not in failing]
         waiting = next(_waits(node, await client.tasks.list(here), awaited, services), "")
         waiting = waiting or await _awaited_copy(client, node)
-        pending = tuple(f"{_name(one, services)}: {one.pending_reason}" for one in successors if _has_no_node(one))
+        pending = tuple(
+            f"{_name(successor, services)}: {successor.pending_reason}"
+            for successor in successors
+            if _has_no_node(successor)
+        )
         pending += tuple(held.values())
         if (waiting, pending) != previous:
             if waiting not in ("", previous[0]):
@@ -75,7 +79,9 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
             previous, since_s = (waiting, pending), clock.monotonic()
         unchanged_s = clock.monotonic() - since_s
         if not waiting and (not pending or unchanged_s >= UNSCHEDULABLE_AFTER_S):
-            for task in (one for one in successors if not one.is_endpoint and not _has_no_node(one)):
+            for task in (
+                successor for successor in successors if not successor.is_endpoint and not _has_no_node(successor)
+            ):
                 if task.place_key not in were_ready:
                     on_wait(f"does not wait for {_name(task, services)}, which was not ready before")
             if failing:
@@ -128,11 +134,11 @@ async def _awaited_copy(client: _Client, node: Node) -> str:
     held = [status.image for status in await client.swarm_images.list() if node.id in status.image.holders]
     others = await client.nodes.list() if held else []
     takers = {
-        one.id
-        for one in others
-        if one.description.image_port
-        and one.state is NodeState.READY
-        and one.spec.availability is not Availability.DRAIN
+        other.id
+        for other in others
+        if other.description.image_port
+        and other.state is NodeState.READY
+        and other.spec.availability is not Availability.DRAIN
     }
     for image in held:
         if takers.difference(image.holders):

@@ -182,7 +182,7 @@ class Images:
         """Search Docker Hub for images, or the registry whose address `term` starts with."""
         request = pb.SearchImagesRequest(term=term, limit=limit)
         response = await self._call(self._stub.Search, request, REGISTRY_TIMEOUT_S)
-        return [from_proto(one, FoundImage) for one in response.images]
+        return [from_proto(image, FoundImage) for image in response.images]
 
     async def login(self, auth: RegistryAuth) -> RegistryAuth:
         """Verify credentials with a registry, and return the credentials to store."""

@@ -30,7 +30,7 @@ async def known_networks(client: Client) -> list[NetworkView]:
         found = await client.local_networks.known()
         local, joined = list(map(local_network_view, found.networks)), list(map(network_view_from_row, found.joined))
     with _suppress_unavailable_feature():  # the node may not be a manager
-        joined = [cluster_network_view(one) for one in await client.networks.list()]
+        joined = [cluster_network_view(network) for network in await client.networks.list()]
     return [*local, *joined, *predefined_networks()]
 
 
@@ -52,8 +52,8 @@ def find_network(known: list[NetworkView], ref: str) -> NetworkView:
     Raises:
         SwarmError: NOT_FOUND; INVALID_ARGUMENT if the prefix is ambiguous.
     """
-    named = [one for one in known if ref == one.id] or [one for one in known if ref == one.name]
-    by_prefix = [one for one in known if ref and one.id.startswith(ref)]
+    named = [view for view in known if ref == view.id] or [view for view in known if ref == view.name]
+    by_prefix = [view for view in known if ref and view.id.startswith(ref)]
     if not named and len(by_prefix) > 1:
         raise invalid(f"network {ref} is ambiguous ({len(by_prefix)} matches found on name or id)")
     if not named and not by_prefix:
@@ -100,11 +100,11 @@ async def dangling_networks(client: Client, known: Iterable[NetworkView]) -> set
 
     Predefined networks are never dangling.
     """
-    joined = {network.id for one in await containers_here(client) for network in one.networks}
+    joined = {network.id for container in await containers_here(client) for network in container.networks}
     with _suppress_unavailable_feature():
         services = await client.services.list()
         joined |= {network.target for listed in services for network in listed.service.spec.task.networks}
-    return {one.id for one in known if not one.is_predefined and one.id not in joined}
+    return {view.id for view in known if not view.is_predefined and view.id not in joined}
 
 
 async def create_network(client: Client, spec: NetworkSpec, *, is_own: bool) -> Network:
@@ -115,7 +115,7 @@ async def create_network(client: Client, spec: NetworkSpec, *, is_own: bool) -> 
     """
     if spec.config_from:
         local = (await client.local_networks.known()).networks
-        named = (one.spec for one in local if spec.config_from in (one.name, one.id) and one.spec.config_only)
+        named = (view.spec for view in local if spec.config_from in (view.name, view.id) and view.spec.config_only)
         configuration = next(named, None)
         if configuration is None:
             raise not_found(

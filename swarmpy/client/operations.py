@@ -24,7 +24,7 @@ class Operations:
     async def list(self, *, timeout_s: float | None = None) -> Sequence[Operation]:
         """Return the operations that are running or waiting, oldest first."""
         response = await self._call(self._stub.ListOperations, pb.ListOperationsRequest(), timeout_s)
-        return [from_proto(one, Operation) for one in response.operations]
+        return [from_proto(operation, Operation) for operation in response.operations]
 
     async def cancel(self, ref: str, *, timeout_s: float | None = None) -> Operation:
         """Cancel the operation with this id, and return its state from before. A canceled upgrade is rolled back.

@@ -139,7 +139,7 @@ class ContextConnection:
             hosts = arrange_hosts(stored.hosts, self._store.node_ids(name), members)
             if hosts and hosts != stored.hosts:
                 self._store.save(stored._replace(hosts=hosts))
-                for host in (one for one in stored.hosts if one not in hosts):
+                for host in (host for host in stored.hosts if host not in hosts):
                     self._warn(f'removed {host} from context "{name}", because its node has left the swarm')
         except SwarmError as error:  # a CI job may have a read-only configuration
             self._warn(f"cannot update the hosts of this context: {error.message}")

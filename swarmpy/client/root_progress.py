@@ -63,5 +63,5 @@ async def _fetch_progress(client: Client, now_s: float) -> RootProgress:
         nodes=len(nodes),
         certificates=len(nodes) - len(without_new_certificate),
         roots=len(nodes) - len(without_new_root),
-        behind=tuple(f"{one.name} ({enum_name(one.state)})" for one in without_new_certificate or without_new_root),
+        behind=tuple(f"{node.name} ({enum_name(node.state)})" for node in without_new_certificate or without_new_root),
     )

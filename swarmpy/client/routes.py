@@ -67,8 +67,8 @@ class Routes:
 
 def _renewal_progress(listing: RouteListing, host: str, number: int) -> tuple[CertificateStatus, str]:
     """Return a host's status, and what its renewal `number` still waits for: "" if nothing."""
-    statuses = (*(one for route in listing.routes for one in route.certificates), *listing.wildcards)
-    status = next((one for one in statuses if one.host == host), None)
+    statuses = (*(certificate for route in listing.routes for certificate in route.certificates), *listing.wildcards)
+    status = next((status for status in statuses if status.host == host), None)
     if status is None:
         raise not_found(f"the route of {host} was removed or lost its TLS during the renewal")
     if status.renewals_completed < number:

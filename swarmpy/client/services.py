@@ -403,8 +403,8 @@ class Services:
         fill(getattr(request, type(spec).__name__.removesuffix("Spec").lower()), spec)
         response = await self._call(self._stub.CheckSpec, request)
         stored = from_proto(response.service, ServiceSpec) if response.HasField("service") else None
-        refusals = tuple(Problem(one.path, one.message) for one in response.refusals)
-        conflicts = tuple(Problem(one.path, one.message) for one in response.conflicts)
+        refusals = tuple(Problem(refusal.path, refusal.message) for refusal in response.refusals)
+        conflicts = tuple(Problem(conflict.path, conflict.message) for conflict in response.conflicts)
         warnings, notes = tuple(response.warnings), tuple(response.notes)
         return SpecCheck(refusals, stored, response.user, warnings, conflicts, response.data_image, notes)
 
@@ -420,7 +420,7 @@ class Services:
         from swarmpy.model.verdict import NodeVerdict
 
         response = await self._call(self._stub.ExplainService, pb.ExplainServiceRequest(ref=ref))
-        return tuple(from_proto(one, NodeVerdict) for one in response.nodes)
+        return tuple(from_proto(node, NodeVerdict) for node in response.nodes)
 
     async def running_tasks(self, ref: str) -> Sequence[RunningTask]:
         """Return the running tasks that `ref` names, the ready ones first and then by slot. There is at least one.

@@ -147,5 +147,7 @@ def _to_log_batch(response: pb.LogsResponse) -> LogBatch:
 
 def to_events(response: events_pb2.ListEventsResponse) -> tuple[list[NodeEvent], int]:
     """Return a response's events and its store revision."""
-    events = [NodeEvent(one.kind, one.action, one.id, one.at, dict(one.attributes)) for one in response.events]
+    events = [
+        NodeEvent(event.kind, event.action, event.id, event.at, dict(event.attributes)) for event in response.events
+    ]
     return events, response.revision

@@ -55,7 +55,7 @@ class SwarmImages:
     async def list(self, stack: str | None = None) -> Sequence[SwarmImageStatus]:
         """Return the images of one stack or of all, including unfinished uploads, the latest push first."""
         response = await self._call(self._stub.ListSwarmImages, pb.ListSwarmImagesRequest(stack=stack))
-        return [from_proto(one, SwarmImageStatus) for one in response.images]
+        return [from_proto(image, SwarmImageStatus) for image in response.images]
 
     async def upload(
         self,
@@ -219,7 +219,7 @@ class NodeImageCopies:
         await self._call.upload(self._stub.RestoreBlob, _write_requests(first, chunks), _WRITE_TIMEOUT_S)
 
     def read(self, digest: str) -> AsyncGenerator[bytes, None]:
-        return self._call.stream(lambda: self._stub.ReadCopy(pb.ImageBlob(digest=digest)), lambda one: one.data)
+        return self._call.stream(lambda: self._stub.ReadCopy(pb.ImageBlob(digest=digest)), lambda chunk: chunk.data)
 
     async def verify(self, image: SwarmImage, unverified: Sequence[ImageBlob], *, unpack: bool = False) -> None:
         request = pb.VerifyUploadRequest(unpack=unpack)

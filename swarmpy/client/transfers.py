@@ -34,7 +34,7 @@ class Transfers:
     async def list(self, *, timeout_s: float | None = None) -> list[VolumeTransfer]:
         """Return the transfers in progress and the latest that have ended, oldest first."""
         response = await self._call(self._stub.ListTransfers, pb.ListTransfersRequest(), timeout_s)
-        return [from_proto(one, VolumeTransfer) for one in response.transfers]
+        return [from_proto(transfer, VolumeTransfer) for transfer in response.transfers]
 
     async def plan_move(self, name: str, *, to_node: str = "", from_node: str = "") -> TransferPlan:
         """Return what `move` would do, or raise the error with which it would refuse."""
@@ -110,7 +110,7 @@ class Transfers:
         previous = None
         while True:
             transfers = await self.list(timeout_s=LEADERLESS_TIMEOUT_S)
-            if (transfer := next((one for one in transfers if one.id == transfer_id), None)) is None:
+            if (transfer := next((transfer for transfer in transfers if transfer.id == transfer_id), None)) is None:
                 raise not_found(f"there is no transfer {transfer_id}: see `swarmpy volume transfers`")
             if on_change is not None and transfer != previous:
                 on_change(transfer)

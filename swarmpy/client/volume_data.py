@@ -75,7 +75,7 @@ class VolumeData:
         await self._call(self._stub.SetAside, _volumes(transfer))
 
     def export(self, name: str) -> AsyncGenerator[bytes]:
-        return self._call.stream(lambda: self._stub.Export(pb.ExportVolumeRequest(name=name)), lambda one: one.data)
+        return self._call.stream(lambda: self._stub.Export(pb.ExportVolumeRequest(name=name)), lambda chunk: chunk.data)
 
     async def import_(
         self, transfer_id: str, name: str, labels: Mapping[str, str], archive: AsyncIterator[bytes]

@@ -85,7 +85,7 @@ def find_replacement(lost: str, interface: str, interfaces: Mapping[str, str], d
         return address == default or not is_private_address(address)
 
     family = address_family(lost)
-    found = [one for one, name in interfaces.items() if name == interface and address_family(one) == family]
+    found = [address for address, name in interfaces.items() if name == interface and address_family(address) == family]
     suitable = list(filter(is_suitable, found))
     return default if default in suitable else next(iter(suitable), "")
 

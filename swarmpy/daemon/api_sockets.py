@@ -79,8 +79,8 @@ class ApiSockets:
         if self._watching or self._released:
             return
         self._watching = True
-        for one in self._sockets:
-            self._loop.add(one.sock.fileno(), READ, self._on_connection)
+        for api_socket in self._sockets:
+            self._loop.add(api_socket.sock.fileno(), READ, self._on_connection)
 
     def on_server_exit(self) -> None:
         """Resume watching after the API server has exited, either because it was idle or because it failed."""
@@ -94,19 +94,19 @@ class ApiSockets:
         number = request.get_int("number", minimum=0, maximum=1000)
         if number >= len(self._sockets):
             raise RequestError("not_found", f"there is no socket {number} of the Docker API")
-        one = self._sockets[number]
-        request.respond({"ok": True, **one.settings}, [one.sock.fileno()])
+        api_socket = self._sockets[number]
+        request.respond({"ok": True, **api_socket.settings}, [api_socket.sock.fileno()])
 
     def release(self, *, for_good: bool) -> None:
         """Close the sockets. Unless `for_good` is set, the socket files and the task host's copies remain."""
         self._released = True
         self._stop_watching()
         while self._sockets:
-            one = self._sockets.pop()
-            one.sock.close()
+            api_socket = self._sockets.pop()
+            api_socket.sock.close()
             if for_good:
                 with contextlib.suppress(OSError):
-                    os.unlink(str(one.settings["path"]))
+                    os.unlink(str(api_socket.settings["path"]))
 
     def _on_connection(self, _events: int) -> None:
         self._stop_watching()
@@ -116,23 +116,26 @@ class ApiSockets:
     def _stop_watching(self) -> None:
         if self._watching:
             self._watching = False
-            for one in self._sockets:
-                self._loop.remove(one.sock.fileno())
+            for api_socket in self._sockets:
+                self._loop.remove(api_socket.sock.fileno())
 
     def _store_in_task_host(self) -> None:
         """Send copies of the sockets to the task host, retrying while it is still starting."""
         if self._released:
             return
         try:
-            for one in self._sockets:
+            for api_socket in self._sockets:
                 _call_task_host(
                     self._task_host_path,
-                    {"op": "keep", "name": _storage_key(str(one.settings["path"]))},
-                    one.sock.fileno(),
+                    {"op": "keep", "name": _storage_key(str(api_socket.settings["path"]))},
+                    api_socket.sock.fileno(),
                 )
             _call_task_host(
                 self._task_host_path,
-                {"op": "keep_only", "names": [_storage_key(str(one.settings["path"])) for one in self._sockets]},
+                {
+                    "op": "keep_only",
+                    "names": [_storage_key(str(api_socket.settings["path"])) for api_socket in self._sockets],
+                },
             )
         except (OSError, ValueError):
             self._loop.call_later(_TASK_HOST_TIMEOUT_S, self._store_in_task_host)

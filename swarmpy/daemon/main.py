@@ -166,14 +166,14 @@ def _encode_api_sockets(sockets: tuple[DockerSocket, ...], group: str) -> str:
     default_gid = int(group) if group else None
     rows = [
         {
-            "path": one.path,
-            "mode": one.mode,
-            "group": access.find_group(one.group) if one.group else default_gid,
-            "profile": one.profile,
-            "label": one.label,
-            "folder": one.folder,
+            "path": socket.path,
+            "mode": socket.mode,
+            "group": access.find_group(socket.group) if socket.group else default_gid,
+            "profile": socket.profile,
+            "label": socket.label,
+            "folder": socket.folder,
         }
-        for one in sockets
+        for socket in sockets
     ]
     return json.dumps(rows) if rows else ""
 

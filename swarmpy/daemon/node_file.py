@@ -213,7 +213,11 @@ def _parse_toml(text: str) -> dict[str, Any]:
         raise invalid("has a number of more than 64 bits") from error
     level: list[Any] = [found]
     for _ in range(MAX_DEPTH + 1):
-        nested = (one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list))
+        nested = (
+            container.values() if isinstance(container, dict) else container
+            for container in level
+            if isinstance(container, dict | list)
+        )
         level = [item for items in nested for item in items]
         if any(isinstance(item, int) and item.bit_length() > 64 for item in level):
             raise invalid("has a number of more than 64 bits")

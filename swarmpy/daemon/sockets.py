@@ -170,10 +170,10 @@ def _bind(transport: str, address: str, port: int, *, is_expected: bool) -> sock
     return sock
 
 
-def _conflicts(one: BindKey, other: BindKey) -> bool:
+def _conflicts(key: BindKey, other: BindKey) -> bool:
     """Return whether two bindings conflict because they share a port and one has the wildcard address."""
-    bindings = [(transport, port, address_family(address)) for transport, address, port in (one, other)]
-    return bindings[0] == bindings[1] and not _WILDCARD_ADDRESSES.isdisjoint((one[1], other[1]))
+    bindings = [(transport, port, address_family(address)) for transport, address, port in (key, other)]
+    return bindings[0] == bindings[1] and not _WILDCARD_ADDRESSES.isdisjoint((key[1], other[1]))
 
 
 def _socket_inodes(transport: str, port: int) -> Iterator[int]:

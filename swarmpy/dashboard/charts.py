@@ -60,7 +60,7 @@ def usage_charts(history: Sequence[StatsPoint]) -> list[Chart]:
     """Return the charts for a history; none if it is too short to draw a line."""
     if len(history) < 2:
         return []
-    measured = [one for one in OPTIONAL_METRICS if any(getattr(point.usage, one.field) for point in history)]
+    measured = [metric for metric in OPTIONAL_METRICS if any(getattr(point.usage, metric.field) for point in history)]
     return [draw_chart(metric, history) for metric in (CPU, MEMORY, *measured)]
 
 

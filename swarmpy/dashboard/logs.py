@@ -180,7 +180,9 @@ async def _until_created(state: ClusterState, request: LogRequest) -> None:
     while True:
         await state.clock.sleep(RETRY_PAUSE_S)
         services = state.mirror.services.values()
-        if any(one.stack == request.stack if request.stack else one.name == request.ref for one in services):
+        if any(
+            service.stack == request.stack if request.stack else service.name == request.ref for service in services
+        ):
             return
 
 

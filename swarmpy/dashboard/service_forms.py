@@ -98,18 +98,20 @@ SETTINGS: Final[Mapping[str, Sequence[Setting]]] = {
 
 def settings_flags(spec: ServiceSpec, form: Mapping[str, str]) -> Iterator[FlagValue]:
     """Yield the flags for the fields of the settings form that differ from the spec."""
-    for setting in (one for group in SETTINGS.values() for one in group if one.flag in form):
+    for setting in (setting for group in SETTINGS.values() for setting in group if setting.flag in form):
         # Browsers remove line breaks from a one-line field, which is no edit.
         shown = setting.read(spec).replace("\r", "").replace("\n", "")
         if (entered := form[setting.flag].strip()) != shown:
             yield FlagValue(setting.flag, entered or setting.when_empty)
     if "constraints" in form:
-        old = [one.strip() for one in spec.task.placement.constraints]
+        old = [constraint.strip() for constraint in spec.task.placement.constraints]
         new = [line.strip() for line in form["constraints"].splitlines() if line.strip()]
         yield from (
-            FlagValue("constraint-rm", one) for one in spec.task.placement.constraints if one.strip() not in new
+            FlagValue("constraint-rm", constraint)
+            for constraint in spec.task.placement.constraints
+            if constraint.strip() not in new
         )
-        yield from (FlagValue("constraint-add", one) for one in new if one not in old)
+        yield from (FlagValue("constraint-add", constraint) for constraint in new if constraint not in old)
 
 
 def environment_text(env: Iterable[str]) -> str:

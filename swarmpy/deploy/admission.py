@@ -58,7 +58,9 @@ class StackReview:
         lacks_image = isinstance(declared, StackService) and (
             has_placeholder(declared) or declared.short in self.unuploaded
         )
-        conflicts = (one for one in check.conflicts if not (lacks_image and one.path == "task.container.image"))
+        conflicts = (
+            conflict for conflict in check.conflicts if not (lacks_image and conflict.path == "task.container.image")
+        )
         self.user = check.user or self.user
         self.refusals += locate(declared, check.refusals)
         self.errors += locate(declared, conflicts)
@@ -116,22 +118,24 @@ async def review_stack(
     ids = {network.name: network.id for network in await client.networks.list()} if desired.networks else {}
     known = await list_data(client, data)
     payloads, changed_data = await _plan_data(listener, client, name, data, known)
-    written: list[StackNetwork | StackConfigOrSecret] = [one for one in desired.networks if one.name not in ids]
-    for one in written:
-        if one.spec is not None:
-            review.add(one, await _check(client, one.spec))
+    written: list[StackNetwork | StackConfigOrSecret] = [
+        network for network in desired.networks if network.name not in ids
+    ]
+    for declared in written:
+        if declared.spec is not None:
+            review.add(declared, await _check(client, declared.spec))
 
-    async def check_data(one: StackConfigOrSecret) -> SpecCheck:
+    async def check_data(declared: StackConfigOrSecret) -> SpecCheck:
         # The data has been validated and may be large, so send a placeholder. The real data is needed only if the
         # object belongs to another stack, to compare the two.
-        row = known.get((one.kind.noun, one.name))
+        row = known.get((declared.kind.noun, declared.name))
         is_foreign = row is not None and row.spec.labels.get(STACK_LABEL) != name
-        return await _check(client, one.spec if is_foreign else msgspec.structs.replace(one.spec, data=b"-"))
+        return await _check(client, declared.spec if is_foreign else msgspec.structs.replace(declared.spec, data=b"-"))
 
-    async for one, check in call_for_each((one for one in changed_data if one.spec is not None), check_data):
-        review.add(one, check)
-    linked = (with_payloads(with_network_ids(one, ids), payloads) for one in desired.services)
-    services = {one.spec.name: one for one in await resolve_images(resolver, linked, existing)}
+    async for declared, check in call_for_each((item for item in changed_data if item.spec is not None), check_data):
+        review.add(declared, check)
+    linked = (with_payloads(with_network_ids(service, ids), payloads) for service in desired.services)
+    services = {service.spec.name: service for service in await resolve_images(resolver, linked, existing)}
     admitted = await _check_services(client, services, existing, review, prune=prune)
     review.stack = replace(desired, services=admitted)
     is_admin = client.has_node
@@ -139,12 +143,12 @@ async def review_stack(
         identity = await client.users.whoami()
         if not (is_admin := is_granted(identity.grants, Role.ADMIN, name)) and review.user:
             review.refusals += await _check_quota(client, quota_on(identity.grants, name), admitted, existing, prune)
-    missing = [*written, *(one for one in data if (one.kind.noun, one.name) not in known)]
-    for one in missing:
+    missing = [*written, *(item for item in data if (item.kind.noun, item.name) not in known)]
+    for declared in missing:
         # An external object may exist but be hidden from this user. So if anything was refused, report only missing
         # objects that belong to this stack.
-        if one.spec is None and (not review.refusals or one.name.startswith(f"{name}_")):
-            review.errors += _missing_external(one, name, is_admin=is_admin)
+        if declared.spec is None and (not review.refusals or declared.name.startswith(f"{name}_")):
+            review.errors += _missing_external(declared, name, is_admin=is_admin)
     return review
 
 
@@ -183,9 +187,9 @@ async def _check_quota(
     """Return where the deploy would exceed the user's quota. The managers see only one step at a time."""
     if quota == NO_QUOTA:
         return []
-    by_name = {one.spec.name: one for one in services}
+    by_name = {service.spec.name: service for service in services}
     violations = check_steps(quota, plan_deploy(services, existing, prune=prune), existing, await client.nodes.list())
-    return [found for one in violations for found in locate(by_name[one.service], [one.problem])]
+    return [found for violation in violations for found in locate(by_name[violation.service], [violation.problem])]
 
 
 async def _plan_data(
@@ -197,11 +201,11 @@ async def _plan_data(
 ) -> tuple[Payloads, list[StackConfigOrSecret]]:
     """Return the versions that the secrets and configs would have, and those that would be created or changed."""
     own = {key: row for key, row in known.items() if row.spec.labels.get(STACK_LABEL) == stack}
-    payloads = {(one.kind.noun, one.name): ConfigOrSecretVersion("", is_template=False) for one in data}
-    present = [one for one in data if (one.kind.noun, one.name) in (known if one.spec is None else own)]
+    payloads = {(item.kind.noun, item.name): ConfigOrSecretVersion("", is_template=False) for item in data}
+    present = [item for item in data if (item.kind.noun, item.name) in (known if item.spec is None else own)]
     payloads |= await apply_data(listener, client, present, known, (), planned=[])
     unchanged = {key for key, row in own.items() if key in payloads and payloads[key].payload == row.payload}
-    return payloads, [one for one in data if (one.kind.noun, one.name) not in unchanged]
+    return payloads, [item for item in data if (item.kind.noun, item.name) not in unchanged]
 
 
 async def _check_services(
@@ -214,7 +218,7 @@ async def _check_services(
 ) -> list[StackService]:
     """Check each service that the deploy would write, add the results to `review`, and return the stored forms."""
     admitted = dict(services)
-    replaced = [one.name for one in existing if prune or one.name in services]
+    replaced = [service.name for service in existing if prune or service.name in services]
     for step in plan_deploy(list(services.values()), existing, prune=False):
         if step.spec is None or step.action is DeployAction.KEEP:
             continue

@@ -83,7 +83,9 @@ async def restorable_parts(client: Client, request: DeployRequest, secrets: Coll
         SecretFilter(labels={STACK_LABEL: request.name, ARCHIVE_LABEL: ""})
     ):
         return set()
-    staying = {one.spec.name for one in request.desired.services}
-    services = [one for one in await list_stack_services(client, request.name) if one.name in staying]
-    specs = [entry.spec for one in services for entry in await client.services.history(one.id)]
-    return {one.source for spec in specs for one in spec.task.container.secrets if one.archive_part} & set(secrets)
+    staying = {service.spec.name for service in request.desired.services}
+    services = [service for service in await list_stack_services(client, request.name) if service.name in staying]
+    specs = [entry.spec for service in services for entry in await client.services.history(service.id)]
+    return {secret.source for spec in specs for secret in spec.task.container.secrets if secret.archive_part} & set(
+        secrets
+    )

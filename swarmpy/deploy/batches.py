@@ -30,9 +30,9 @@ async def call_for_each(
     """
     for batch in _batches(data):
         results = await asyncio.gather(*map(call, batch), return_exceptions=True)
-        for one, result in zip(batch, results, strict=True):
+        for item, result in zip(batch, results, strict=True):
             if not isinstance(result, BaseException):
-                yield one, result
+                yield item, result
         for result in results:
             if isinstance(result, BaseException):
                 raise result
@@ -41,12 +41,12 @@ async def call_for_each(
 def _batches(data: Iterable[StackConfigOrSecret]) -> Iterator[list[StackConfigOrSecret]]:
     """Split secrets and configs into batches. A repeated name starts a new batch, because its writes would conflict."""
     batch, batch_bytes = list["StackConfigOrSecret"](), 0
-    for one in data:
-        size_bytes = 0 if one.spec is None else len(one.spec.data)
-        is_repeated = any(other.name == one.name for other in batch)
+    for item in data:
+        size_bytes = 0 if item.spec is None else len(item.spec.data)
+        is_repeated = any(other.name == item.name for other in batch)
         if len(batch) == MAX_CALLS or batch_bytes + size_bytes > MAX_BYTES or is_repeated:
             yield batch
             batch, batch_bytes = [], 0
-        batch.append(one)
+        batch.append(item)
         batch_bytes += size_bytes
     yield batch

@@ -43,7 +43,9 @@ class StackBehavior:
     ) -> None:
         self._client, self._cluster, self._resolver, self._stack = client, cluster, resolver, request.name
         self._is_safe = cluster.spec.has_safe_defaults and cluster.feature_level >= features.IMAGE_VOLUMES
-        self._policies = {one.spec.name: one.pull_policy for one in request.whole or request.desired.services}
+        self._policies = {
+            service.spec.name: service.pull_policy for service in request.whole or request.desired.services
+        }
         self._nodes: Sequence[Node] = ()
         self._declared: dict[str, tuple[str, ...] | None] = {}  # the VOLUME paths of each service's image
         self._expected: list[Service] = []
@@ -53,7 +55,7 @@ class StackBehavior:
         if not self._is_safe:
             return []
         self._nodes = await self._client.nodes.list()
-        after = {one.name: one for one in existing}
+        after = {service.name: service for service in existing}
         for step in steps:
             if step.action is DeployAction.REMOVE:
                 del after[step.name]
@@ -74,9 +76,13 @@ class StackBehavior:
         """Return the behavior of the services in whose images the nodes have found other volumes than predicted."""
         if not self._is_safe:
             return []
-        expected = {one.name: set(one.image_volumes) for one in self._expected}
+        expected = {service.name: set(service.image_volumes) for service in self._expected}
         stored = await list_stack_services(self._client, self._stack)
-        found = {one.name for one in stored if not expected.get(one.name, set()).issuperset(one.image_volumes)}
+        found = {
+            service.name
+            for service in stored
+            if not expected.get(service.name, set()).issuperset(service.image_volumes)
+        }
         self._declared |= dict.fromkeys(found & self._declared.keys(), ())
         return self._changed(self._expected, stored) if found else []
 
@@ -84,7 +90,7 @@ class StackBehavior:
         image, paths = spec.task.container.image, set(inherited_paths(spec, deployed.image_volumes if deployed else ()))
         paths.update(new_engine_volumes(self._cluster, deployed, spec))
         is_reported = deployed is not None and all(
-            one.task.container.image == image and can_keep_volumes(one) for one in (deployed.spec, spec)
+            version.task.container.image == image and can_keep_volumes(version) for version in (deployed.spec, spec)
         )
         declared = () if is_reported or not image else await self._resolver.predict_volumes(image)
         self._declared[spec.name] = declared
@@ -95,9 +101,11 @@ class StackBehavior:
 
     def _describe(self, services: Sequence[Service]) -> dict[str, ServiceBehavior]:
         return {
-            one.name: describe_service(one, services, self._nodes, self._policies[one.name], self._declared[one.name])
-            for one in services
-            if one.name in self._declared
+            service.name: describe_service(
+                service, services, self._nodes, self._policies[service.name], self._declared[service.name]
+            )
+            for service in services
+            if service.name in self._declared
         }
 
     def _changed(self, before: Sequence[Service], after: Sequence[Service]) -> list[ServiceBehavior]:

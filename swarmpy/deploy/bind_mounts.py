@@ -75,7 +75,7 @@ async def resolve_bind_mounts(
             found.warn(bind.node, bind.path, warning)
     parts = {part.name: part for _, upload in built for part in upload.parts}
     data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
-    services = [with_uploads(one, built, may_write=may_write) for one in request.desired.services]
+    services = [with_uploads(service, built, may_write=may_write) for service in request.desired.services]
     labels = {name: {START_NODES_LABEL: ",".join(sorted(ids)[:MAX_START_NODES])} for name, ids in start_nodes.items()}
     return replace(request, desired=with_labels(replace(request.desired, services=services), labels), data=data)
 
@@ -87,13 +87,19 @@ async def _fetch_deployed(
 
     Tasks are fetched only for services with mounts.
     """
-    deployed = {one.name: Deployed(one) for one in existing}
+    deployed = {service.name: Deployed(service) for service in existing}
     found = {bind.service.spec.name: deployed.get(bind.service.spec.name, Deployed()) for bind in binds}
-    ids = tuple(one.service.id for one in found.values() if one.service and one.service.spec.task.container.mounts)
+    ids = tuple(
+        deployed.service.id
+        for deployed in found.values()
+        if deployed.service and deployed.service.spec.task.container.mounts
+    )
     tasks = await client.tasks.list(TaskFilter(service_ids=ids)) if ids else []
     return {
-        name: one._replace(tasks=[task for task in tasks if one.service and task.service_id == one.service.id])
-        for name, one in found.items()
+        name: deployed._replace(
+            tasks=[task for task in tasks if deployed.service and task.service_id == deployed.service.id]
+        )
+        for name, deployed in found.items()
     }
 
 

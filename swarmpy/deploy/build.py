@@ -89,11 +89,13 @@ class StackBuild:
             self._listener.event(f"Building {image.name} {how}")
             self._show(image.name, f"building {how}")
             started_at = self._listener.console.now()
-            built[image.name] = [await self._build(builder, image, one, output) for one in platforms[image.name]]
+            built[image.name] = [
+                await self._build(builder, image, platform, output) for platform in platforms[image.name]
+            ]
             self._built_in[image.name] = format_seconds(self._listener.console.now() - started_at)
             self._listener.event(f"Built {image.name} in {self._built_in[image.name]}")
             self._show(image.name, "", is_done=True)
-        for image in (one for one in self._images if any(short in chosen for short in one.services)):
+        for image in (image for image in self._images if any(short in chosen for short in image.services)):
             current = [deployed[short].task.container.image for short in image.services if short in deployed]
             try:
                 reference = await self._ship(builder, image.name, built[image.name], current, upload=upload)

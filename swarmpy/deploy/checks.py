@@ -53,7 +53,7 @@ async def check_stack(
     if not request.take_over:
         await check_first_use(client, cluster, request, existing, adoption)
     if cluster.spec.has_safe_defaults:
-        reject_essential_keys(request.desired.services, {one.name for one in existing}, found)
+        reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
     review = await review_request(listener, client, cluster, request, existing, resolver)
     _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
     await check_volumes(client, name, request.desired, existing)
@@ -77,8 +77,8 @@ def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> 
     """Raise a single error that lists the problems in `review` and in `found`, if there are any."""
     # Drop a refusal at a place that already has an error. Such a bind mount was not replaced by an upload, and needs no
     # permission once it is fixed.
-    places = {one.place for one in found.errors}
-    refusals = [one for one in review.refusals if one.place not in places]
+    places = {error.place for error in found.errors}
+    refusals = [refusal for refusal in review.refusals if refusal.place not in places]
     if refusals or review.errors:
         raise deploy_error(review.user, name, refusals, [*review.errors, *found.errors])
     found.raise_if_any()
@@ -86,7 +86,7 @@ def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> 
 
 def _left_out(request: DeployRequest, existing: Sequence[Service]) -> list[StackService]:
     """Return the deployed services that the user has not chosen, with the specs that they keep."""
-    chosen = {one.short for one in request.desired.services}
-    specs = {one.name: one.spec for one in existing}
-    others = (one for one in request.whole if one.short not in chosen and one.spec.name in specs)
-    return [replace(one, spec=specs[one.spec.name]) for one in others]
+    chosen = {service.short for service in request.desired.services}
+    specs = {service.name: service.spec for service in existing}
+    others = (service for service in request.whole if service.short not in chosen and service.spec.name in specs)
+    return [replace(service, spec=specs[service.spec.name]) for service in others]

@@ -41,7 +41,7 @@ def _data_api(client: Client, kind: StackConfigOrSecretKind) -> Any:
 async def list_data(client: Client, data: Collection[StackConfigOrSecret]) -> dict[tuple[str, str], Any]:
     """Return the cluster's secrets and configs by (kind, name), for the kinds that the stack uses."""
     found = {}
-    for kind in {one.kind.noun: one.kind for one in data}.values():
+    for kind in {item.kind.noun: item.kind for item in data}.values():
         found.update({(kind.noun, row.name): row for row in await _data_api(client, kind).list()})
     return found
 
@@ -64,35 +64,35 @@ async def apply_data(
         planned: if given, do a dry run and append the planned changes to this list.
     """
 
-    def note(action: DeployAction, verb: str, one: StackConfigOrSecret) -> None:
+    def note(action: DeployAction, verb: str, declared: StackConfigOrSecret) -> None:
         if planned is None:
-            listener.echo(f"{verb} {one.kind.noun} {one.name}")
+            listener.echo(f"{verb} {declared.kind.noun} {declared.name}")
         else:
-            planned.append(PlannedChange(action, one.kind.noun, one.name))
+            planned.append(PlannedChange(action, declared.kind.noun, declared.name))
 
-    async def write(one: StackConfigOrSecret) -> tuple[Any, Sequence[str]]:
+    async def write(declared: StackConfigOrSecret) -> tuple[Any, Sequence[str]]:
         """Return the row after the write, or None after a planned creation, and the warnings."""
-        api, row = _data_api(client, one.kind), existing.get((one.kind.noun, one.name))
+        api, row = _data_api(client, declared.kind), existing.get((declared.kind.noun, declared.name))
         if row is None:
-            return await api.create(one.spec) if planned is None else None, ()
-        if one.spec is None:
+            return await api.create(declared.spec) if planned is None else None, ()
+        if declared.spec is None:
             return row, ()
-        updated = await api.update(row.id, one.spec, excluded=services, dry_run=planned is not None)
-        return getattr(updated, one.kind.noun), updated.warnings
+        updated = await api.update(row.id, declared.spec, excluded=services, dry_run=planned is not None)
+        return getattr(updated, declared.kind.noun), updated.warnings
 
-    sent = await send_parts(listener, client, [one for one in data if one.archive], existing, planned)
+    sent = await send_parts(listener, client, [item for item in data if item.archive], existing, planned)
     payloads = {
         (SECRET.noun, name): ConfigOrSecretVersion(payload, is_template=False) for name, payload in sent.items()
     }
-    async for one, (latest, warnings) in call_for_each((one for one in data if not one.archive), write):
-        key = one.kind.noun, one.name
+    async for declared, (latest, warnings) in call_for_each((item for item in data if not item.archive), write):
+        key = declared.kind.noun, declared.name
         if key not in existing:
-            note(DeployAction.CREATE, "Creating", one)
+            note(DeployAction.CREATE, "Creating", declared)
         elif latest.number != existing[key].number:
-            note(DeployAction.UPDATE, "Updating", one)
+            note(DeployAction.UPDATE, "Updating", declared)
         for warning in warnings:
             listener.warn(f"Warning: {warning}")
-        payload, spec = ("", one.spec) if latest is None else (latest.payload, latest.spec)
+        payload, spec = ("", declared.spec) if latest is None else (latest.payload, latest.spec)
         payloads[key] = ConfigOrSecretVersion(payload, bool(spec.template_driver))
     return payloads
 
@@ -101,7 +101,9 @@ def with_payloads(service: StackService, payloads: Mapping[tuple[str, str], Conf
     """Return a service with payload versions filled into its secret and config references, as in a stored spec."""
 
     def with_versions(noun: str, references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
-        return tuple(msgspec.structs.replace(one, **payloads[noun, one.source]._asdict()) for one in references)
+        return tuple(
+            msgspec.structs.replace(reference, **payloads[noun, reference.source]._asdict()) for reference in references
+        )
 
     task = service.spec.task
     changed = {kind.key: with_versions(kind.noun, getattr(task.container, kind.key)) for kind in DATA_KINDS}
@@ -132,7 +134,7 @@ async def remove_data(listener: MessageListener, client: Client, data: Sequence[
 
 async def unused_data(client: Client, request: DeployRequest) -> list[tuple[str, str]]:
     """Return the stack's secrets and configs that it no longer declares, except the files that a rollback needs."""
-    declared = {(one.kind.noun, one.name) for one in request.data}
+    declared = {(item.kind.noun, item.name) for item in request.data}
     unused = [key for key in await list_stack_data(client, request.name) if key not in declared]
     needed = await restorable_parts(client, request, [name for noun, name in unused if noun == SECRET.noun])
     return [(noun, name) for noun, name in unused if noun != SECRET.noun or name not in needed]

@@ -33,32 +33,35 @@ async def check_discovery(
     Args:
         services: as the managers would store them.
     """
-    own = {one.spec.name: one for one in services}
-    if not any(mounts_docker_socket(one.spec) or is_marked_for_a_proxy(one.spec) for one in services):
+    own = {service.spec.name: service for service in services}
+    if not any(mounts_docker_socket(service.spec) or is_marked_for_a_proxy(service.spec) for service in services):
         return []
     nodes = colocation.available_nodes(await client.nodes.list())
     if len(nodes) < 2:
         return []
     deployed = [listed.service for listed in await client.services.list()]
-    names = {*own, *(one.name for one in existing)}
-    specs = [*(one.spec for one in services), *(one.spec for one in deployed if one.name not in names)]
+    names = {*own, *(service.name for service in existing)}
+    specs = [
+        *(service.spec for service in services),
+        *(service.spec for service in deployed if service.name not in names),
+    ]
     proxies = list(discovering_proxies(specs))
     explained = {proxy.observer.name for proxy in proxies if proxy.backends or _advised_node(proxy.observer, nodes, {})}
     for proxy in proxies:
-        involved = {proxy.observer.name, *(one.spec.name for one in proxy.backends)}
-        placed = await task_nodes(client, [one for one in deployed if one.name in involved])
+        involved = {proxy.observer.name, *(backend.spec.name for backend in proxy.backends)}
+        placed = await task_nodes(client, [service for service in deployed if service.name in involved])
         home = _advised_node(proxy.observer, nodes, placed)
         beside = (spec.name for spec in specs if home and _advised_node(spec, nodes, placed) == home)
         problem = discovery_problem(proxy, nodes, placed, {*_kept_with(proxy.observer, specs), *beside})
         if problem is None:
             continue
-        backends = [own[one.spec.name] for one in problem.backends if one.spec.name in own]
+        backends = [own[backend.spec.name] for backend in problem.backends if backend.spec.name in own]
         blamed = own.get(proxy.spec.name) or next(iter(backends), None)
         if blamed is None or blamed.node is None:
             continue
         # This is an error only for the stack's own single proxy. Across stacks, or with two proxies of one product, the
         # labels may be meant for another proxy.
-        is_only_one = sum(one.product == proxy.product and one.spec.name in own for one in proxies) == 1
+        is_only_one = sum(other.product == proxy.product and other.spec.name in own for other in proxies) == 1
         if backends and proxy.spec.name in own and is_only_one and not problem.may_work:
             found.error(blamed.node, f"services.{blamed.short}", problem.message)
         else:

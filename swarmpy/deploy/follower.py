@@ -182,17 +182,17 @@ class DeployFollower:
         # Report convergence only now, since a service whose tasks have all started may still fail the deploy.
         report_converged(self._listener, (self._results[name] for name in changed if name in self._results))
         listed = await self._client.services.list(ServiceFilter(labels={STACK_LABEL: self._stack}))
-        found = {one.service.name: one for one in listed}
+        found = {entry.service.name: entry for entry in listed}
         deployed = [found[entry.name] for entry in deploy.services if entry.name in found]
-        for one in deployed:
-            service, status = one.service, one.status
+        for entry in deployed:
+            service, status = entry.service, entry.status
             is_short = status.running < status.desired and service.spec.task.restart.condition is RestartCondition.ANY
             if is_short and service.name not in changed and not service.spec.mode.kind.is_job:
                 self._listener.warn(
                     f"Warning: {service.name} is unchanged, but only {status.running} of {status.desired} tasks are "
                     f"running: see `swarmpy service ps {service.name}`"
                 )
-        services = [one.service for one in deployed]
+        services = [row.service for row in deployed]
         unserved = {name for name in self._results if unserved_ports_problem(self._watchers[name].state.rollout())}
         reachable = [service for service in services if service.name not in unserved]
         return DeployOutcome([service for service in services if service.name in changed], reachable, results)
@@ -207,8 +207,8 @@ class DeployFollower:
             message = error.message if run.awaited else f"{error.message}\n{self._continuation}"
             return SwarmError(error.code, message, retryable=False, reason=error.reason)
         if deploy.result is DeployResult.SUPERSEDED:
-            later = (one for one in await self._client.deploys.list(self._stack) if one.number > deploy.number)
-            if (winner := next((one for one in later if one.overlaps(deploy)), None)) is not None:
+            later = (other for other in await self._client.deploys.list(self._stack) if other.number > deploy.number)
+            if (winner := next((other for other in later if other.overlaps(deploy)), None)) is not None:
                 return SwarmError(Code.OUT_OF_SEQUENCE, superseded_message(winner))
         for name in run.failed:
             is_back = name in group_changes(run)["Rolled back"]

@@ -36,7 +36,7 @@ async def find_missing_images(
     If a lookup fails for another reason, the deploy only warns later, since the nodes may reach a registry that this
     machine cannot. A plan does not check registry logins, since it cannot know whether the deploy will send them.
     """
-    deployed = {one.name: one.spec for one in existing}
+    deployed = {service.name: service.spec for service in existing}
     in_use = {without_digest(spec.task.container.image) for spec in deployed.values()}
     buildable = {short for image in desired.images for short in image.services}
     users: dict[str, list[int]] = {}
@@ -48,16 +48,16 @@ async def find_missing_images(
         services = [desired.services[number] for number in users[image]]
         async with limit:
             error = await resolver.look_up(services[0].spec, deployed.get(services[0].spec.name))
-            for one in () if is_plan else services:
-                if refusal := await resolver.check_login(one.spec, deployed.get(one.spec.name)):
-                    found.extend(locate(one, [Problem("task.container.image", refusal)]))
-        has_build = any(one.short in buildable for one in services)
+            for unchecked in () if is_plan else services:
+                if refusal := await resolver.check_login(unchecked.spec, deployed.get(unchecked.spec.name)):
+                    found.extend(locate(unchecked, [Problem("task.container.image", refusal)]))
+        has_build = any(service.short in buildable for service in services)
         if error is None or image in in_use or not await is_missing(client, image, error, has_build=has_build):
             return
         fix = "add --build to build it" if has_build else "if the nodes can get it, add `--resolve-image never`"
         message = error.message if error.code is Code.INVALID_ARGUMENT else f"{error.message}; {fix}"
         problem = Problem("task.container.image", message)
-        found.extend(one for service in services for one in locate(service, [problem]))
+        found.extend(diagnostic for service in services for diagnostic in locate(service, [problem]))
 
     await asyncio.gather(*map(check, users))
     return found

@@ -288,7 +288,7 @@ class ServiceImageResolver:
         repository = image.removesuffix(":latest")
         if repository not in self._uploads:
             uploads = (status.image for status in await self._client.swarm_images.list() if status.image.is_complete)
-            found = next((one.id for one in uploads if one.id.startswith(f"{repository}@")), None)
+            found = next((upload.id for upload in uploads if upload.id.startswith(f"{repository}@")), None)
             if found is None:
                 hint = ", whose names have no tags" if ":" in repository else ""
                 raise not_found(f"the swarm has no image {repository}: see `swarmpy image ls --swarm`{hint}")

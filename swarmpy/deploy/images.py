@@ -85,22 +85,26 @@ class StackImages:
             self.listener.warn("Warning: --build has no effect: no service has a build")
         if provided and not self.build and not self.quiet:
             self.listener.warn(f"Keeping the last image of {join_words(list(provided))}: add --build to build again")
-        services = [provided.get(one.short) or replace(one, source=self.source) for one in desired.services]
+        services = [provided.get(service.short) or replace(service, source=self.source) for service in desired.services]
         return replace(desired, services=services)
 
     async def _deployed(self, client: Client, desired: ConvertedStack) -> dict[str, ServiceSpec]:
         """Return the deployed specs of the files' services, by short name."""
-        by_name = {one.name: one.spec for one in await list_stack_services(client, self.stack)}
-        return {one.short: by_name[one.spec.name] for one in self.whole or desired.services if one.spec.name in by_name}
+        by_name = {service.name: service.spec for service in await list_stack_services(client, self.stack)}
+        return {
+            service.short: by_name[service.spec.name]
+            for service in self.whole or desired.services
+            if service.spec.name in by_name
+        }
 
     async def _build(self, client: Client, desired: ConvertedStack) -> dict[str, StackService]:
         from swarmpy.deploy.build import StackBuild  # its imports would slow down every other deploy
 
-        images, services = desired.images, {one.short: one for one in desired.services}
+        images, services = desired.images, {service.short: service for service in desired.services}
         # Before the build, so that a dirty tree is not blamed on what happens meanwhile.
         sources = [await self._source(image) for image in images]
-        specs = {one.short: one.spec for one in (*self.whole, *desired.services)}
-        secrets = [one.file for one in desired.data if one.kind is SECRET and one.file is not None]
+        specs = {service.short: service.spec for service in (*self.whole, *desired.services)}
+        secrets = [item.file for item in desired.data if item.kind is SECRET and item.file is not None]
         build = StackBuild(self.listener, self.environ, client, self.stack, images, specs, secrets)
         deployed = await self._deployed(client, desired)
         built = await build.run(services, deployed, self.builder, upload=self.upload, quiet=self.quiet)
@@ -117,7 +121,10 @@ class StackImages:
 
     async def _keep(self, client: Client, cluster: Cluster, desired: ConvertedStack) -> dict[str, StackService]:
         """Return the services that keep a built image. They get no commit, so the managers keep that of the build."""
-        services, deployed = {one.short: one for one in desired.services}, await self._deployed(client, desired)
+        services, deployed = (
+            {service.short: service for service in desired.services},
+            await self._deployed(client, desired),
+        )
         kept: dict[str, StackService] = {}
         for image in desired.images:
             for service in (services[short] for short in image.services if short in services):
@@ -137,7 +144,7 @@ class StackImages:
     async def _latest_upload(self, client: Client, cluster: Cluster, name: str) -> str:
         if cluster.feature_level < features.SWARM_IMAGES:
             return ""
-        return next((one.id for one in await client.swarm_images.available(self.stack) if one.name == name), "")
+        return next((image.id for image in await client.swarm_images.available(self.stack) if image.name == name), "")
 
 
 def has_placeholder(service: StackService) -> bool:

@@ -54,10 +54,10 @@ class KeptImages:
         await self._repeat_issues(stack, deployed)
         if self._request.has_resolve_flag:
             return stack
-        for one in stack.services:
-            if image := await self._kept_image(one, deployed.get(one.spec.name)):
-                self._resolver.skip_lookup(one.spec.name)
-            services.append(replace(one, spec=with_image(one.spec, image)) if image else one)
+        for service in stack.services:
+            if image := await self._kept_image(service, deployed.get(service.spec.name)):
+                self._resolver.skip_lookup(service.spec.name)
+            services.append(replace(service, spec=with_image(service.spec, image)) if image else service)
         return replace(stack, services=services)
 
     async def pin_new_tasks(self, steps: Iterable[DeployStep]) -> list[DeployStep]:
@@ -82,7 +82,7 @@ class KeptImages:
         tag = spec.task.container.image
         if not tag or "@" in tag or is_swarm_image(tag):
             return ""
-        has_data = deployed is None or any(writable_mounts(one.task) for one in (spec, deployed.effective_spec))
+        has_data = deployed is None or any(writable_mounts(version.task) for version in (spec, deployed.effective_spec))
         keeps = keeps_digest(tag, service.pull_policy, has_data=has_data, has_safe_defaults=is_safe)
         if deployed is None:
             old = await self._data_image(spec) if keeps else ""

@@ -33,15 +33,15 @@ async def create_networks(listener: MessageListener, client: Client, desired: Co
     check_external(desired, networks)
     existing = {network.name: network for network in networks}
     ids: dict[str, str] = {}
-    for one in desired.networks:
-        found = existing.get(one.name)
-        if found is None and one.spec is not None:
-            listener.echo(f"Creating network {one.name}")
-            found = await client.networks.create(one.spec)
-        elif found is not None and one.spec is not None:
-            await _update_network(listener, client, one.spec, found)
+    for network in desired.networks:
+        found = existing.get(network.name)
+        if found is None and network.spec is not None:
+            listener.echo(f"Creating network {network.name}")
+            found = await client.networks.create(network.spec)
+        elif found is not None and network.spec is not None:
+            await _update_network(listener, client, network.spec, found)
         if found is not None:
-            ids[one.name] = found.id
+            ids[network.name] = found.id
     return [with_network_ids(service, ids) for service in desired.services]
 
 
@@ -90,11 +90,11 @@ def check_external(desired: ConvertedStack, existing: Iterable[Network]) -> None
         SwarmError: NOT_FOUND if one is missing.
     """
     names = {network.name for network in existing}
-    for one in desired.networks:
-        if one.spec is None and one.name not in names:
+    for network in desired.networks:
+        if network.spec is None and network.name not in names:
             raise not_found(
-                f"network {one.name} is declared as external but does not exist: create it first with `swarmpy "
-                f"network create {one.name}`"
+                f"network {network.name} is declared as external but does not exist: create it first with `swarmpy "
+                f"network create {network.name}`"
             )
 
 
@@ -121,13 +121,15 @@ async def remove_networks(listener: MessageListener, client: Client, networks: S
 
 def unused_networks(networks: Iterable[Network], desired: ConvertedStack) -> list[Network]:
     """Return the stack's networks that its Compose files no longer use."""
-    kept = {one.name for one in desired.networks}
+    kept = {network.name for network in desired.networks}
     return [network for network in networks if network.name not in kept]
 
 
 def with_network_ids(service: StackService, ids: Mapping[str, str]) -> StackService:
     """Return a service with its network names replaced by IDs, where known."""
     task = service.spec.task
-    attachments = tuple(msgspec.structs.replace(one, target=ids.get(one.target, one.target)) for one in task.networks)
+    attachments = tuple(
+        msgspec.structs.replace(network, target=ids.get(network.target, network.target)) for network in task.networks
+    )
     spec = msgspec.structs.replace(service.spec, task=msgspec.structs.replace(task, networks=attachments))
     return replace(service, spec=spec)

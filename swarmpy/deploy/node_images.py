@@ -70,4 +70,4 @@ async def _may_query_nodes(client: Client) -> bool:
 
 
 async def _container_nodes(client: Client) -> list[str]:
-    return [one.id for one in await client.nodes.list() if Capability.CONTAINER in one.description.capabilities]
+    return [node.id for node in await client.nodes.list() if Capability.CONTAINER in node.description.capabilities]

@@ -86,7 +86,7 @@ async def plan_stack(
     planned = list(_network_changes(completed, networks))
     allowed = await drop_disallowed_settings(listener, client, admitted)
     payloads = await apply_data(listener, client, data, await list_data(client, data), (), planned)
-    services = [with_payloads(with_network_ids(one, ids), payloads) for one in allowed.services]
+    services = [with_payloads(with_network_ids(service, ids), payloads) for service in allowed.services]
     removed = []
     if prune:
         removed = [

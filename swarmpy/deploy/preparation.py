@@ -29,7 +29,10 @@ async def resolve_images(
 ) -> list[StackService]:
     """Return the services with their images pinned as the resolver's policy requires, given the deployed ones."""
     before = {service.name: service.spec for service in existing}
-    return [replace(one, spec=await resolver.resolve(one.spec, before.get(one.spec.name))) for one in services]
+    return [
+        replace(service, spec=await resolver.resolve(service.spec, before.get(service.spec.name)))
+        for service in services
+    ]
 
 
 async def drop_disallowed_settings(
@@ -71,7 +74,7 @@ async def check_volumes(client: Client, name: str, desired: ConvertedStack, exis
         if error.code is not Code.FAILED_PRECONDITION:
             raise
         on_node = []  # this node runs no containers
-    specs, deployed = [one.spec for one in desired.services], [one.spec for one in existing]
+    specs, deployed = [service.spec for service in desired.services], [service.spec for service in existing]
     check_no_switch(name, desired.ambiguous_volumes, specs, deployed, on_node)
 
 

@@ -124,15 +124,15 @@ def _check_unread_files(listener: MessageListener, cwd: Path, name: str, listed:
     """Warn about files that Compose would also read. They usually hold development settings, such as debuggers.
 
     Raises:
-        OptionsError: Compose would read the `listed` files instead of this one.
+        OptionsError: Compose would read the `listed` files instead of this path.
     """
-    unread = [one for one in listed if (cwd / one).resolve() != (cwd / name).resolve()]
+    unread = [path for path in listed if (cwd / path).resolve() != (cwd / name).resolve()]
     if listed and len(unread) == len(listed):
         fix = f"add {_file_options(listed)}, or {_file_options([name])}"
         raise OptionsError(f"the variable COMPOSE_FILE does not list {name}, so choose what to read: {fix}")
     if unread:
         listener.warn(f"Warning: using only {name}: to read all of COMPOSE_FILE, add {_file_options(listed)}")
-    elif not listed and (override := next((one for one in OVERRIDE_FILES if not is_missing(cwd / one)), None)):
+    elif not listed and (override := next((path for path in OVERRIDE_FILES if not is_missing(cwd / path)), None)):
         listener.warn(f"Note: {override} is not read: to include it, add {_file_options([name, override])}")
 
 

@@ -63,7 +63,11 @@ async def _summarize(
     The commit is named only if the changed services agree on it.
     """
     what = stack
-    sources = {one.origin.source for one in outcome.changed if one.origin is not None and one.origin.source is not None}
+    sources = {
+        service.origin.source
+        for service in outcome.changed
+        if service.origin is not None and service.origin.source is not None
+    }
     if len(sources) == 1:
         (source,) = sources
         subject = await read_commit_field(origin.directory, source.commit, origin.environ, SUBJECT)

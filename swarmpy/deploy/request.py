@@ -174,12 +174,12 @@ async def read_request(
     policy = parse_choice(options.resolve_image or "always", ResolveImagePolicy)
     # Take the ticket before running secret commands. They may wait minutes for a password, and a deploy that starts
     # meanwhile must win.
-    ticket = await _take_ticket(client) if upload and any(one.command for one in desired.data) else None
+    ticket = await _take_ticket(client) if upload and any(item.command for item in desired.data) else None
     data = await run_secret_commands(listener, environ, desired.data, is_allowed=options.allow_commands)
     return DeployRequest(
         name,
         desired,
-        await listener.console.run_blocking(partial(load_data, data, [one.spec for one in desired.services])),
+        await listener.console.run_blocking(partial(load_data, data, [service.spec for service in desired.services])),
         images,
         lambda client: ServiceImageResolver(listener, environ, client, policy, with_auth=options.with_registry_auth),
         partial(_upgrade_command, options),
@@ -191,7 +191,7 @@ async def read_request(
         strict=options.strict,
         detach=options.detach,
         quiet=listener.is_quiet,
-        unset_variables=tuple(dict.fromkeys(one.variable for one in loaded.found if one.variable)),
+        unset_variables=tuple(dict.fromkeys(diagnostic.variable for diagnostic in loaded.found if diagnostic.variable)),
         whole=whole,
         ticket=ticket,
         no_backup=options.no_backup,

@@ -57,14 +57,14 @@ async def review_request(
             nodes = await client.nodes.list()
             found = [*_check_images(request, expected.services, nodes), *_check_placement(review, existing, nodes)]
             if request.whole:
-                found += check_dependencies(expected.services, request.whole, {one.name for one in existing})
-            review.errors += (one for one in found if not one.is_remark)
+                found += check_dependencies(expected.services, request.whole, {service.name for service in existing})
+            review.errors += (diagnostic for diagnostic in found if not diagnostic.is_remark)
             if review.errors or review.refusals:
                 await asyncio.wait([lookups], timeout=LOOKUP_GRACE_S)
                 lookups.cancel()
     if not lookups.cancelled():
         review.errors += lookups.result()
-    for warning in format_warnings(one for one in found if one.is_remark):
+    for warning in format_warnings(diagnostic for diagnostic in found if diagnostic.is_remark):
         listener.warn(f"Warning: {warning}")
     for note in () if review.errors or review.refusals else dict.fromkeys(review.notes):
         listener.warn(f"Note: {note}")
@@ -82,19 +82,22 @@ def _check_renames(
 
     This runs before the managers' dry run, which would report the same rename again, or only as a port conflict.
     """
-    declared, deployed = [one.spec for one in request.whole or chosen], [one.effective_spec for one in existing]
+    declared, deployed = (
+        [service.spec for service in request.whole or chosen],
+        [service.effective_spec for service in existing],
+    )
     is_safe = cluster.spec.has_safe_defaults
     found = list(check_renames(chosen, declared, deployed, prune=request.prune, has_safe_defaults=is_safe))
-    if errors := [one for one in found if not one.is_remark]:
+    if errors := [diagnostic for diagnostic in found if not diagnostic.is_remark]:
         raise deploy_error("", request.name, (), errors)
     for warning in format_warnings(found):
         listener.warn(f"Warning: {warning}")
 
 
 def _mention_leftovers(listener: MessageListener, request: DeployRequest, existing: Sequence[Service]) -> None:
-    wanted = {one.spec.name for one in request.desired.services}
+    wanted = {service.spec.name for service in request.desired.services}
     if not (request.prune or request.whole) and (
-        names := sorted(one.name for one in existing if one.name not in wanted)
+        names := sorted(service.name for service in existing if service.name not in wanted)
     ):
         verb, pronoun = ("is", "it") if len(names) == 1 else ("are", "them")
         listener.warn(
@@ -124,10 +127,10 @@ def _check_images(
 def _check_placement(
     review: StackReview, existing: Sequence[Service], nodes: Sequence[Node]
 ) -> Iterator[StackDiagnostic]:
-    deployed = {one.name: one.spec.task.placement.constraints for one in existing}
+    deployed = {service.name: service.spec.task.placement.constraints for service in existing}
     for service in review.stack.services:
         is_new = deployed.get(service.spec.name) != service.spec.task.placement.constraints
         if is_new and (problems := list(impossible_constraints(service.spec))):
             yield from locate(service, problems)
         elif problem := unmet_placement(service.spec, nodes):
-            yield from (replace(one, is_remark=True) for one in locate(service, [problem]))
+            yield from (replace(diagnostic, is_remark=True) for diagnostic in locate(service, [problem]))

@@ -76,12 +76,12 @@ def find_routes(routes: Sequence[RouteStatus], host: str, path: str) -> list[Rou
 
 def probed_address(node: EdgeNodeStatus, resolved: Collection[str]) -> str:
     """Return the address at which to test a node: one that the host resolves to, if there is any."""
-    return next((one for one in (node.addr, *node.other_addrs) if one in resolved), node.addr)
+    return next((address for address in (node.addr, *node.other_addrs) if address in resolved), node.addr)
 
 
 def foreign_addresses(resolved: Sequence[str], listing: RouteListing) -> list[str]:
     """Return those of a host's addresses that belong to no serving node, such as a proxy's."""
-    own = {one for node in listing.nodes if node.is_connected for one in (node.addr, *node.other_addrs)}
+    own = {address for node in listing.nodes if node.is_connected for address in (node.addr, *node.other_addrs)}
     return [address for address in resolved if address not in own]
 
 
@@ -94,7 +94,9 @@ def known_problems(listing: RouteListing, service_ids: Collection[str]) -> tuple
     behind = (node for node in listing.nodes if node.is_connected and not node.is_current and not node.problems)
     pending = [f"node {node.name} has not applied the latest routes yet" for node in behind]
     routes = (route for route in listing.routes if route.service_id in service_ids)
-    for host, certificate in {one.host: one for route in routes for one in route.certificates}.items():
+    for host, certificate in {
+        certificate.host: certificate for route in routes for certificate in route.certificates
+    }.items():
         if certificate.problem:
             state = "needs a new certificate" if _is_usable(certificate) else "has no valid certificate"
             failed.append(f"{host} {state}: {certificate.problem}; {certificate.fix}")
@@ -118,18 +120,20 @@ def check_route(
     if problem := clock_problem(listing, now):
         yield Check(Outcome.WARNING, "Clock", problem, CLOCK_FIX)
     name = host if host in spec.hosts else spec.host
-    yield from (_check_certificate(one, now) for one in routes[0].certificates if one.host == name)
+    yield from (
+        _check_certificate(certificate, now) for certificate in routes[0].certificates if certificate.host == name
+    )
     if host in spec.redirect_from:
         yield Check(Outcome.OK, "Route", f"{host} redirects to {spec.host}")
     else:
-        redirects = {one.host: one for route in routes for one in route.troubled_redirects}
-        yield from (_check_redirect(one, now) for one in redirects.values())
+        redirects = {redirect.host: redirect for route in routes for redirect in route.troubled_redirects}
+        yield from (_check_redirect(redirect, now) for redirect in redirects.values())
         yield from map(_check_tasks, routes)
         firewalls = {node: problem for route in routes for node, problem in route.firewall_problems.items()}
         for node, problem in firewalls.items():
             fix = f"have root on {node} make that change, and save it in the firewall's configuration"
             yield Check(Outcome.FAILED, "Firewall", f"{node} blocks the traffic of its tasks: {problem}", fix)
-    has_certificate = any(one.host == name and one.expires_at for one in routes[0].certificates)
+    has_certificate = any(certificate.host == name and certificate.expires_at for certificate in routes[0].certificates)
     is_proxied = bool(foreign_addresses(probes.addresses, listing))
     for result in probes.urls:
         fault = _proxy_fault(result, routes[0], has_certificate=has_certificate) if is_proxied else None
@@ -149,9 +153,9 @@ def _check_dns(host: str, probes: Probes, listing: RouteListing) -> Check:
     fix = f"point its DNS records at nodes that serve routes{': ' if serving else ''}{', '.join(serving[:5])}"
     if probes.dns_error:
         return Check(Outcome.FAILED, "DNS", f"{host} does not resolve: {probes.dns_error}", fix)
-    proxies = [ip_network(one) for one in listing.settings.trusted_proxies]
+    proxies = [ip_network(proxy) for proxy in listing.settings.trusted_proxies]
     foreign = foreign_addresses(probes.addresses, listing)
-    if others := [address for address in foreign if not any(ip_address(address) in one for one in proxies)]:
+    if others := [address for address in foreign if not any(ip_address(address) in proxy for proxy in proxies)]:
         # Not a failure: the nodes may be behind NAT or a load balancer.
         text = f"{host} resolves to {', '.join(others)}, which is not the address of a serving node"
         return Check(Outcome.WARNING, "DNS", text, f"unless that address forwards to them, {fix}")

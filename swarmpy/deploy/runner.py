@@ -148,9 +148,9 @@ class DeployRunner:
         )
         known = await list_data(client, request.data)
         joined = await create_networks(listener, client, await drop_disallowed_settings(listener, client, admitted))
-        own = {one.spec.name for one in (*joined, *(existing if request.whole else ()))}
+        own = {service.spec.name for service in (*joined, *(existing if request.whole else ()))}
         payloads = await apply_data(listener, client, request.data, known, sorted(own))
-        declared = {(one.kind.noun, one.name) for one in request.data if not one.archive}
+        declared = {(item.kind.noun, item.name) for item in request.data if not item.archive}
         self._rotated += (
             " ".join(key) for key, row in known.items() if key in declared and payloads[key].payload != row.payload
         )

@@ -47,32 +47,32 @@ async def run_secret_commands(
     if not is_allowed:
         await console.run_blocking(partial(_ask_permission, console, data))
     found = []
-    for one in data:
-        if one.command is None:
-            found.append(one)
+    for declared in data:
+        if declared.command is None:
+            found.append(declared)
             continue
         # Print only the program: its arguments may hold a token, and this line ends up in CI logs.
-        program = printable(one.command.arguments[0])
+        program = printable(declared.command.arguments[0])
         if not listener.is_quiet:
-            listener.warn(f"Running {program} for secret {one.name}")
+            listener.warn(f"Running {program} for secret {declared.name}")
         try:
-            output = await console.run_blocking(partial(read_output, console, environ, one.command))
+            output = await console.run_blocking(partial(read_output, console, environ, declared.command))
         except SwarmError as error:
-            raise precondition(f"{_location(one)}: {program} {error.message}; nothing was changed") from error
-        found.append(replace(one, text=output.decode(errors="surrogateescape")))
+            raise precondition(f"{_location(declared)}: {program} {error.message}; nothing was changed") from error
+        found.append(replace(declared, text=output.decode(errors="surrogateescape")))
     return found
 
 
 def _ask_permission(console: Console, data: Sequence[StackConfigOrSecret]) -> None:
-    commands = [(one, one.command.arguments) for one in data if one.command is not None]
+    commands = [(declared, declared.command.arguments) for declared in data if declared.command is not None]
     if not commands:
         return
     heading = "runs these commands on this machine, to get its secrets:"
     if not console.is_interactive():
-        programs = (f"{_location(one)}: {printable(arguments[0])}" for one, arguments in commands)
+        programs = (f"{_location(declared)}: {printable(arguments[0])}" for declared, arguments in commands)
         listing = format_effects(f"the stack {heading}", programs)
         raise precondition(f"{listing}\nIf you trust its files, add --allow-commands.")
-    lines = (f"{one.name}: {printable(shlex.join(arguments))}" for one, arguments in commands)
+    lines = (f"{declared.name}: {printable(shlex.join(arguments))}" for declared, arguments in commands)
     if not console.confirm(format_effects(f"The stack {heading}", lines)):
         raise precondition("the commands were not allowed, so nothing was changed")
 

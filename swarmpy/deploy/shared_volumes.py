@@ -45,14 +45,16 @@ async def check_shared_volumes(
     Args:
         services: as the managers would store them.
     """
-    specs = [one.spec for one in services]
+    specs = [service.spec for service in services]
     groups, readers = sharing_services(specs), list(global_readers(specs))
     if not groups and not readers:
         return {}
     nodes = await client.nodes.list()
     available = colocation.available_nodes(nodes)
     warnings = [
-        (one.name, text) for one, writer, text in readers if not colocation.are_kept_together((one, writer), available)
+        (reader.name, text)
+        for reader, writer, text in readers
+        if not colocation.are_kept_together((reader, writer), available)
     ]
     is_safe = cluster.spec.has_safe_defaults
     reserved = await _reserved_by_others(client, groups)
@@ -66,7 +68,7 @@ async def check_shared_volumes(
             labels |= dict.fromkeys((spec.name for spec in group.specs), review.labels())
             if not problems and _is_new(group, existing) and (note := review.note()):
                 listener.warn(f"Note: {note}")
-    by_name = {one.spec.name: one for one in services}
+    by_name = {service.spec.name: service for service in services}
     for name, message in warnings:
         if (node := by_name[name].node) is not None:
             found.warn(node, f"services.{by_name[name].short}", message)
@@ -87,16 +89,18 @@ def with_labels(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) 
 
 def _is_new(group: SharingServices, existing: Sequence[Service]) -> bool:
     """Return whether a deploy adds a service or replicas to a group."""
-    counts = {one.name: peak_tasks(one.spec) for one in existing if GROUP_LABEL in one.spec.labels}
+    counts = {service.name: peak_tasks(service.spec) for service in existing if GROUP_LABEL in service.spec.labels}
     return any(peak_tasks(spec) > counts.get(spec.name, 0) for spec in group.specs)
 
 
 def _deployed_members(group: SharingServices, existing: Sequence[Service]) -> list[Service]:
     """Return the group's deployed services that already have data, or mount one of its volumes."""
     names, volumes = {spec.name for spec in group.specs}, set(group.volumes)
-    members = (one for one in existing if one.name in names)
+    members = (service for service in existing if service.name in names)
     return [
-        one for one in members if local_mounts(one.spec.task) or not volumes.isdisjoint(shareable_volumes(one.spec))
+        member
+        for member in members
+        if local_mounts(member.spec.task) or not volumes.isdisjoint(shareable_volumes(member.spec))
     ]
 
 
@@ -109,7 +113,11 @@ async def _reserved_by_others(client: Client, groups: Sequence[SharingServices])
         return {}
     names = {spec.name for spec in members}
     others = (listed.service for listed in await client.services.list() if listed.service.name not in names)
-    each = {one.id: one.spec.task.reservations for one in others if one.spec.task.reservations != NO_RESOURCES}
+    each = {
+        service.id: service.spec.task.reservations
+        for service in others
+        if service.spec.task.reservations != NO_RESOURCES
+    }
     reserved: dict[str, Resources] = {}
     for task in await client.tasks.list(TaskFilter(service_ids=tuple(each))) if each else ():
         if task.occupies_node:

@@ -35,9 +35,9 @@ async def list_stack_services(client: Client, name: str) -> list[Service]:
 async def fetch_stack_state(client: Client, name: str) -> tuple[list[Service], list[Task]]:
     """Return a stack's services, and the tasks of those with fewer running tasks than desired."""
     found = await client.services.list(ServiceFilter(labels={STACK_LABEL: name}))
-    short = tuple(one.service.id for one in found if one.status.running < one.status.desired)
+    short = tuple(listed.service.id for listed in found if listed.status.running < listed.status.desired)
     tasks = await client.tasks.list(TaskFilter(service_ids=short)) if short else []
-    return [one.service for one in found], tasks
+    return [listed.service for listed in found], tasks
 
 
 async def vanished_warning(

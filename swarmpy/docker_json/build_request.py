@@ -82,7 +82,7 @@ def parse_build_query(query: Callable[[str], Sequence[str]], flag: Callable[[str
             *(f"--{option}={text(key)}" for key, option in _VALUE_OPTIONS.items() if text(key) not in _UNSET),
             *(f"--label={name}={value or ''}" for name, value in _parse_string_map(text("labels"), "labels").items()),
             *(f"--add-host={entry}" for entry in query("extrahosts")),
-            *(f"--ulimit={one}" for one in _parse_ulimits(text("ulimits"))),
+            *(f"--ulimit={ulimit}" for ulimit in _parse_ulimits(text("ulimits"))),
             *([f"--network={text('networkmode')}"] if text("networkmode") not in _DEFAULT_NETWORKS else []),
         ),
         output=parse_output_types([row.get_str("Type") for row in outputs]),

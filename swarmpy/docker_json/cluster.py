@@ -91,7 +91,7 @@ def cluster_tls(roots: Sequence[RootCertificate]) -> Document:
 
 def node_tls(security: NodeSecurity | None, roots: Sequence[RootCertificate]) -> Document:
     """Return a node's `TLSInfo`. Fields are empty if the node has not reported them or their root no longer exists."""
-    known = {one.digest: one for one in roots}
+    known = {root.digest: root for root in roots}
     if security is None:
         return _tls_document(None, None)
     return _tls_document(known.get(security.trusted), known.get(security.issuer))

@@ -44,24 +44,24 @@ def decode_data(body: JsonObject) -> bytes:
         raise invalid(f"illegal base64 data at input byte {position} of Data") from error
 
 
-def config_document(one: Config) -> Document:
-    return _document(one, Data=base64.b64encode(one.spec.data).decode())
+def config_document(config: Config) -> Document:
+    return _document(config, Data=base64.b64encode(config.spec.data).decode())
 
 
-def secret_document(one: Secret) -> Document:
+def secret_document(secret: Secret) -> Document:
     """Return a secret's document, without its data."""
-    return _document(one)
+    return _document(secret)
 
 
-def _document(one: Config | Secret, **extra: Any) -> Document:
-    templating = {"Name": one.spec.template_driver} if one.spec.template_driver else None
+def _document(item: Config | Secret, **extra: Any) -> Document:
+    templating = {"Name": item.spec.template_driver} if item.spec.template_driver else None
     return {
-        "ID": one.id,
-        "Version": {"Index": one.version},
-        "DataVersion": one.number,
-        "CreatedAt": format_timestamp(one.created_at),
-        "UpdatedAt": format_timestamp(one.updated_at),
+        "ID": item.id,
+        "Version": {"Index": item.version},
+        "DataVersion": item.number,
+        "CreatedAt": format_timestamp(item.created_at),
+        "UpdatedAt": format_timestamp(item.updated_at),
         "Spec": OmitEmptyDocument(
-            {"Name": one.name, "Labels": sorted_by_key(one.spec.labels), **extra}, Templating=templating, Driver=None
+            {"Name": item.name, "Labels": sorted_by_key(item.spec.labels), **extra}, Templating=templating, Driver=None
         ),
     }

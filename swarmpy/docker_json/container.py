@@ -14,7 +14,7 @@ from swarmpy.model.states import enum_name
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 
-def container_document(one: Container, mountpoints: Mapping[str, str], driver: str = "") -> Document:
+def container_document(container: Container, mountpoints: Mapping[str, str], driver: str = "") -> Document:
     """Return a container as `inspect` shows it.
 
     Args:
@@ -23,33 +23,33 @@ def container_document(one: Container, mountpoints: Mapping[str, str], driver: s
     """
     return OmitEmptyDocument(
         {
-            "Id": one.id,
-            "Created": format_timestamp_or_zero(one.created_at),
-            "Path": one.command[0] if one.command else "",
-            "Args": list(one.command[1:]),
-            "State": _state_document(one.state),
-            "Image": one.image_id,
+            "Id": container.id,
+            "Created": format_timestamp_or_zero(container.created_at),
+            "Path": container.command[0] if container.command else "",
+            "Args": list(container.command[1:]),
+            "State": _state_document(container.state),
+            "Image": container.image_id,
             "ResolvConfPath": "",
             "HostnamePath": "",
             "HostsPath": "",
-            "LogPath": one.log_path,
-            "Name": f"/{one.name}",
-            "RestartCount": one.restart_count,
+            "LogPath": container.log_path,
+            "Name": f"/{container.name}",
+            "RestartCount": container.restart_count,
             "Driver": driver,
             "Platform": "linux",
             "MountLabel": "",
             "ProcessLabel": "",
-            "AppArmorProfile": one.config.task.container.isolation.apparmor,
+            "AppArmorProfile": container.config.task.container.isolation.apparmor,
             "ExecIDs": None,
-            "HostConfig": host_config(one),
+            "HostConfig": host_config(container),
             "GraphDriver": {"Name": driver, "Data": FreeFormMapping()},
-            "Mounts": mount_documents(one, mountpoints),
-            "Config": config_document(one),
-            "NetworkSettings": network_settings(one),
-            **size_document(one),
+            "Mounts": mount_documents(container, mountpoints),
+            "Config": config_document(container),
+            "NetworkSettings": network_settings(container),
+            **size_document(container),
         },
         {"SizeRw": None, "SizeRootFs": None, "ExecIDs": []},
-        Service={"ID": one.service_id, "Name": one.service} if one.service_id else None,
+        Service={"ID": container.service_id, "Name": container.service} if container.service_id else None,
     )
 
 
@@ -79,12 +79,12 @@ def _health_document(state: ContainerState) -> Document | None:
         return None
     log = [
         {
-            "Start": format_timestamp_or_zero(one.started_at),
-            "End": format_timestamp_or_zero(one.ended_at),
-            "ExitCode": one.exit_code,
-            "Output": one.output,
+            "Start": format_timestamp_or_zero(check.started_at),
+            "End": format_timestamp_or_zero(check.ended_at),
+            "ExitCode": check.exit_code,
+            "Output": check.output,
         }
-        for one in state.checks
+        for check in state.checks
     ]
     return {
         "Status": enum_name(state.health),

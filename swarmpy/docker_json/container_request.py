@@ -174,7 +174,7 @@ def _warnings(body: JsonObject, host: JsonObject, unsupported: Container[str]) -
     found += health_warnings(body.get_object("Healthcheck"))
     log = host.get_object("LogConfig")
     found += log_warnings(log.get_str("Type"), log.get_string_map("Config"))
-    return (*found, *(text for name, one in endpoints.items() for text in attachment_warnings(name, one)))
+    return (*found, *(text for name, endpoint in endpoints.items() for text in attachment_warnings(name, endpoint)))
 
 
 def log_warnings(name: str, options: Mapping[str, str]) -> list[str]:

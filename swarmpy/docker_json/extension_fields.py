@@ -175,8 +175,10 @@ def _with_versions(
     """Keep the secret or config versions of existing references. Docker clients send none, which
     would mean the newest.
     """
-    previous = {(one.source, one.target): one for one in before}
-    return tuple(_with_version(one, previous.get((one.source, one.target))) for one in requested)
+    previous = {(reference.source, reference.target): reference for reference in before}
+    return tuple(
+        _with_version(reference, previous.get((reference.source, reference.target))) for reference in requested
+    )
 
 
 def _with_version(requested: FileReference, previous: FileReference | None) -> FileReference:
@@ -202,7 +204,7 @@ def _merge_ports(requested: Iterable[PortSpec], previous: list[PortSpec]) -> lis
     ports, found = list(requested), dict[int, PortSpec]()
     for key in (_published_key, _target_key):
         for index, port in enumerate(ports):
-            same = next((one for one in previous if key(one) == key(port)), None)
+            same = next((other for other in previous if key(other) == key(port)), None)
             if same is not None and index not in found:
                 previous.remove(same)
                 found[index] = same

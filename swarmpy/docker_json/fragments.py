@@ -88,7 +88,7 @@ def healthcheck_document(check: Healthcheck | None) -> Document | None:
 
 
 def ulimits_document(ulimits: Iterable[Ulimit]) -> list[Document]:
-    return [{"Name": one.name, "Soft": one.soft, "Hard": one.hard} for one in ulimits]
+    return [{"Name": ulimit.name, "Soft": ulimit.soft, "Hard": ulimit.hard} for ulimit in ulimits]
 
 
 RECURSIVE_BIND_FLAGS: Final = {

@@ -81,7 +81,7 @@ def added_between(found: Sequence[LocalImage], before: Iterable[str], since: Ite
     """
     until = min((_find_image(found, ref).added_at for ref in before), default=math.inf)
     after = max((_find_image(found, ref).added_at for ref in since), default=-math.inf)
-    return [one for one in found if after < one.added_at < until]
+    return [image for image in found if after < image.added_at < until]
 
 
 def distribution_document(found: RegisteredImage) -> Document:
@@ -130,9 +130,9 @@ def repository_tags(found: Iterable[LocalImage], repository: str) -> list[str]:
 
 def _find_image(found: Iterable[LocalImage], ref: str) -> LocalImage:
     digits = ref.removeprefix("sha256:")
-    for one in found:
-        if with_tag(ref) in one.names or (digits and one.id.removeprefix("sha256:").startswith(digits)):
-            return one
+    for image in found:
+        if with_tag(ref) in image.names or (digits and image.id.removeprefix("sha256:").startswith(digits)):
+            return image
     raise not_found(f"No such image: {with_tag(ref)}")
 
 
@@ -148,9 +148,9 @@ def shared_bytes(images: Iterable[ImageDetail]) -> tuple[int, dict[str, int]]:
     sizes: dict[str, int] = {}
     users = Counter[str]()
     stacks: dict[str, list[str]] = {}
-    for one in images:
-        stack = stacks[one.image.id] = []
-        for layer in one.layers:  # a layer is shared only if its parent layers are the same too
+    for image in images:
+        stack = stacks[image.image.id] = []
+        for layer in image.layers:  # a layer is shared only if its parent layers are the same too
             stack.append(f"{stack[-1] if stack else ''} {layer.diff_id}")
             sizes[stack[-1]] = layer.size_bytes
         users.update(stack)

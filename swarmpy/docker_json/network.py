@@ -178,7 +178,7 @@ def members_document(
     rows = {service.id: _service_row(network_id, service) for service in by_id.values()}
     peers: dict[str, Document] = {}
     for task in tasks:
-        address = next((one.address for one in task.networks if one.network_id == network_id), "")
+        address = next((network.address for network in task.networks if network.network_id == network_id), "")
         node = hosts.get(task.node_id)
         if not address or node is None or task.state is not TaskState.RUNNING or task.service_id not in rows:
             continue

@@ -42,7 +42,9 @@ def generic_resources(description: NodeDescription) -> list[Document]:
 
 def _capabilities_with_prefix(description: NodeDescription, prefix: str) -> tuple[str, ...]:
     """Return the node's capabilities that start with `prefix`, without the prefix."""
-    return tuple(one.removeprefix(prefix) for one in description.capabilities if one.startswith(prefix))
+    return tuple(
+        capability.removeprefix(prefix) for capability in description.capabilities if capability.startswith(prefix)
+    )
 
 
 def node_document(node: Node, member: ConsensusMember | None = None, roots: Sequence[RootCertificate] = ()) -> Document:

@@ -111,8 +111,8 @@ def info_document(
 ) -> Document:
     """Return the `GET /info` document. `cluster` and `nodes` are given only on a manager that can read them."""
     description = node.description
-    running = sum(one.state.status is ContainerStatus.RUNNING for one in containers)
-    paused = sum(one.state.status is ContainerStatus.PAUSED for one in containers)
+    running = sum(container.state.status is ContainerStatus.RUNNING for container in containers)
+    paused = sum(container.state.status is ContainerStatus.PAUSED for container in containers)
     return {
         "ID": node.node_id or description.hostname,
         "Containers": len(containers),
@@ -171,6 +171,6 @@ def _swarm_document(node: NodeInfo, cluster: ClusterInfo | None, nodes: Sequence
     }
     if cluster is not None:
         found["Nodes"] = len(nodes)
-        found["Managers"] = sum(one.role is NodeRole.MANAGER for one in nodes)
+        found["Managers"] = sum(node.role is NodeRole.MANAGER for node in nodes)
         found["Cluster"] = cluster_document(cluster.cluster, cluster.roots)
     return found

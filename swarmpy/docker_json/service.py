@@ -173,13 +173,14 @@ def task_template(task: TaskSpec) -> Document:
             "Placement": _document(
                 task.placement,
                 Preferences=[
-                    {"Spread": {"SpreadDescriptor": one.removeprefix("spread=")}} for one in task.placement.preferences
+                    {"Spread": {"SpreadDescriptor": preference.removeprefix("spread=")}}
+                    for preference in task.placement.preferences
                 ],
-                Platforms=[_platform(one) for one in task.placement.platforms],
+                Platforms=[_platform(platform) for platform in task.placement.platforms],
             ),
             "ForceUpdate": task.force_update,
         },
-        Networks=[_document(one) for one in task.networks],
+        Networks=[_document(network) for network in task.networks],
         LogDriver={"Name": task.log_driver.name, "Options": sorted_by_key(task.log_driver.options)}
         if task.log_driver.name or task.log_driver.options
         else None,

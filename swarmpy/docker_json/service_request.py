@@ -244,10 +244,10 @@ def _ignored_resources(resources: JsonObject) -> list[str]:
     )
     return [
         *(
-            f"{one.get_str('Kind')}={one.get_str('Value')} reserves any one {one.get_str('Kind')}: "
+            f"{resource.get_str('Kind')}={resource.get_str('Value')} reserves any one {resource.get_str('Kind')}: "
             "a service cannot choose a resource by name; use a placement constraint"
-            for one in named
-            if one
+            for resource in named
+            if resource
         ),
         *(f"Resources.{name} has no effect here" for name in ("SwapBytes", "MemorySwappiness") if resources.has(name)),
     ]

@@ -128,7 +128,7 @@ def _options(attributes: Mapping[str, str]) -> Iterator[str]:
     yield from (f"--label={name}={value}" for name, value in _with_prefix(attributes, "label:").items())
     for entry in filter(None, attributes.get("add-hosts", "").split(",")):
         yield f"--add-host={entry.replace('=', ':', 1)}"
-    yield from (f"--ulimit={one}" for one in attributes.get("ulimit", "").split(",") if one)
+    yield from (f"--ulimit={ulimit}" for ulimit in attributes.get("ulimit", "").split(",") if ulimit)
     if network := attributes.get("force-network-mode"):
         yield f"--network={network}"
 

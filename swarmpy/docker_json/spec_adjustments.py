@@ -56,10 +56,12 @@ def _adjust_task(task: TaskSpec, warnings: list[str]) -> TaskSpec:
         driver = LogDriver()
     networks = tuple(
         replace(
-            one,
-            aliases=_filter_valid(one.aliases, lambda name: not any(check_alias("", name)), "network alias", warnings),
+            network,
+            aliases=_filter_valid(
+                network.aliases, lambda name: not any(check_alias("", name)), "network alias", warnings
+            ),
         )
-        for one in task.networks
+        for network in task.networks
     )
     return replace(task, container=_adjust_container(task.container, warnings), log_driver=driver, networks=networks)
 

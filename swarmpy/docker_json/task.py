@@ -41,7 +41,9 @@ def port_status(task: Task, ports: Iterable[ServicePort]) -> Document:
     """
     found = host_mode_ports(task.host_ports, ports) if task.state is TaskState.RUNNING else ()
     return OmitEmptyDocument(
-        Ports=[port_document(ServicePort(one.target, one.port, one.transport, mode=PublishMode.HOST)) for one in found]
+        Ports=[
+            port_document(ServicePort(port.target, port.port, port.transport, mode=PublishMode.HOST)) for port in found
+        ]
     )
 
 

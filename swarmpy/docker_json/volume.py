@@ -8,19 +8,19 @@ from swarmpy.model.volume import LOCAL, LocalVolume
 from swarmpy.template.optional_fields import sorted_by_key
 
 
-def volume_document(one: LocalVolume) -> Document:
+def volume_document(volume: LocalVolume) -> Document:
     """Return a volume with exactly the fields of `docker volume inspect`."""
     return {
-        "CreatedAt": format_timestamp(one.created_at),
-        "Driver": one.driver or LOCAL,
-        "Labels": sorted_by_key(one.labels),
-        "Mountpoint": one.mountpoint,
-        "Name": one.name,
-        "Options": sorted_by_key(one.options),
-        "Scope": "global" if one.is_global else LOCAL,
+        "CreatedAt": format_timestamp(volume.created_at),
+        "Driver": volume.driver or LOCAL,
+        "Labels": sorted_by_key(volume.labels),
+        "Mountpoint": volume.mountpoint,
+        "Name": volume.name,
+        "Options": sorted_by_key(volume.options),
+        "Scope": "global" if volume.is_global else LOCAL,
     }
 
 
-def volume_with_users(one: LocalVolume) -> Document:
+def volume_with_users(volume: LocalVolume) -> Document:
     """Return a volume as `swarmpy volume inspect` shows it, with the extra field `UsedBy`."""
-    return {**volume_document(one), "UsedBy": list(one.used_by)}
+    return {**volume_document(volume), "UsedBy": list(volume.used_by)}

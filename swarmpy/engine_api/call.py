@@ -138,8 +138,8 @@ class EngineState:
         if not container_ids.is_id_prefix(ref):
             return ref
         known = await self.client.containers.list(every=True)
-        named = [one.id for one in known if one.name == ref]
-        found = named or container_ids.match_prefix(ref, (one.id for one in known))
+        named = [container.id for container in known if container.name == ref]
+        found = named or container_ids.match_prefix(ref, (container.id for container in known))
         if len(found) > 1:
             raise ApiError(400, f"multiple IDs found with provided prefix: {ref}")
         if not found:
@@ -181,10 +181,10 @@ class ApiCall:
         self._client_refs[found] = ref
         if self.project is None:
             return found
-        one = await self.client.containers.get(found)
-        if not self.project.owns(one.config.task.container.labels):
+        container = await self.client.containers.get(found)
+        if not self.project.owns(container.config.task.container.labels):
             raise ApiError(404, f"No such container: {ref}")
-        return one.id
+        return container.id
 
     def to_api_error(self, error: SwarmError) -> ApiError:
         """Convert an error to an `ApiError`, replacing internal container IDs with the references the client used."""

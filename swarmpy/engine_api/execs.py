@@ -70,8 +70,12 @@ class ExecRegistry:
 
     def running_ids(self, container_id: str) -> list[str]:
         """Return the IDs of the execs that are running in a container."""
-        return [one.id for one in self._instances.values() if one.container_id == container_id and one.running]
+        return [
+            instance.id
+            for instance in self._instances.values()
+            if instance.container_id == container_id and instance.running
+        ]
 
     @property
     def any_running(self) -> bool:
-        return any(one.running for one in self._instances.values())
+        return any(instance.running for instance in self._instances.values())

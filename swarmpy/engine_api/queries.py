@@ -95,8 +95,10 @@ def resolve_refs(refs: Iterable[str], names: Mapping[str, str], noun: str) -> se
     """
     found = set()
     for ref in refs:
-        matches = [one for one in names if one == ref] or [one for one, name in names.items() if name == ref]
-        matches = matches or [one for one in names if ref and one.startswith(ref)]
+        matches = [name for name in names if name == ref] or [
+            object_id for object_id, name in names.items() if name == ref
+        ]
+        matches = matches or [name for name in names if ref and name.startswith(ref)]
         if not matches:
             raise ApiError(404, f"{noun} {ref} not found")
         if len(matches) > 1:

@@ -108,7 +108,9 @@ def _by_path(views: Mapping[str, View]) -> View:
     for path, view in views.items():
         name, _, rest = path.partition(".")
         below.setdefault(name, {})[rest] = view
-    return _fields("", **{name: one[""] if set(one) == {""} else _by_path(one) for name, one in below.items()})
+    return _fields(
+        "", **{name: subtree[""] if set(subtree) == {""} else _by_path(subtree) for name, subtree in below.items()}
+    )
 
 
 _HEALTHCHECK: Final = _spec_view(Healthcheck)

@@ -96,8 +96,8 @@ class ConnectionTable:
         group = self._groups.setdefault(connection.credential, [])
         group.append(connection)
         if len(group) > limit:
-            busiest, _ = Counter(one.source for one in group).most_common(1)[0]
-            self.close(next(one for one in group if one.source == busiest))
+            busiest, _ = Counter(connection.source for connection in group).most_common(1)[0]
+            self.close(next(connection for connection in group if connection.source == busiest))
 
     def _remove(self, connection: Connection) -> None:
         group = self._groups[connection.credential]

@@ -38,7 +38,10 @@ CLUSTER_ROUTES: Final = (
 
 def is_served(route: Route) -> bool:
     """Return whether users may call a route. The others act on the node itself, where no roles or audit apply."""
-    return any(route.path.startswith(one[:-1]) if one.endswith("*") else route.path == one for one in CLUSTER_ROUTES)
+    return any(
+        route.path.startswith(pattern[:-1]) if pattern.endswith("*") else route.path == pattern
+        for pattern in CLUSTER_ROUTES
+    )
 
 
 class DockerApi:

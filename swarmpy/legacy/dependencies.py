@@ -44,11 +44,13 @@ class DependencyWaiter:
         *,
         detach: bool,
     ) -> None:
-        names, hooks = {one.short: one.spec.name for one in services}, hook_dependencies(services)
-        self._hooks = {one.spec.name: [names[short] for short in hooks[one.short]] for one in services}
-        self._conditions = {one.spec.name: [names[short] for short in one.after_healthy] for one in services}
+        names, hooks = {service.short: service.spec.name for service in services}, hook_dependencies(services)
+        self._hooks = {service.spec.name: [names[short] for short in hooks[service.short]] for service in services}
+        self._conditions = {
+            service.spec.name: [names[short] for short in service.after_healthy] for service in services
+        }
         self._dependencies = {
-            names[short]: [names[one] for one in found] for short, found in all_dependencies(services).items()
+            names[short]: [names[key] for key in found] for short, found in all_dependencies(services).items()
         }
         self._actions = {step.name: step.action for step in steps if step.action is not DeployAction.FREE_PORTS}
         self._safely_updated = {step.name for step in steps if step.service and step.service.has_safe_defaults}
@@ -59,7 +61,9 @@ class DependencyWaiter:
 
     def awaited_by(self, names: Collection[str]) -> set[str]:
         """Return the other services for which those with these names may have to wait."""
-        return {one for name in names for one in (*self._hooks[name], *self._conditions[name])}.difference(names)
+        return {
+            dependency for name in names for dependency in (*self._hooks[name], *self._conditions[name])
+        }.difference(names)
 
     async def wait(self, name: str, submitted: Mapping[str, Service]) -> None:
         """Wait until service `name` may be submitted.
@@ -76,7 +80,7 @@ class DependencyWaiter:
         for dependency in self._hooks[name]:
             if dependency not in self._passed_hooks and awaits_hook(submitted[dependency]):
                 self._listener.event(f"Waiting for the before-update command of {dependency}, which {name} depends on")
-                await self._wait_until(lambda one: not one.awaits_hook, name, dependency)
+                await self._wait_until(lambda progress: not progress.awaits_hook, name, dependency)
                 self._passed_hooks.add(dependency)
         dependencies = self._conditions[name]
         if dependencies and self._detach:
@@ -84,12 +88,14 @@ class DependencyWaiter:
             self._listener.warn(f"Warning: {name} does not wait until {ready}: omit -d to wait")
             return
         for dependency in dependencies:
-            await self._wait_until(lambda one: one.converged, name, dependency)
+            await self._wait_until(lambda progress: progress.converged, name, dependency)
         if name in self._safely_updated and not self._detach:
             others = (
-                submitted[one] for one in self._dependencies[name] if one in submitted and one not in dependencies
+                submitted[dependency]
+                for dependency in self._dependencies[name]
+                if dependency in submitted and dependency not in dependencies
             )
-            await self._wait_for_restarts(name, [one.name for one in others if self._is_restarting(one)])
+            await self._wait_for_restarts(name, [service.name for service in others if self._is_restarting(service)])
 
     def _is_restarting(self, service: Service) -> bool:
         """Return whether the deploy may have left a service without a running task for now."""

@@ -134,5 +134,5 @@ async def _rolled_back(client: Client, name: str, changed: Sequence[Service]) ->
     """Return the names of the changed services that have since been rolled back."""
     versions = {service.id: service.spec_version for service in changed}
     services = await list_stack_services(client, name) if changed else []
-    newer = (one for one in services if one.spec_version > versions.get(one.id, one.spec_version))
-    return [one.name for one in newer if one.origin is not None and one.origin.restored_from]
+    newer = (service for service in services if service.spec_version > versions.get(service.id, service.spec_version))
+    return [service.name for service in newer if service.origin is not None and service.origin.restored_from]

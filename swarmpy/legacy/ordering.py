@@ -47,8 +47,8 @@ class DeployOrder:
         if (own := self._deploy) is None:
             return None
         history = await self._client.deploys.list(own.stack)
-        later = [one for one in history if one.number > own.number]
-        is_superseded = any(one.id == own.id and one.result is DeployResult.SUPERSEDED for one in history)
-        if is_superseded and (winner := next((one for one in later if one.overlaps(own)), None)):
+        later = [deploy for deploy in history if deploy.number > own.number]
+        is_superseded = any(deploy.id == own.id and deploy.result is DeployResult.SUPERSEDED for deploy in history)
+        if is_superseded and (winner := next((deploy for deploy in later if deploy.overlaps(own)), None)):
             return LaterDeploy(winner, has_won=True)
         return LaterDeploy(later[0], has_won=False) if later else None

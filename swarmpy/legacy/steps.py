@@ -73,7 +73,7 @@ class StepRunner:
             services: all that the stack should have.
         """
         self._deploy_id = deploy_digest(services)
-        self._sources = {one.spec.name: one.source for one in services}
+        self._sources = {service.spec.name: service.source for service in services}
         releases: list[DeployStep] = []
         try:
             for step in steps:
@@ -94,7 +94,7 @@ class StepRunner:
             self._listener.warn(f"Warning: {join_words(names)}: {warning}")
 
     async def _submit_with_releases(self, step: DeployStep, releases: Sequence[DeployStep]) -> None:
-        taken = [one for one in releases if one.frees_routes]
+        taken = [release for release in releases if release.frees_routes]
         if taken and self._cluster.feature_level < features.ROUTE_TAKEOVER:
             taken = []
         for release in releases:

@@ -30,6 +30,9 @@ class ContainerAttachment(Model, frozen=True):
     @property
     def is_allocated(self) -> bool:
         """Whether it has one address on each of its networks and no others, and every requested address was granted."""
-        return [one.network_id for one in self.addresses] == [one.target for one in self.networks] and all(
-            joined.address in ("", one.address) for joined, one in zip(self.networks, self.addresses, strict=True)
+        return [address.network_id for address in self.addresses] == [
+            network.target for network in self.networks
+        ] and all(
+            joined.address in ("", assigned.address)
+            for joined, assigned in zip(self.networks, self.addresses, strict=True)
         )

@@ -60,9 +60,9 @@ def select_point(
         ref: skip those whose id does not start with this.
         now: if there are others, skip those that a wrong clock has dated well after this Unix time.
     """
-    matching = [one for one in points if one.id.startswith(ref) and one.began_by(at)]
+    matching = [point for point in points if point.id.startswith(ref) and point.began_by(at)]
     if matching:
-        return ([one for one in matching if one.created_at <= now + _MAX_CLOCK_LEAD_S] or matching)[-1]
+        return ([point for point in matching if point.created_at <= now + _MAX_CLOCK_LEAD_S] or matching)[-1]
     if not points:
         raise not_found(f"there is no backup of {label}: see `swarmpy backup ls`")
     if ref:
@@ -82,10 +82,10 @@ def saved_together(chosen: Sequence[BackupPoint], points: Sequence[Sequence[Back
     Args:
         points: all backups of each volume, in the order of `chosen`.
     """
-    by_run = [{one.run: one for one in reversed(each) if one.run} for each in points]
+    by_run = [{point.run: point for point in reversed(each) if point.run} for each in points]
 
     def matching(own: BackupPoint, runs: Mapping[str, BackupPoint]) -> BackupPoint:
-        related = [(one.run, each) for one, each in zip(chosen, by_run, strict=True) if each.keys() & runs.keys()]
+        related = [(point.run, each) for point, each in zip(chosen, by_run, strict=True) if each.keys() & runs.keys()]
         return next((runs[run] for run, _ in related if all(run in each for _, each in related)), own)
 
     return list(map(matching, chosen, by_run))

@@ -76,10 +76,10 @@ def without_other_swarms(
 
     If the owners were production, staging, production and then a recovered production, those of staging are left out.
     """
-    owners = [*(one.owner for one in records), reader]
+    owners = [*(record.owner for record in records), reader]
 
     def is_own(point: BackupPoint) -> bool:
-        began = [index for index, one in enumerate(records) if one.created_at <= point.created_at]
+        began = [index for index, record in enumerate(records) if record.created_at <= point.created_at]
         if not began or (maker := owners[began[-1]]) == reader:
             return True
         return not (set(owners[: began[-1]]) & set(owners[began[-1] :])) - {maker}

@@ -110,14 +110,18 @@ def _replica_obstacles(spec: ServiceSpec) -> Iterator[Obstacle]:
 
 def _pair_obstacles(spec: ServiceSpec, other: ServiceSpec) -> Iterator[Obstacle]:
     for port in _host_ports(spec):
-        same = (one for one in _host_ports(other) if (one.published, one.transport) == (port.published, port.transport))
-        if any(addresses_conflict(one.address, port.address) for one in same):
+        same = (
+            other_port
+            for other_port in _host_ports(other)
+            if (other_port.published, other_port.transport) == (port.published, port.transport)
+        )
+        if any(addresses_conflict(other_port.address, port.address) for other_port in same):
             problem = f"{other.name} also publishes port {port.published} in host mode"
             yield Obstacle(spec.name, problem, "publish another port")
-    for one, avoided in ((spec, other), (other, spec)):
-        if rule := _names(one, "!=", avoided):
+    for avoiding, avoided in ((spec, other), (other, spec)):
+        if rule := _names(avoiding, "!=", avoided):
             yield Obstacle(
-                one.name, f"its constraint {rule} keeps it away from {avoided.name}", "remove that constraint"
+                avoiding.name, f"its constraint {rule} keeps it away from {avoided.name}", "remove that constraint"
             )
 
 

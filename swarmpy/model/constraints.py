@@ -96,7 +96,7 @@ def parse(text: str) -> Constraint:
                 f"invalid constraint {text!r}: {sign} compares a label with a number, such as node.labels.cpu>=8"
             )
         return Constraint(key, sign, value)
-    networks = tuple(_parse_network(text, one) for one in value.split("|")) if key == "node.ip" else ()
+    networks = tuple(_parse_network(text, network) for network in value.split("|")) if key == "node.ip" else ()
     return Constraint(key, sign, value, _parse_wildcards(value), networks)
 
 

@@ -122,7 +122,7 @@ class StackDeploy(Model, frozen=True):
         A deploy that is not partial covers all services.
         """
         names = {service.name for service in self.services}
-        return not (self.is_partial and other.is_partial) or any(one.name in names for one in other.services)
+        return not (self.is_partial and other.is_partial) or any(service.name in names for service in other.services)
 
 
 def first_monitor_s(spec: ServiceSpec) -> float:

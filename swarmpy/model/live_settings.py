@@ -98,8 +98,8 @@ class _PortMapping:
         """Merge a change of routes or published ports into the earlier ones, on the earlier version's ports."""
         if old == new:
             return tuple(earlier)
-        before, after = {key_of(one): one for one in old}, {key_of(one): one for one in new}
-        result = {key: one for one in earlier if (key := key_of(one)) in after or key not in before}
+        before, after = {key_of(item): item for item in old}, {key_of(item): item for item in new}
+        result = {key: item for item in earlier if (key := key_of(item)) in after or key not in before}
         for key, entry in after.items():
             if before.get(key) == entry:
                 continue
@@ -123,8 +123,10 @@ def _with_schemes(routes: Iterable[RouteSpec], new: ServiceSpec, earlier: Servic
     asked = {route.address: route.port for route in new.routes}
     tls_ports = {route.port for route in earlier.routes if route.backend_tls}
     return tuple(
-        one if asked.get(one.address, one.port) == one.port else replace(one, backend_tls=one.port in tls_ports)
-        for one in routes
+        route
+        if asked.get(route.address, route.port) == route.port
+        else replace(route, backend_tls=route.port in tls_ports)
+        for route in routes
     )
 
 

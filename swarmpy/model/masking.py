@@ -126,9 +126,9 @@ def _encodings(text: str) -> Iterator[str]:
     yield from (repr(text)[1:-1], repr(data)[2:-1])
 
 
-def _common_length(one: str, other: str) -> int:
-    pairs = enumerate(zip(one, other, strict=False))
-    return next((index for index, (a, b) in pairs if a != b), min(len(one), len(other)))
+def _common_length(text: str, other: str) -> int:
+    pairs = enumerate(zip(text, other, strict=False))
+    return next((index for index, (a, b) in pairs if a != b), min(len(text), len(other)))
 
 
 def _continues_word(neighbor: str) -> bool:

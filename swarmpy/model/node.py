@@ -422,7 +422,7 @@ def client_addresses(node: Node, reported: Iterable[str] = ()) -> tuple[str, ...
     """
     advertised = "" if node.manager is None else node.manager.addr.rpartition(":")[0].strip("[]")
     known = dict.fromkeys(filter(is_ip_address, (node.addr, advertised, *reported, node.observed_addr)))
-    return tuple(sorted(known, key=lambda one: ":" in one or is_private_address(one))) or (node.addr,)
+    return tuple(sorted(known, key=lambda address: ":" in address or is_private_address(address))) or (node.addr,)
 
 
 def turn_key(node: Node, *, is_leader: bool) -> tuple[bool, bool, bool, str]:

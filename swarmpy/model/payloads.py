@@ -89,7 +89,9 @@ def unpinned(reference: FileReference) -> FileReference:
 def archives(container: ContainerSpec) -> dict[str, list[FileReference]]:
     """Return the parts of each of a task's archives in order, by its absolute path in the task."""
     found: dict[str, list[FileReference]] = {}
-    for part in sorted((one for one in container.secrets if one.archive_part), key=lambda one: one.archive_part):
+    for part in sorted(
+        (secret for secret in container.secrets if secret.archive_part), key=lambda reference: reference.archive_part
+    ):
         found.setdefault(target_path(part, SECRETS_DIR), []).append(part)
     return found
 
@@ -101,11 +103,16 @@ def writable_archives(container: ContainerSpec) -> list[str]:
 
 def file_references(container: ContainerSpec) -> list[tuple[str, FileReference]]:
     """Return all secrets and configs of a task, each with the noun for its kind."""
-    return [*(("secret", one) for one in container.secrets), *(("config", one) for one in container.configs)]
+    return [
+        *(("secret", secret) for secret in container.secrets),
+        *(("config", config) for config in container.configs),
+    ]
 
 
 def mounted_files(container: ContainerSpec) -> tuple[tuple[str, FileReference], ...]:
     """Return the secrets and configs that a task gets as files, each with its absolute path there."""
-    secrets = tuple(one for one in container.secrets if not variable_name(one))
+    secrets = tuple(secret for secret in container.secrets if not variable_name(secret))
     sources = ((SECRETS_DIR, secrets), (CONFIGS_DIR, container.configs))
-    return tuple((target_path(one, directory), one) for directory, references in sources for one in references)
+    return tuple(
+        (target_path(reference, directory), reference) for directory, references in sources for reference in references
+    )

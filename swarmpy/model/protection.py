@@ -47,7 +47,10 @@ def backup_interval_s(policy: BackupPolicy) -> float:
 def protection_warnings(before: ServiceSpec | None, spec: ServiceSpec) -> list[str]:
     """Return warnings if a new or changed spec protects its data less than before, or less than it appears to."""
     known = () if before is None else set(_hazards(before))
-    return [*(() if before is None else _losses(before, spec)), *(one for one in _hazards(spec) if one not in known)]
+    return [
+        *(() if before is None else _losses(before, spec)),
+        *(hazard for hazard in _hazards(spec) if hazard not in known),
+    ]
 
 
 def _losses(before: ServiceSpec, spec: ServiceSpec) -> Iterator[str]:
@@ -59,7 +62,7 @@ def _losses(before: ServiceSpec, spec: ServiceSpec) -> Iterator[str]:
     elif old is not None and new is not None and new.keep_s and not 0 < old.keep_s <= new.keep_s:
         shorter, longer = format_keep(new.keep_s), format_keep(old.keep_s)
         yield f"its next backup deletes those older than {shorter}; the retention was {longer}"
-    was, now = (one.task.placement.volume_affinity for one in (before, spec))
+    was, now = (version.task.placement.volume_affinity for version in (before, spec))
     is_required = now is VolumeAffinity.REQUIRE or (not now and new is not None)
     if was is VolumeAffinity.REQUIRE and not is_required and local_mounts(spec.task):
         yield "its volume affinity is no longer require, so a replica may start without its data: see --volume-affinity"

@@ -60,7 +60,7 @@ def parse_quota(values: Iterable[str], quota: Quota = NO_QUOTA) -> Quota:
     """
     for text in (part.strip() for value in values for part in value.split(",")):
         key, _, value = text.partition("=")
-        resource = next((one for one in _RESOURCES if one.key == key), None)
+        resource = next((resource for resource in _RESOURCES if resource.key == key), None)
         if resource is None:
             raise invalid(f"unknown quota {text[:40]!r}: write it like replicas=20,cpus=4,memory=8g,images=20g")
         amount = 0 if value == UNLIMITED else resource.parse(value)
@@ -72,13 +72,22 @@ def parse_quota(values: Iterable[str], quota: Quota = NO_QUOTA) -> Quota:
 
 def format_quota(quota: Quota) -> str:
     """Return a quota as it is written after `--quota`; empty if it limits nothing."""
-    return ",".join(f"{one.key}={one.format(amount)}" for one in _RESOURCES if (amount := getattr(quota, one.field)))
+    return ",".join(
+        f"{resource.key}={resource.format(amount)}"
+        for resource in _RESOURCES
+        if (amount := getattr(quota, resource.field))
+    )
 
 
 def quota_on(grants: Iterable[Grant], stack: str) -> Quota:
     """Return the highest amount of each resource that a grant on the stack sets. A grant without one lifts nothing."""
     quotas = [grant.quota for grant in grants if grant.covers(stack)]
-    return Quota(**{one.field: max((getattr(quota, one.field) for quota in quotas), default=0) for one in _RESOURCES})
+    return Quota(
+        **{
+            resource.field: max((getattr(quota, resource.field) for quota in quotas), default=0)
+            for resource in _RESOURCES
+        }
+    )
 
 
 class CountedService(NamedTuple):
@@ -154,7 +163,7 @@ def _check_resource(
     *,
     is_rollback: bool,
 ) -> Iterator[QuotaViolation]:
-    old, new = ({name: _usage(resource, one, nodes) for name, one in side.items()} for side in (before, after))
+    old, new = ({name: _usage(resource, spec, nodes) for name, spec in side.items()} for side in (before, after))
     quota = f"the quota {resource.key}={resource.format(allowed)}"
     path = f"task.limits.{resource.field}" if resource.limit_flag else "mode.replicas"
     for name, usage in new.items():
@@ -170,7 +179,7 @@ def _check_resource(
             )
     total = sum(usage.amount for usage in new.values())
     if total > max(allowed, sum(usage.amount for usage in old.values())):
-        name = max(new, key=lambda one: new[one].amount - old.get(one, _Usage()).amount)
+        name = max(new, key=lambda name: new[name].amount - old.get(name, _Usage()).amount)
         message = (
             f"the stack would use {resource.key}={resource.format(total)}, of which {name} has "
             f"{resource.format(new[name].amount)}, and that exceeds {quota}: first scale another service down, or ask "
@@ -187,7 +196,7 @@ def _usage(resource: _Resource, service: CountedService, nodes: Sequence[Node]) 
     if service.replaced is not None:
         old_tasks = max(_max_tasks(service.replaced, nodes), tasks if service.is_held else 0)
         usages.append(_tasks_usage(resource, service.replaced, old_tasks))
-    return _Usage(max(one.amount for one in usages), max(one.unlimited_tasks for one in usages))
+    return _Usage(max(usage.amount for usage in usages), max(usage.unlimited_tasks for usage in usages))
 
 
 def _tasks_usage(resource: _Resource, spec: ServiceSpec, tasks: int) -> _Usage:

@@ -23,15 +23,15 @@ def exclusive_mounts(spec: ServiceSpec) -> list[Mount]:
         return []
     is_alone = spec.mode.kind.is_global or peak_tasks(spec) <= 1
     return [
-        one
-        for one in writable_mounts(spec.task)
-        if (is_alone or is_per_slot(one) or is_image_volume(one)) and not is_per_task(one)
+        mount
+        for mount in writable_mounts(spec.task)
+        if (is_alone or is_per_slot(mount) or is_image_volume(mount)) and not is_per_task(mount)
     ]
 
 
 def contested_mounts(old: ServiceSpec, new: ServiceSpec) -> list[Mount]:
     """Return the exclusive mounts of the old service whose data the new one writes to as well."""
-    written = () if new.mode.kind.is_job else [one.source for one in writable_mounts(new.task)]
+    written = () if new.mode.kind.is_job else [written.source for written in writable_mounts(new.task)]
     return [mount for mount in exclusive_mounts(old) if mount.source in written and not is_per_service(mount)]
 
 
@@ -44,7 +44,7 @@ def is_taken_over(mount: Mount, old: ServiceSpec, new: ServiceSpec, *, is_same_f
         is_same_file: the old service has disappeared from the file that declares the new one.
     """
     is_same_use = has_same_command(old, new) and any(
-        one.source == mount.source and is_same_path(one, mount) for one in new.task.container.mounts
+        other.source == mount.source and is_same_path(other, mount) for other in new.task.container.mounts
     )
     if mount.type is MountType.VOLUME:
         return is_same_file or is_same_use
@@ -77,7 +77,7 @@ def has_same_settings(one: ServiceSpec, other: ServiceSpec) -> bool:
 
 def _environment(spec: ServiceSpec) -> tuple[set[str], dict[str, str]]:
     container = spec.task.container
-    return set(container.env), {name: one.source for name, one in secret_variables(container).items()}
+    return set(container.env), {name: reference.source for name, reference in secret_variables(container).items()}
 
 
 def stack_volumes(spec: ServiceSpec) -> list[Mount]:

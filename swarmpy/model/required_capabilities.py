@@ -50,14 +50,14 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
     if task.limits.pids:
         needed.append(Capability.LIMIT_PIDS)
     files = (*task.container.secrets, *task.container.configs)
-    if task.container.user or any((one.uid, one.gid) != ("0", "0") for one in files):
+    if task.container.user or any((file.uid, file.gid) != ("0", "0") for file in files):
         needed.append(Capability.SWITCH_USER)
     if _needs_network_capability(task):
         needed.append(Capability.NETWORK)
     needed += dict.fromkeys(networks[joined.target] for joined in task.networks if joined.target in networks)
     if files or any("subpath" in mount.options for mount in task.container.mounts):
         needed.append(Capability.FILES)
-    if any(one.archive_part for one in files):
+    if any(file.archive_part for file in files):
         needed.append(Capability.PROJECT_FILES)
     if secret_variables(task.container):
         needed.append(Capability.SECRET_VARIABLES)

@@ -19,10 +19,13 @@ _MAX_NAMED: Final = 3
 def _admits_more(present: RouteSpec, restored: RouteSpec) -> bool:
     if not present.allow or present.allow == restored.allow:
         return False
-    ranges = [(one.version, int(one[0]), int(one[-1])) for one in map(ip_network, present.allow)]
+    ranges = [(network.version, int(network[0]), int(network[-1])) for network in map(ip_network, present.allow)]
     return not restored.allow or not all(
-        any(one.version == version and first <= int(one[0]) and int(one[-1]) <= last for version, first, last in ranges)
-        for one in map(ip_network, restored.allow)
+        any(
+            network.version == version and first <= int(network[0]) and int(network[-1]) <= last
+            for version, first, last in ranges
+        )
+        for network in map(ip_network, restored.allow)
     )
 
 
@@ -51,7 +54,7 @@ def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpe
         strict, serving = (hosts.get(host) or hosts.get(wildcard, []) for hosts in (now, then))
         if strict and (restricted := list(_restrict(serving, strict))) != serving:
             # A host's own routes hide all of a wildcard's, so it gets a copy of each.
-            own = (one if one.host == host else replace(one, host=host) for one in restricted)
+            own = (route if route.host == host else replace(route, host=host) for route in restricted)
             routes |= {route.address: route for route in own}
     return replace(restored, routes=tuple(routes.values()))
 

@@ -17,25 +17,27 @@ def issuing_digest(root_ca: RootCA) -> str:
 def nodes_needing_certificate(root_ca: RootCA, nodes: Iterable[Node], now_s: float) -> list[Node]:
     """Return the nodes that still need a certificate from the issuing root, sorted by name. `now_s` is Unix time."""
     wanted = issuing_digest(root_ca)
-    return _sort_by_name(one for one in nodes if _issuer(one) != wanted and not _expired_while_down(one, now_s))
+    return _sort_by_name(node for node in nodes if _issuer(node) != wanted and not _expired_while_down(node, now_s))
 
 
 def nodes_not_trusting_root(root_ca: RootCA, nodes: Iterable[Node], now_s: float) -> list[Node]:
     """Return the nodes that do not yet trust the cluster's current root CA."""
     wanted = root_ca.digest
     return _sort_by_name(
-        one for one in nodes if one.security and one.security.trusted != wanted and not _expired_while_down(one, now_s)
+        node
+        for node in nodes
+        if node.security and node.security.trusted != wanted and not _expired_while_down(node, now_s)
     )
 
 
 def managers_locked_by(key_id: str, nodes: Iterable[Node]) -> list[Node]:
     """Return the managers that report being locked with the unlock key of this id."""
-    return _sort_by_name(one for one in nodes if one.role is NodeRole.MANAGER and _unlock_key_id(one) == key_id)
+    return _sort_by_name(node for node in nodes if node.role is NodeRole.MANAGER and _unlock_key_id(node) == key_id)
 
 
 def all_locked_by(key_id: str, nodes: Iterable[Node]) -> bool:
     """Return whether all managers report being locked with this unlock key. An empty id means unlocked."""
-    return all(_unlock_key_id(one) == key_id for one in nodes if one.role is NodeRole.MANAGER)
+    return all(_unlock_key_id(node) == key_id for node in nodes if node.role is NodeRole.MANAGER)
 
 
 def _unlock_key_id(node: Node) -> str:
@@ -56,4 +58,4 @@ def _expired_while_down(node: Node, now_s: float) -> bool:
 
 
 def _sort_by_name(nodes: Iterable[Node]) -> list[Node]:
-    return sorted(nodes, key=lambda one: (one.name, one.id))
+    return sorted(nodes, key=lambda service: (service.name, service.id))

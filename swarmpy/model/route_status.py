@@ -65,13 +65,19 @@ class RouteStatus(Model, frozen=True):
     @property
     def troubled_redirects(self) -> tuple[CertificateStatus, ...]:
         """The certificates of `redirect_from` names that are not valid or have a problem."""
-        return tuple(one for one in self.certificates[1:] if one.problem or one.state != CertificateState.VALID)
+        return tuple(
+            certificate
+            for certificate in self.certificates[1:]
+            if certificate.problem or certificate.state != CertificateState.VALID
+        )
 
     @property
     def worst_certificate(self) -> CertificateStatus | None:
         """The certificate that most needs attention: one that is not valid, or else the next to expire."""
         return min(
-            self.certificates, key=lambda one: (one.state == CertificateState.VALID, one.expires_at), default=None
+            self.certificates,
+            key=lambda status: (status.state == CertificateState.VALID, status.expires_at),
+            default=None,
         )
 
 

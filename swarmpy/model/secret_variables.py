@@ -54,7 +54,7 @@ def variable_name(reference: FileReference) -> str:
 
 def secret_variables(container: ContainerSpec) -> dict[str, FileReference]:
     """Return the references that set environment variables, by the variables' names."""
-    return {name: one for one in container.secrets if (name := variable_name(one))}
+    return {name: secret for secret in container.secrets if (name := variable_name(secret))}
 
 
 def reference_texts(env: Iterable[str]) -> dict[str, str]:

@@ -249,7 +249,7 @@ class NetworkAttachment(Model, frozen=True):
 
 def cluster_network_ids(joined: Iterable[NetworkAttachment]) -> list[str]:
     """Return the ids of the cluster networks among the attachments, omitting the predefined networks."""
-    return [one.target for one in joined if one.target not in PREDEFINED]
+    return [attachment.target for attachment in joined if attachment.target not in PREDEFINED]
 
 
 class TaskSpec(Model, frozen=True):

@@ -127,7 +127,7 @@ def sanitize_text(text: str) -> str:
     """Strip escape sequences and control characters from program output, and truncate it."""
     if not text.isprintable():
         stripped = _ESCAPE_SEQUENCE.sub("", text)
-        text = " ".join("".join(one if one.isprintable() else " " for one in stripped).split())
+        text = " ".join("".join(character if character.isprintable() else " " for character in stripped).split())
     return f"{text[:MAX_STATUS_TEXT_LENGTH]} ..." if len(text) > MAX_STATUS_TEXT_LENGTH else text
 
 

@@ -45,7 +45,7 @@ def lasting_template(spec: ServiceSpec) -> Template:
     """Return the task template without what restarts and rotations change, since those carry an update forward."""
     replace, container = msgspec.structs.replace, spec.task.container
     secrets, configs = (
-        tuple(replace(one, payload="") for one in ones) for ones in (container.secrets, container.configs)
+        tuple(replace(reference, payload="") for reference in ones) for ones in (container.secrets, container.configs)
     )
     task = replace(spec.task, force_update=0, container=replace(container, secrets=secrets, configs=configs))
     return task_template(task, target_ports(spec))
@@ -65,7 +65,9 @@ def without_owner(mount: Mount) -> Mount:
     """Return a mount without `OWNER_LABEL`, which comes and goes as deployers and admins deploy the same file."""
     if OWNER_LABEL not in mount.labels:
         return mount
-    return msgspec.structs.replace(mount, labels={key: one for key, one in mount.labels.items() if key != OWNER_LABEL})
+    return msgspec.structs.replace(
+        mount, labels={key: value for key, value in mount.labels.items() if key != OWNER_LABEL}
+    )
 
 
 def target_ports(spec: ServiceSpec) -> tuple[ServicePort, ...]:

@@ -74,12 +74,12 @@ def with_path(paths: Collection[str], path: str) -> Collection[str]:
     merged = _outermost({*paths, path})
     while len(merged) > MAX_PATHS:
         depth = max(map(_depth, merged))
-        merged = _outermost({_parent(one) if _depth(one) == depth else one for one in merged})
+        merged = _outermost({_parent(path) if _depth(path) == depth else path for path in merged})
     return merged
 
 
 def _is_covered(path: str, others: Iterable[str]) -> bool:
-    return any(path == one or (one.endswith("/") and path.startswith(one)) for one in others)
+    return any(path == other or (other.endswith("/") and path.startswith(other)) for other in others)
 
 
 def _outermost(paths: set[str]) -> list[str]:

@@ -94,7 +94,9 @@ def _is_built(spec: ServiceSpec) -> bool:
 def _is_stateless(spec: ServiceSpec) -> bool:
     """Return whether the tasks have no writable bind mount (not even a socket) and no writable volume for data."""
     uncovering = uncovering_paths(spec.task)
-    for mount in (one for one in spec.task.container.mounts if not one.read_only and one.type is not MountType.TMPFS):
+    for mount in (
+        mount for mount in spec.task.container.mounts if not mount.read_only and mount.type is not MountType.TMPFS
+    ):
         path = normalize_path(mount.target)
         if mount.source or not (is_scratch(path) or path in uncovering):
             return False

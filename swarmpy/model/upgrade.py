@@ -115,7 +115,9 @@ class Upgrade(Model, frozen=True):
         return [node for node in self.nodes if node.step in steps]
 
     def archive_for(self, node: Node) -> UpgradeArchive | None:
-        return next((one for one in self.archives if one.architecture == node.description.platform.machine), None)
+        return next(
+            (archive for archive in self.archives if archive.architecture == node.description.platform.machine), None
+        )
 
     def mismatch(self, node: Node) -> str:
         """Return why none of the archives suits a node, or "" if one does."""

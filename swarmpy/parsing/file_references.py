@@ -57,10 +57,10 @@ def merge_file_references(
         directory: the base directory for relative targets.
     """
     removed_names = {name.casefold() for name in removed}
-    taken = {target_path(one, directory) for one in added}
+    taken = {target_path(reference, directory) for reference in added}
     kept = [
-        one
-        for one in current
-        if one.source.casefold() not in removed_names and target_path(one, directory) not in taken
+        reference
+        for reference in current
+        if reference.source.casefold() not in removed_names and target_path(reference, directory) not in taken
     ]
     return (*kept, *added)

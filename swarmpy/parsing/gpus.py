@@ -45,7 +45,7 @@ def build_gpu_request(driver: str, number: int, ids: Sequence[str], capabilities
 def with_gpus(container: ContainerSpec, gpus: GpuRequest) -> ContainerSpec:
     """Return the container spec with the NVIDIA runtime and the environment variables that select the GPUs."""
     chosen = gpus.ids or (["all"] if gpus.number < 0 else [str(number) for number in range(gpus.number)])
-    used = [one for one in gpus.capabilities if one in _DRIVER_CAPABILITIES]
+    used = [capability for capability in gpus.capabilities if capability in _DRIVER_CAPABILITIES]
     settings = {"NVIDIA_VISIBLE_DEVICES": chosen, "NVIDIA_DRIVER_CAPABILITIES": used}
     env = (f"{name}={','.join(values)}" for name, values in settings.items() if values)
     isolation = msgspec.structs.replace(container.isolation, runtime=container.isolation.runtime or NVIDIA)

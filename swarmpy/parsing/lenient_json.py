@@ -29,7 +29,11 @@ def parse(raw: bytes | str) -> Any:
         raise too_deep from None
     level, count = [document], 0
     for _ in range(MAX_DEPTH + 1):
-        nested = (one.values() if isinstance(one, dict) else one for one in level if isinstance(one, dict | list))
+        nested = (
+            container.values() if isinstance(container, dict) else container
+            for container in level
+            if isinstance(container, dict | list)
+        )
         level = [item for items in nested for item in items]
         count += len(level)
         if count > MAX_VALUES:

@@ -60,7 +60,9 @@ def with_network_names(
     networks: Iterable[NetworkAttachment], names: Mapping[str, str]
 ) -> tuple[NetworkAttachment, ...]:
     """Return the attachments with network IDs replaced by names, where known."""
-    return tuple(msgspec.structs.replace(one, target=names.get(one.target, one.target)) for one in networks)
+    return tuple(
+        msgspec.structs.replace(network, target=names.get(network.target, network.target)) for network in networks
+    )
 
 
 def resolve_network_name(ref: str, names: Mapping[str, str]) -> str:
@@ -82,6 +84,6 @@ def merge_networks(
 ) -> tuple[NetworkAttachment, ...]:
     """Return `current` without the `removed` networks and with `added`, which replace attachments to the same one."""
     removed_names = set(removed)
-    attachments = {one.target: one for one in current if one.target not in removed_names}
-    attachments.update((one.target, one) for one in added)
+    attachments = {attachment.target: attachment for attachment in current if attachment.target not in removed_names}
+    attachments.update((attachment.target, attachment) for attachment in added)
     return tuple(attachments.values())

@@ -134,7 +134,9 @@ def merge_routes(current: Sequence[RouteSpec], added: Sequence[RouteFields]) -> 
     """
     positions = {(route.host, route.path): index for index, route in enumerate(current)}
     tls = {route.host: parse_tls(route.tls_setting) for route in current}
-    tls |= {one["host"]: {"tls": one["tls"], "tls_secret": one["tls_secret"]} for one in added if "tls" in one}
+    tls |= {
+        route["host"]: {"tls": route["tls"], "tls_secret": route["tls_secret"]} for route in added if "tls" in route
+    }
     routes = [replace(route, **tls[route.host]) for route in current]
     for fields in added:
         # `pop` leaves a route that is given twice for validation to reject.

@@ -105,7 +105,7 @@ def node_address(facts: HostFacts, *, has_peer: bool) -> str:
     is_ipv4_login = "." in facts.login_address and not has_peer
     choices = (facts.login_address if is_ipv4_login else "", facts.route_address, facts.login_address)
     usable = (ipaddress.ip_address(text) for text in choices if is_ip_address(text))
-    return next((str(one) for one in usable if not (one.is_loopback or one.is_link_local)), "")
+    return next((str(address) for address in usable if not (address.is_loopback or address.is_link_local)), "")
 
 
 def own_address(facts: HostFacts, name: str) -> str:
@@ -132,7 +132,9 @@ def nat_address(facts: HostFacts, address: str, login_addresses: Sequence[str]) 
     """
     if ":" in address or is_public_ipv4(address):
         return ""
-    return next((one for one in login_addresses if is_public_ipv4(one) and not own_address(facts, one)), "")
+    return next(
+        (address for address in login_addresses if is_public_ipv4(address) and not own_address(facts, address)), ""
+    )
 
 
 def address_problems(facts: HostFacts, options: FirstAddresses, login_name: str) -> Iterator[str]:
@@ -165,12 +167,14 @@ def login_problems(facts: HostFacts) -> Iterator[str]:
             f'its shell\'s startup files print "{text}" for SSH commands: make files such as ~/.bashrc print only in '
             "interactive shells"
         )
-    if not facts.is_installed and "/usr/local/bin" not in (one.rstrip("/") for one in facts.login_path.split(":")):
+    if not facts.is_installed and "/usr/local/bin" not in (
+        directory.rstrip("/") for directory in facts.login_path.split(":")
+    ):
         yield "/usr/local/bin is not in the PATH of SSH commands there: add it in the shell's startup files"
 
 
 def archive_for(facts: HostFacts, archives: Sequence[ReleaseArchive]) -> ReleaseArchive | None:
-    return next((one for one in archives if one.manifest.architecture == facts.architecture), None)
+    return next((archive for archive in archives if archive.manifest.architecture == facts.architecture), None)
 
 
 def system_problems(facts: HostFacts, archives: Sequence[ReleaseArchive], min_version: str = "") -> Iterator[str]:

@@ -35,7 +35,14 @@ async def fetch_volumes(registry: RegistryClient, name: Reference) -> Registered
     found, raw = await registry.manifest(name)
     document = decode(raw, found.media_type, where)
     if isinstance(document, Index):
-        entry = next((one for one in document.manifests if one.platform is None or one.platform.os == "linux"), None)
+        entry = next(
+            (
+                manifest
+                for manifest in document.manifests
+                if manifest.platform is None or manifest.platform.os == "linux"
+            ),
+            None,
+        )
         if entry is None:
             return RegisteredImage(name.familiar())
         found, raw = await registry.manifest(name.with_digest(entry.digest))

@@ -18,4 +18,8 @@ async def fetch_manifests(registry: RegistryClient, name: Reference) -> dict[str
     found, raw = await registry.manifest(name)
     document = decode(raw, found.media_type, f"the image {name.familiar()}")
     entries = document.manifests if isinstance(document, Index) else ()
-    return {one.digest: str(platform) for one in entries if one.platform and (platform := one.platform.as_platform())}
+    return {
+        entry.digest: str(platform)
+        for entry in entries
+        if entry.platform and (platform := entry.platform.as_platform())
+    }

@@ -104,10 +104,10 @@ def parse_reference(text: str) -> Reference:
     return Reference(domain, path, tag or ("" if digest else DEFAULT_TAG), digest)
 
 
-def is_same_reference(one: str, other: str) -> bool:
+def is_same_reference(reference: str, other: str) -> bool:
     """Return whether two texts are spellings of one valid reference, such as `nginx` and `nginx:latest`."""
     try:
-        return parse_reference(one) == parse_reference(other)
+        return parse_reference(reference) == parse_reference(other)
     except SwarmError:
         return False
 

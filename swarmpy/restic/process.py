@@ -163,9 +163,9 @@ def build_command(
         environment |= {"RESTIC_REST_USERNAME": credentials.username, "RESTIC_REST_PASSWORD": credentials.password}
     elif kind == SFTP:
         key = cleanup.enter_context(memory_file(f"{credentials.ssh_key.strip()}\n"))
-        hosts = cleanup.enter_context(memory_file("".join(f"* {one}\n" for one in credentials.ssh_host_keys)))
+        hosts = cleanup.enter_context(memory_file("".join(f"* {key}\n" for key in credentials.ssh_host_keys)))
         files = (f"UserKnownHostsFile={hosts}", f"ControlPath={_login_socket(access, work_dir, cleanup)}")
-        settings = " ".join(f"-o {one}" for one in (*_SSH_OPTIONS, *files))
+        settings = " ".join(f"-o {option}" for option in (*_SSH_OPTIONS, *files))
         options += ["--option", f"sftp.args=-F /dev/null -i {key} {settings}"]
     if credentials.ca_certificate:
         options += ["--cacert", str(cleanup.enter_context(memory_file(credentials.ca_certificate)))]

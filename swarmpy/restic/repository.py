@@ -124,16 +124,19 @@ class Repository:
 
     async def delete_backups(self) -> None:
         """Delete all snapshots, and free their space. The records go last, so that every backup keeps its owner."""
-        ids = [one.id for one in sorted(await self._snapshots(), key=lambda one: Tag.RECORD in one.tags)]
+        ids = [
+            snapshot.id
+            for snapshot in sorted(await self._snapshots(), key=lambda snapshot: Tag.RECORD in snapshot.tags)
+        ]
         await self._forget(ids, max_retries=_QUERY_RETRIES)
         await self._run("prune", max_retries=_QUERY_RETRIES)
 
     async def bundles(self) -> list[Bundle]:
         """Return the bundles, oldest first."""
         return [
-            Bundle(name, one.point, frozenset(tag for tag in one.tags if tag.startswith(DIGEST_TAG_PREFIX)))
-            for one in tagged(await self._snapshots(), Tag.BUNDLE)
-            for name in one.bundle_names
+            Bundle(name, snapshot.point, frozenset(tag for tag in snapshot.tags if tag.startswith(DIGEST_TAG_PREFIX)))
+            for snapshot in tagged(await self._snapshots(), Tag.BUNDLE)
+            for name in snapshot.bundle_names
         ]
 
     async def save_directory(
@@ -167,7 +170,7 @@ class Repository:
         The `bundles` are kept for as long as this backup.
         """
         tags = (Tag.BACKUP, Tag.STREAM, *hostname_tags(hostname))
-        return await self._save_stream(produce, tags, sorted(one.name for one in bundles))
+        return await self._save_stream(produce, tags, sorted(bundle.name for bundle in bundles))
 
     async def save_bundle(self, digests: Sequence[str], produce: Callable[[Write], Awaitable[None]]) -> Bundle:
         """Save what `produce` writes as the bundle of some blobs. It expires unless the next backup needs it."""
@@ -185,7 +188,7 @@ class Repository:
             source = ("sh", "-c", _READ_STREAM, "sh", str(descriptor_path(read_end)), str(confirmation))
             options = (
                 *self._backup_options(*tags),
-                *(f"--tag={one}" for one in references),
+                *(f"--tag={reference}" for reference in references),
                 "--stdin-filename",
                 _STREAM_FILE,
             )
@@ -200,7 +203,7 @@ class Repository:
         """Check that a backup is in the repository, and delete the expired ones that are not `pinned`."""
         snapshots = await self._snapshots()
         points = self._points(snapshots)
-        point = next((one for one in points if one.id == snapshot_id), None)
+        point = next((point for point in points if point.id == snapshot_id), None)
         if point is None:
             raise precondition(
                 f"{self._command.location} does not list the backup that was just saved: check its server"
@@ -208,7 +211,7 @@ class Repository:
         saved = SavedBackup(point=point, is_first=len(points) == 1)
         if self._lock_error:
             return replace(saved, retention_error=self._lock_error)
-        ids = expired(snapshots, point, keep_s, {one.id for one in points if one.shrunk_from_bytes}, pinned)
+        ids = expired(snapshots, point, keep_s, {point.id for point in points if point.shrunk_from_bytes}, pinned)
         try:
             await self._forget(ids[:_MAX_IDS_PER_COMMAND])  # the next backup deletes any others
         except SwarmError as error:
@@ -244,10 +247,10 @@ class Repository:
             part: download only this one of `TRIAL_PARTS` parts of the data, counting from 1; all of them if it is 0.
         """
         snapshots, location = await self._snapshots(), self._command.location
-        backup = next((one for one in complete_backups(snapshots) if one.id == point.id), None)
+        backup = next((snapshot for snapshot in complete_backups(snapshots) if snapshot.id == point.id), None)
         if backup is None:
             raise precondition(f"{location} no longer has backup {point.short_id}: make a new backup")
-        stored = {name for one in tagged(snapshots, Tag.BUNDLE) for name in one.bundle_names}
+        stored = {name for snapshot in tagged(snapshots, Tag.BUNDLE) for name in snapshot.bundle_names}
         if missing := backup.bundle_names - stored:
             raise precondition(f"{location} has lost the images in {min(missing)}: make a new backup")
         await self._run("check", "--no-lock", f"--read-data-subset={part}/{TRIAL_PARTS}" if part else "--read-data")
@@ -279,7 +282,7 @@ class Repository:
 
     async def _delete_warm_ups(self) -> bool:
         """Delete the warm-up snapshots. Return True if there were any and the target allowed deleting them."""
-        ids = [one.id for one in tagged(await self._snapshots(), Tag.WARM_UP)]
+        ids = [snapshot.id for snapshot in tagged(await self._snapshots(), Tag.WARM_UP)]
         try:
             await self._forget(ids, max_retries=_QUERY_RETRIES)
         except SwarmError as error:
@@ -288,7 +291,7 @@ class Repository:
         return bool(ids)
 
     def _points(self, snapshots: Sequence[Snapshot]) -> list[BackupPoint]:
-        points = [one.point for one in complete_backups(snapshots)]
+        points = [snapshot.point for snapshot in complete_backups(snapshots)]
         accepted = {record.accepted for record in owner_records(snapshots)}
         return mark_shrunk(points, accepted) if self._access.volume else points
 

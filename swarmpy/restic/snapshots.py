@@ -103,26 +103,30 @@ def hostname_tags(hostname: str) -> tuple[str, ...]:
 
 def tagged(snapshots: Sequence[Snapshot], tag: Tag) -> list[Snapshot]:
     """Return the snapshots with a tag, oldest first."""
-    return sorted((one for one in snapshots if tag in one.tags), key=lambda one: one.time)
+    return sorted((snapshot for snapshot in snapshots if tag in snapshot.tags), key=lambda snapshot: snapshot.time)
 
 
 def complete_backups(snapshots: Sequence[Snapshot]) -> list[Snapshot]:
     """Return the snapshots that count as backups, oldest first."""
-    confirmed = {one.run for one in tagged(snapshots, Tag.CONFIRMATION)}
-    return [one for one in tagged(snapshots, Tag.BACKUP) if Tag.PROVISIONAL not in one.tags or one.run in confirmed]
+    confirmed = {snapshot.run for snapshot in tagged(snapshots, Tag.CONFIRMATION)}
+    return [
+        snapshot
+        for snapshot in tagged(snapshots, Tag.BACKUP)
+        if Tag.PROVISIONAL not in snapshot.tags or snapshot.run in confirmed
+    ]
 
 
 def owner_records(snapshots: Sequence[Snapshot]) -> list[OwnerRecord]:
     """Return the ownership records among the snapshots, in order."""
     records = []
-    for one in snapshots:
-        fields = dict(tag.partition("=")[::2] for tag in one.tags)
+    for snapshot in snapshots:
+        fields = dict(tag.partition("=")[::2] for tag in snapshot.tags)
         if Tag.RECORD in fields and is_whole_number(number := fields.get("number", "")):
             owner, accepted = fields.get("owner", ""), fields.get("accepted", "")
             records.append(
-                OwnerRecord(number=int(number), owner=owner, accepted=accepted, created_at=one.point.created_at)
+                OwnerRecord(number=int(number), owner=owner, accepted=accepted, created_at=snapshot.point.created_at)
             )
-    return sorted(records, key=lambda one: (one.number, one.created_at))
+    return sorted(records, key=lambda point: (point.number, point.created_at))
 
 
 def expired(
@@ -146,27 +150,27 @@ def expired(
     if not keep_s:
         return []
     groups: list[list[Snapshot]] = []
-    for one in complete_backups(snapshots):
-        if not groups or one.id not in shrunk:
+    for snapshot in complete_backups(snapshots):
+        if not groups or snapshot.id not in shrunk:
             groups.append([])
-        groups[-1].append(one)
+        groups[-1].append(snapshot)
     backups, kept_since = tagged(snapshots, Tag.BACKUP), latest.created_at - keep_s
     recent = (group for group in groups if group[-1].time.timestamp() >= kept_since)
-    kept = {one.id for group in (*recent, *groups[-MIN_KEPT:]) for one in group}
+    kept = {snapshot.id for group in (*recent, *groups[-MIN_KEPT:]) for snapshot in group}
     kept.update(pinned)
-    candidates = () if latest.shrunk_from_bytes else (one for one in backups if one.id not in kept)
-    old = [one.id for one in candidates if one.time.timestamp() < kept_since]
+    candidates = () if latest.shrunk_from_bytes else (backup for backup in backups if backup.id not in kept)
+    old = [candidate.id for candidate in candidates if candidate.time.timestamp() < kept_since]
     deleted = set(old)
-    needed = {tag for one in backups if one.id not in deleted for tag in (one.run, *one.bundle_names)}
+    needed = {tag for backup in backups if backup.id not in deleted for tag in (backup.run, *backup.bundle_names)}
     return [
         *old,
-        *(one.id for one in tagged(snapshots, Tag.WARM_UP)),
-        *(one.id for one in tagged(snapshots, Tag.CONFIRMATION) if one.run not in needed),
-        *(one.id for one in tagged(snapshots, Tag.BUNDLE) if needed.isdisjoint(one.bundle_names)),
+        *(snapshot.id for snapshot in tagged(snapshots, Tag.WARM_UP)),
+        *(snapshot.id for snapshot in tagged(snapshots, Tag.CONFIRMATION) if snapshot.run not in needed),
+        *(snapshot.id for snapshot in tagged(snapshots, Tag.BUNDLE) if needed.isdisjoint(snapshot.bundle_names)),
     ]
 
 
 def abandoned(snapshots: Sequence[Snapshot], run: str) -> list[str]:
     """Return the ids of the snapshots to delete after a run has failed. The newest warm-up speeds up the next run."""
-    unfinished = (one for one in snapshots if one.run == run and Tag.WARM_UP not in one.tags)
-    return [one.id for one in (*unfinished, *tagged(snapshots, Tag.WARM_UP)[:-1])]
+    unfinished = (snapshot for snapshot in snapshots if snapshot.run == run and Tag.WARM_UP not in snapshot.tags)
+    return [snapshot.id for snapshot in (*unfinished, *tagged(snapshots, Tag.WARM_UP)[:-1])]

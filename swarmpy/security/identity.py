@@ -112,12 +112,12 @@ def with_node_address(identity: Identity, node_addr: str) -> Identity:
 def with_advertise_address(identity: Identity, address: str) -> Identity:
     """Return the identity with another advertised `host:port`, also in its list of managers."""
     before = identity.advertise_addr
-    former = (one for one in dict.fromkeys((before, *identity.former_addrs)) if one and one != address)
+    former = (former for former in dict.fromkeys((before, *identity.former_addrs)) if former and former != address)
     return msgspec.structs.replace(
         identity,
         advertise_addr=address,
         former_addrs=tuple(former)[:MAX_FORMER_ADDRS],
-        managers=tuple(address if one == before else one for one in identity.managers),
+        managers=tuple(address if manager == before else manager for manager in identity.managers),
     )
 
 

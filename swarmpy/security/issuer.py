@@ -38,5 +38,5 @@ def current_issuer(root_ca: RootCA, *, takes_chain: bool = True) -> Issuer:
         takes_chain: False for a node of an older release, which accepts only certificates signed directly by its
             trusted root.
     """
-    one = root_ca.next if root_ca.next is not None and takes_chain else root_ca
-    return Issuer(RootCaKeyPair(one.cert_pem.encode(), one.key_pem.encode()), one.cross_pem.encode(), one.digest)
+    root = root_ca.next if root_ca.next is not None and takes_chain else root_ca
+    return Issuer(RootCaKeyPair(root.cert_pem.encode(), root.key_pem.encode()), root.cross_pem.encode(), root.digest)

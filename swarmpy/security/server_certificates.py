@@ -69,7 +69,7 @@ def parse_bundle(pem: bytes) -> ServerCertificate:
     key = _parse_key(pem)
     try:
         certificates = x509.load_pem_x509_certificates(pem)
-        leaf = next((one for one in certificates if one.public_key() == key.public_key()), None)
+        leaf = next((certificate for certificate in certificates if certificate.public_key() == key.public_key()), None)
         if leaf is None:
             raise invalid("the private key does not match the certificate")
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
@@ -84,9 +84,9 @@ def parse_bundle(pem: bytes) -> ServerCertificate:
         x509.UnsupportedGeneralNameType,
     ) as error:
         raise invalid("there is no valid PEM certificate") from error
-    chain = (leaf, *(one for one in certificates if one != leaf))
+    chain = (leaf, *(certificate for certificate in certificates if certificate != leaf))
     return ServerCertificate(
-        chain_pem=b"".join(one.public_bytes(_PEM) for one in chain),
+        chain_pem=b"".join(certificate.public_bytes(_PEM) for certificate in chain),
         key_pem=key.private_bytes(_PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
         names=tuple(name.lower() for name in names.get_values_for_type(x509.DNSName)),
         issuer="".join(filter(str.isprintable, str(issuer[0].value)))[:100] if issuer else "",

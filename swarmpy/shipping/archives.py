@@ -89,8 +89,8 @@ class _ArchiveReader:
         if _OCI_INDEX in self._members:
             index = decode(self._read(_OCI_INDEX), OCI_INDEX, self._where)
             roots = index.manifests if isinstance(index, Index) else ()
-            entries = [entry for root in {one.digest: one for one in roots}.values() for entry in self._walk(root)]
-            names = [one.annotations[key] for key in _NAME_ANNOTATIONS for one in roots if key in one.annotations]
+            entries = [entry for root in {root.digest: root for root in roots}.values() for entry in self._walk(root)]
+            names = [root.annotations[key] for key in _NAME_ANNOTATIONS for root in roots if key in root.annotations]
         elif _DOCKER_INDEX in self._members:
             rows = msgspec.json.decode(self._read(_DOCKER_INDEX), type=list[_DockerEntry])
             entries = [(parse_config(self._read(row.config)), row.layers or []) for row in rows]
@@ -134,10 +134,13 @@ class _ArchiveReader:
             return
         document = decode(self._read(_blob_path(row)), row.media_type, self._where)
         if isinstance(document, Index):
-            for child in {one.digest: one for one in document.manifests}.values():
+            for child in {manifest.digest: manifest for manifest in document.manifests}.values():
                 yield from self._walk(child, depth + 1)
-        elif all(_blob_path(one) in self._members for one in (document.config, *document.layers)):
-            yield parse_config(self._read(_blob_path(document.config))), [_blob_path(one) for one in document.layers]
+        elif all(_blob_path(blob) in self._members for blob in (document.config, *document.layers)):
+            yield (
+                parse_config(self._read(_blob_path(document.config))),
+                [_blob_path(layer) for layer in document.layers],
+            )
 
     def _read(self, name: str) -> bytes:
         data = self._open(name).read(MAX_MANIFEST_BYTES + 1)

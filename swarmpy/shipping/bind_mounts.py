@@ -73,8 +73,8 @@ class BindMount:
     def hidden(self) -> frozenset[str]:
         """The paths inside this mount that the service's other mounts cover, relative to this mount's target."""
         container, prefix = self.service.spec.task.container, f"{self.target}/"
-        targets = (*(normalize_path(one.target) for one in container.mounts), *dict(mounted_files(container)))
-        return frozenset(one.removeprefix(prefix) for one in targets if one.startswith(prefix))
+        targets = (*(normalize_path(mount.target) for mount in container.mounts), *dict(mounted_files(container)))
+        return frozenset(target.removeprefix(prefix) for target in targets if target.startswith(prefix))
 
     def edit(self, source: str, target: str = "", *, read_only: bool = False) -> str:
         """Return a `volumes` entry to suggest to the user as a replacement for this mount."""
@@ -117,20 +117,20 @@ class Deployed(NamedTuple):
     def bind_at(self, target: str) -> Mount | None:
         mounts = self.service.spec.task.container.mounts if self.service else ()
         return next(
-            (one for one in mounts if one.type is MountType.BIND and normalize_path(one.target) == target), None
+            (mount for mount in mounts if mount.type is MountType.BIND and normalize_path(mount.target) == target), None
         )
 
     def binds(self, source: str) -> bool:
         mounts = self.service.spec.task.container.mounts if self.service else ()
-        return any(one.type is MountType.BIND and normalize_path(one.source) == source for one in mounts)
+        return any(mount.type is MountType.BIND and normalize_path(mount.source) == source for mount in mounts)
 
     def has_archive(self, name: str) -> bool:
         secrets = self.service.spec.task.container.secrets if self.service else ()
-        return any(one.archive_part and one.source.rpartition(".")[0] == name for one in secrets)
+        return any(secret.archive_part and secret.source.rpartition(".")[0] == name for secret in secrets)
 
     def versions_that_ran(self) -> set[int]:
         ran = (TaskState.RUNNING, TaskState.COMPLETE)
-        return {one.spec_version for one in self.tasks if one.state in ran or one.exit_code is not None}
+        return {task.spec_version for task in self.tasks if task.state in ran or task.exit_code is not None}
 
     def has_run_with(self, source: str) -> bool:
         return self.service is not None and self.binds(source) and self.service.spec_version in self.versions_that_ran()
@@ -162,7 +162,7 @@ class NodeCensus(NamedTuple):
     @classmethod
     def take(cls, path: str, nodes: Collection[Node], locations: PathLocations) -> NodeCensus:
         census = cls([], [], [], [])
-        for node in sorted(nodes, key=lambda one: one.name):
+        for node in sorted(nodes, key=lambda node: node.name):
             if node.id in locations.failed:
                 census.failed.append(f"{node.name} ({locations.failed[node.id]})")
             elif node.id not in locations.found:
@@ -273,5 +273,5 @@ def _eligible_nodes(spec: ServiceSpec, nodes: Collection[Node]) -> Collection[No
     """Return the nodes on which a new task could start now or, if there are none, those on which it might later."""
     rules = [constraints.parse(text) for text in spec.task.placement.constraints]
     matching = [node for node in nodes if all(constraints.matches(rule, node) for rule in rules)] or nodes
-    is_active = (one for one in matching if one.spec.availability is Availability.ACTIVE)
+    is_active = (node for node in matching if node.spec.availability is Availability.ACTIVE)
     return [node for node in is_active if node.state is NodeState.READY] or matching

@@ -137,5 +137,5 @@ def common_options(build: ComposeBuild) -> list[str]:
         *(f"--label={name}={value}" for name, value in build.labels.items()),
         *(f"--ssh={entry}" for entry in build.ssh),
         *(f"--add-host={entry}" for entry in build.extra_hosts),
-        *(f"--ulimit={one.name}={one.soft}:{one.hard}" for one in build.ulimits),
+        *(f"--ulimit={ulimit.name}={ulimit.soft}:{ulimit.hard}" for ulimit in build.ulimits),
     ]

@@ -54,8 +54,8 @@ class DockerBuilder:
             *await asyncio.to_thread(write_secrets, request),
             *(f"--build-arg={name}={value}" for name, value in build.args.items()),
             *(f"--build-context={name}={location}" for name, location in request.contexts.items()),
-            *(f"--cache-from={one}" for one in build.cache_from),
-            *(f"--cache-to={one}" for one in build.cache_to),
+            *(f"--cache-from={cache}" for cache in build.cache_from),
+            *(f"--cache-to={cache}" for cache in build.cache_to),
             *(f"--no-cache-filter={stage}" for stage in build.no_cache_filter),
             *(f"--allow={name}" for name in allowed),
             *(("--pull",) if build.pull else ()),
@@ -132,9 +132,9 @@ class DockerBuilder:
                 if [len(layers) for layers in receiver.manifests] != [len(image.config.diff_ids)]:
                     return {}  # several platforms
                 digests = dict(zip(image.config.diff_ids, receiver.manifests.pop(), strict=True))
-                receiver.wanted = {digests[one] for one in diff_ids} - receiver.files.keys()
+                receiver.wanted = {digests[diff_id] for diff_id in diff_ids} - receiver.files.keys()
                 if not receiver.wanted:
-                    layers = await asyncio.gather(*(receiver.layer(digests[one]) for one in diff_ids))
+                    layers = await asyncio.gather(*(receiver.layer(digests[diff_id]) for diff_id in diff_ids))
                     return {layer.blob.diff_id: layer for layer in layers}
         return {}
 

@@ -20,7 +20,7 @@ _REPOSITORY_VARIABLES: Final = ("GIT_DIR", "GIT_WORK_TREE", "GIT_INDEX_FILE")
 
 def find_work_tree(path: Path) -> Path | None:
     """Return the root of the Git work tree that contains `path`, if any."""
-    return next((one for one in (path, *path.parents) if (one / ".git").exists()), None)
+    return next((directory for directory in (path, *path.parents) if (directory / ".git").exists()), None)
 
 
 class TrackedFiles:
@@ -73,7 +73,7 @@ class TrackedFiles:
         if done.returncode:
             cause = done.stderr.decode(errors="replace").strip().partition("\n")[0]
             raise invalid(f"cannot list the files that Git tracks ({cause}): make `git status` work there")
-        return [os.fsdecode(one) for one in done.stdout.split(b"\0") if one]
+        return [os.fsdecode(name) for name in done.stdout.split(b"\0") if name]
 
 
 def _normalize(path: str) -> str:

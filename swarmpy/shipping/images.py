@@ -97,15 +97,15 @@ def reuse_layers(image: PackedImage, known: Mapping[str, ImageBlob]) -> PackedIm
     """
     by_content = {blob.content_digest: diff_id for diff_id, blob in known.items()}
     same = {
-        k: by_content[one.blob.content_digest]
-        for k, one in image.layers.items()
-        if one.blob.content_digest in by_content
+        k: by_content[layer.blob.content_digest]
+        for k, layer in image.layers.items()
+        if layer.blob.content_digest in by_content
     }
 
     def rewritten(config: ImageConfig) -> ImageConfig:
         if same.keys().isdisjoint(config.diff_ids):
             return config
-        rootfs = {"type": "layers", "diff_ids": [same.get(one, one) for one in config.diff_ids]}
+        rootfs = {"type": "layers", "diff_ids": [same.get(diff_id, diff_id) for diff_id in config.diff_ids]}
         return parse_config(json.dumps({**json.loads(config.raw), "rootfs": rootfs}).encode())
 
     layers = {diff_id: layer for diff_id, layer in image.layers.items() if diff_id not in same}
@@ -118,15 +118,17 @@ def assemble(configs: Sequence[ImageConfig], blobs: Mapping[str, ImageBlob]) -> 
     entries, contents = [], []
     for config in sorted(configs, key=lambda config: str(config.platform)):
         layers, platform = [blobs[diff_id] for diff_id in config.diff_ids], config.platform
-        descriptors = tuple(Descriptor(oci_layer_type(one.media_type), one.digest, one.size_bytes) for one in layers)
+        descriptors = tuple(
+            Descriptor(oci_layer_type(layer.media_type), layer.digest, layer.size_bytes) for layer in layers
+        )
         own = Descriptor(OCI_CONFIG, digest_of(config.raw), len(config.raw))
         manifest = msgspec.json.encode(Manifest(own, descriptors, media_type=OCI_MANIFEST))
         documents += (manifest, config.raw)
         listed = IndexPlatform(platform.os, platform.architecture, platform.variant)
         entries.append(Descriptor(OCI_MANIFEST, digest_of(manifest), len(manifest), listed))
-        contents.append((str(platform), config.settings, [one.content_digest or one.diff_id for one in layers]))
+        contents.append((str(platform), config.settings, [layer.content_digest or layer.diff_id for layer in layers]))
     if len(entries) > 1:
         documents.insert(0, msgspec.json.encode(Index(tuple(entries), media_type=OCI_INDEX)))
     used = (blobs[diff_id] for config in configs for diff_id in config.diff_ids)
     fingerprint = digest_of(json.dumps(contents, sort_keys=True).encode())
-    return ImageDocuments(tuple(documents), fingerprint, {one.digest: one.content_digest for one in used})
+    return ImageDocuments(tuple(documents), fingerprint, {blob.digest: blob.content_digest for blob in used})

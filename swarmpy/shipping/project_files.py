@@ -63,7 +63,7 @@ class Project:
         self.directory = Path(os.path.normpath(directory))
         self._environ = environ
         found = (self.directory, find_work_tree(self.directory) or self.directory, working_directory)
-        self._roots = [one for one in found if not home.is_relative_to(one)]
+        self._roots = [directory for directory in found if not home.is_relative_to(directory)]
 
     def contains(self, path: PurePath) -> bool:
         return any(path.is_relative_to(root) for root in self._roots)
@@ -102,29 +102,29 @@ class Project:
     def _read_directory(self, source: MountSource) -> SourceFiles:
         tracked = self._tracked_files(source)
         found = [_Found("", source.path, source.path.stat())]
-        for one in _walk(source, tracked):
-            found.append(one)
+        for file in _walk(source, tracked):
+            found.append(file)
             if len(found) > MAX_ENTRIES:
-                raise _limit_error(f"more than {MAX_ENTRIES} files", Counter(one.top for one in found), tracked)
-        if (size_bytes := sum(one.size_bytes for one in found)) > MAX_BYTES:
+                raise _limit_error(f"more than {MAX_ENTRIES} files", Counter(file.top for file in found), tracked)
+        if (size_bytes := sum(file.size_bytes for file in found)) > MAX_BYTES:
             sizes = Counter[str]()
-            for one in found:
-                sizes[one.top] += one.size_bytes
+            for file in found:
+                sizes[file.top] += file.size_bytes
             raise _limit_error(f"{human_bytes(size_bytes)}, and the limit is {human_bytes(MAX_BYTES)}", sizes, tracked)
-        entries = [_read_entry(*self._checked(one, source)) for one in found]
+        entries = [_read_entry(*self._checked(file, source)) for file in found]
         remarks = [] if source.read_only else _check_for_data(entries)
         remarks += (
-            f"has the link {printable(os.fsdecode(one.path))}, which points outside the mount: mount its target too"
-            for one in entries
-            if _leaves_mount(one)
+            f"has the link {printable(os.fsdecode(entry.path))}, which points outside the mount: mount its target too"
+            for entry in entries
+            if _leaves_mount(entry)
         )
         if tracked is None:
             return SourceFiles(entries, remarks=remarks)
         remarks += (
-            f"has the empty submodule {printable(one)}: run `git submodule update --init`"
-            for one in tracked.empty_submodules
+            f"has the empty submodule {printable(path)}: run `git submodule update --init`"
+            for path in tracked.empty_submodules
         )
-        untracked = [one for one in tracked.untracked() if not _is_below(one.rstrip("/"), source.hidden)]
+        untracked = [path for path in tracked.untracked() if not _is_below(path.rstrip("/"), source.hidden)]
         return SourceFiles(entries, is_tracked=True, untracked=untracked, remarks=remarks)
 
     def _tracked_files(self, source: MountSource) -> TrackedFiles | None:
@@ -226,7 +226,7 @@ def _read_entry(found: _Found, link_target: str) -> TreeEntry:
 
 def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
     """Raise MutableDataError if a writable directory holds nothing but data, and return a remark if it holds some."""
-    files = {os.fsdecode(one.path): one.data for one in entries if not stat.S_ISDIR(one.mode)}
+    files = {os.fsdecode(entry.path): entry.data for entry in entries if not stat.S_ISDIR(entry.mode)}
     names = {path: PurePath(path).name for path in files}
     content = [path for path, name in names.items() if name not in PLACEHOLDER_FILES and not _is_readme(name)]
     if not content:
@@ -250,7 +250,7 @@ def _is_readme(name: str) -> bool:
 
 
 def _is_below(relative: str, directories: Collection[str]) -> bool:
-    return any(f"{relative}/".startswith(f"{one}/") for one in directories)
+    return any(f"{relative}/".startswith(f"{directory}/") for directory in directories)
 
 
 def _link_error(link: str, target: str) -> SwarmError:

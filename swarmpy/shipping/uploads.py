@@ -40,7 +40,7 @@ class UploadBuilder:
 
     def __init__(self, stack: str, project: Project, services: Iterable[StackService], found: StackDiagnostics) -> None:
         self._stack, self._project, self._found = stack, project, found
-        mounts = (mount for one in services for mount in one.spec.task.container.mounts)
+        mounts = (mount for service in services for mount in service.spec.task.container.mounts)
         self._volumes = {mount.source.removeprefix(f"{stack}_") for mount in mounts}
         self._uploads: dict[str, Upload] = {}
         self._data_volumes: dict[str, str] = {}  # the suggested volume for each source that may be meant for data
@@ -49,7 +49,7 @@ class UploadBuilder:
         """Return the upload of each mount that can have one."""
         built = []
         # Handle writable mounts first: if their source turns out to be data, that also affects read-only mounts of it.
-        for bind in sorted(binds, key=lambda one: one.mount.read_only):
+        for bind in sorted(binds, key=lambda bind: bind.mount.read_only):
             try:
                 built.append((bind, self._upload(bind)))
             except MutableDataError as error:
@@ -73,7 +73,9 @@ class UploadBuilder:
                 SecretSpec(name=f"{name}.{part}", labels=labels, data=data)
                 for part, data in pack_tree(files.entries, MAX_SECRET_BYTES).items()
             )
-            parts = [StackConfigOrSecret(SECRET, one.name, bind.path, bind.node, one, archive=summary) for one in specs]
+            parts = [
+                StackConfigOrSecret(SECRET, spec.name, bind.path, bind.node, spec, archive=summary) for spec in specs
+            ]
             self._uploads[name] = Upload(name, files, parts)
         return self._uploads[name]
 
@@ -126,7 +128,7 @@ class UploadBuilder:
 def _summarize(relative: str, files: SourceFiles) -> str:
     if not files.is_directory:
         return relative
-    count = sum(not stat.S_ISDIR(one.mode) for one in files.entries)
+    count = sum(not stat.S_ISDIR(entry.mode) for entry in files.entries)
     return f"{relative} ({count} {'tracked ' if files.is_tracked else ''}file{'' if count == 1 else 's'})"
 
 
@@ -138,7 +140,7 @@ def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool, may_wr
             f"is sent and mounted read-only: if the service writes below {bind.target}, mount a volume there"
         )
     has_env_file = bind.service.node is not None and "env_file" in bind.service.node.mapping
-    if missing := [printable(one) for one in files.untracked if not (one == ".env" and has_env_file)]:
+    if missing := [printable(path) for path in files.untracked if not (path == ".env" and has_env_file)]:
         warnings.append(
             f"is sent without {abbreviate(missing)}, which Git does not track: `git add` or mount what is needed"
         )

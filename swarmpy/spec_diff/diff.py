@@ -60,7 +60,7 @@ class ComposeKeyChange(NamedTuple):
     def __str__(self) -> str:
         if len(self.gone) < 2 and len(self.new) < 2:
             return f"{self.key}: {''.join(self.gone) or '(none)'} -> {''.join(self.new) or '(none)'}"
-        return f"{self.key}: {', '.join([*(f'- {one}' for one in self.gone), *(f'+ {one}' for one in self.new)])}"
+        return f"{self.key}: {', '.join([*(f'- {line}' for line in self.gone), *(f'+ {line}' for line in self.new)])}"
 
 
 def diff_specs(
@@ -81,7 +81,7 @@ def diff_specs(
     for field in dict.fromkeys((*before, *after)):
         had, has = before.get(field, ()), after.get(field, ())
         if had != has and plain_before.get(field) != plain_after.get(field):
-            removed, added = (tuple(one for one in a if one not in b) for a, b in ((had, has), (has, had)))
+            removed, added = (tuple(item for item in a if item not in b) for a, b in ((had, has), (has, had)))
             key = compose_key(field.removesuffix(_UPLOADS), new if field in after else old, {})
             if not (removed or added):  # only the order changed: show both lists in full
                 removed, added = had, has
@@ -95,8 +95,8 @@ def _masked(values: tuple[str, ...], field: str, spec: ServiceSpec) -> tuple[str
     """Return formatted values of a spec's field without the parts that may hold passwords. Empty ones stay empty."""
     if field == _MOUNTS:
         masked = {
-            _format_item(one, {}): replace(one, driver_options=dict.fromkeys(one.driver_options, HIDDEN))
-            for one in spec.task.container.mounts
+            _format_item(mount, {}): replace(mount, driver_options=dict.fromkeys(mount.driver_options, HIDDEN))
+            for mount in spec.task.container.mounts
         }
         return tuple(_format_item(masked[value], {}) for value in values)
     row = fields_by_path().get(_BACKUP_COMMANDS.get(field) or field.partition("[")[0])
@@ -120,7 +120,7 @@ def _flatten(value: object, field: str, networks: Mapping[str, str]) -> Iterator
         value = _without_implicit_alias(value)
     if isinstance(value, ContainerSpec) and (uploads := archives(value)):
         yield f"{_MOUNTS}{_UPLOADS}", tuple(_format_upload(target, parts) for target, parts in uploads.items())
-        value = replace(value, secrets=tuple(one for one in value.secrets if not one.archive_part))
+        value = replace(value, secrets=tuple(secret for secret in value.secrets if not secret.archive_part))
     if isinstance(value, ReleasePolicy):
         yield from ((f"{field}.{name}", (text,)) for name, text in format_settings(value).items())
         yield from _flatten(value.before_update, f"{field}.before_update", networks)
@@ -132,29 +132,30 @@ def _flatten(value: object, field: str, networks: Mapping[str, str]) -> Iterator
         for name in value.__struct_fields__:
             yield from _flatten(getattr(value, name), f"{field}.{name}".lstrip("."), networks)
     elif isinstance(value, Mapping):
-        yield from ((f"{field}[{name!r}]", (str(one),)) for name, one in value.items())
+        yield from ((f"{field}[{name!r}]", (str(item),)) for name, item in value.items())
     elif not isinstance(value, tuple):
         yield field, (_format_scalar(value, field),)
     elif field == _ENV:
-        yield from ((f"{field}[{name!r}]", (one,)) for name, _, one in (entry.partition("=") for entry in value))
+        yield from ((f"{field}[{name!r}]", (text,)) for name, _, text in (entry.partition("=") for entry in value))
     elif field in _COMMANDS:
         yield field, (shlex.join(value),)
     else:
-        yield field, tuple(_format_item(one, networks) for one in value)
+        yield field, tuple(_format_item(item, networks) for item in value)
 
 
 def _without_implicit_alias(spec: ServiceSpec) -> ServiceSpec:
     """Return a spec without the implicit network alias (its short name) that every stack service has."""
     own = spec.name.removeprefix(f"{spec.labels.get(STACK_LABEL, '')}_")
     joined = tuple(
-        replace(one, aliases=tuple(alias for alias in one.aliases if alias != own)) for one in spec.task.networks
+        replace(network, aliases=tuple(alias for alias in network.aliases if alias != own))
+        for network in spec.task.networks
     )
     return replace(spec, task=replace(spec.task, networks=joined))
 
 
 def _format_upload(target: str, parts: Sequence[FileReference]) -> str:
     """Describe uploaded files. The sum of the parts' versions changes with every edit."""
-    numbers = [int(split_payload_id(one.payload)[1] or 1) for one in parts]
+    numbers = [int(split_payload_id(part.payload)[1] or 1) for part in parts]
     size = f" in {len(parts)} parts" if len(parts) > 1 else ""
     access = "writable " if parts[0].mode == WRITABLE_ARCHIVE else ""
     return f"{access}files at {target} (version {sum(numbers) - len(parts) + 1}{size})"
@@ -192,9 +193,9 @@ def _format_item(value: object, networks: Mapping[str, str]) -> str:
         case Mount():
             location = ":".join(filter(None, (value.source, value.target, "ro" if value.read_only else "")))
             options = {"driver": value.driver, **value.options, **value.driver_options, **value.labels, STACK_LABEL: ""}
-            details = ", ".join(f"{name}={one}" for name, one in options.items() if one)
+            details = ", ".join(f"{name}={value}" for name, value in options.items() if value)
             return f"{location} ({details})" if details else location
         case msgspec.Struct():
             given = ((name, getattr(value, name)) for name in value.__struct_fields__)
-            return ",".join(f"{name}={one}" for name, one in given if one not in ("", None))
+            return ",".join(f"{name}={value}" for name, value in given if value not in ("", None))
     return str(value)

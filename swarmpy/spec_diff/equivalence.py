@@ -31,14 +31,14 @@ from swarmpy.registry.reference import parse_reference
 _HINT_LABELS: Final = (IMAGE_LABEL, DATABASE_LABEL, GROUP_LABEL, START_NODES_LABEL)
 
 
-def are_equivalent(one: ServiceSpec, other: ServiceSpec) -> bool:
+def are_equivalent(spec: ServiceSpec, other: ServiceSpec) -> bool:
     """Return whether two specs are equal after normalization.
 
     A spec without `omitted` comes from an older client or swarm, and that alone is no reason to update it.
     """
-    if one.omitted is None or other.omitted is None:
-        one, other = replace(one, omitted=None), replace(other, omitted=None)
-    return one == other or normalize_spec(one) == normalize_spec(other)
+    if spec.omitted is None or other.omitted is None:
+        spec, other = replace(spec, omitted=None), replace(other, omitted=None)
+    return spec == other or normalize_spec(spec) == normalize_spec(other)
 
 
 def normalize_spec(spec: ServiceSpec) -> ServiceSpec:
@@ -83,8 +83,8 @@ def _normalize_capabilities(names: Iterable[str]) -> tuple[str, ...]:
 
 
 def _normalize_files(references: Iterable[FileReference]) -> tuple[FileReference, ...]:
-    named = (replace(one, target=one.target or one.source) for one in references)
-    return tuple(sorted(named, key=lambda one: (one.source, one.target)))
+    named = (replace(reference, target=reference.target or reference.source) for reference in references)
+    return tuple(sorted(named, key=lambda reference: (reference.source, reference.target)))
 
 
 def _normalize_attachment(attachment: NetworkAttachment) -> NetworkAttachment:

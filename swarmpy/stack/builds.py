@@ -78,7 +78,11 @@ class ComposeBuild:
     def base_services(self) -> dict[str, str]:
         """The services whose images are additional contexts, by the context's name."""
         contexts = self.additional_contexts.items()
-        return {name: one.removeprefix(SERVICE_CONTEXT) for name, one in contexts if one.startswith(SERVICE_CONTEXT)}
+        return {
+            name: location.removeprefix(SERVICE_CONTEXT)
+            for name, location in contexts
+            if location.startswith(SERVICE_CONTEXT)
+        }
 
 
 @dataclass(frozen=True)
@@ -131,7 +135,11 @@ def group_builds(
 
     As in Compose, a service without a build may name the image of one with a build: its `image`, or else STACK-SERVICE.
     """
-    names = {one.short: one.spec.task.container.image for one in services if one.spec.task.runtime is Runtime.CONTAINER}
+    names = {
+        service.short: service.spec.task.container.image
+        for service in services
+        if service.spec.task.runtime is Runtime.CONTAINER
+    }
     builds = {short: build for short, build in builds.items() if short in names}
     distinct: list[ComposeBuild] = []
     for build in builds.values():
@@ -249,7 +257,7 @@ def _parse_build(
         additional_contexts=diagnostics.read(keys, "additional_contexts", path, values.labels) or {},
         labels=diagnostics.read(keys, "labels", path, values.labels) or {},
         platforms=tuple(
-            dict.fromkeys(one for _, one in diagnostics.read_each(keys, "platforms", path, _parse_platform))
+            dict.fromkeys(platform for _, platform in diagnostics.read_each(keys, "platforms", path, _parse_platform))
         ),
         network=text("network"),
         extra_hosts=diagnostics.read(keys, "extra_hosts", path, values.hosts) or (),

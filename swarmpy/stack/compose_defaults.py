@@ -55,7 +55,7 @@ def reject_essential_keys(
     Args:
         deployed: the names of the services that exist.
     """
-    for service in (one for one in services if one.spec.name not in deployed):
+    for service in (service for service in services if service.spec.name not in deployed):
         keys, path = _keys(service), f"services.{service.short}"
         mode = keys.get("network_mode")
         if mode is not None and isinstance(mode.value, str) and (other := mode.value.partition(":")[2]):
@@ -65,7 +65,7 @@ def reject_essential_keys(
             )
             found.error(mode, f"{path}.network_mode", message)
         for network, node in _fixed_addresses(keys):
-            if users := [one.short for one in services if _mentions(one.spec, str(node.value))]:
+            if users := [service.short for service in services if _mentions(service.spec, str(node.value))]:
                 message = (
                     f"each task is assigned its own address: remove it, and replace {node.value} with {service.short} "
                     f"in the settings of {users[0]}"

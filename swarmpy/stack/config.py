@@ -67,7 +67,7 @@ def _with_environment(service: YamlNode, container: ContainerSpec, secrets: Coll
     if not {"environment", "env_file"} & service.mapping.keys():
         return service
     location = service.place
-    pairs = (one.partition("=") for one in container.env)
+    pairs = (entry.partition("=") for entry in container.env)
     env = {name: escape_dollars(value) if equals else None for name, equals, value in pairs}
     texts, written = reference_texts(container.env), written_references(service.mapping)
     env |= {name: f"{_EMPTY_VARIABLE}{env[name]}" for name, short in texts.items() if short in secrets}

@@ -155,7 +155,7 @@ def _parse_declaration(
 
 def _parse_command(node: YamlNode) -> tuple[str, ...]:
     arguments = values.command(node)
-    if not arguments or not arguments[0] or any("\0" in one for one in arguments):
+    if not arguments or not arguments[0] or any("\0" in argument for argument in arguments):
         raise invalid("is not a command: name a program that prints the secret, and its arguments")
     if isinstance(node.value, str) and (operators := sorted(_SHELL_OPERATORS.intersection(arguments))):
         raise invalid(f'runs without a shell, so "{operators[0]}" would be an argument: write [sh, -c, "COMMAND"]')
@@ -216,9 +216,9 @@ def _warn_decimal_mode(node: YamlNode, path: str, mode: int, diagnostics: StackD
 def used_data(specs: Collection[ServiceSpec]) -> set[tuple[str, str]]:
     """Return the secrets and configs that services use, as pairs such as `("secrets", "shop_key")`."""
     containers = [spec.task.container for spec in specs]
-    used = {("secrets", one.source) for container in containers for one in container.secrets}
+    used = {("secrets", secret.source) for container in containers for secret in container.secrets}
     used |= {("secrets", name) for spec in specs for route in spec.routes for name in route.secret_names}
-    return used | {("configs", one.source) for container in containers for one in container.configs}
+    return used | {("configs", config.source) for container in containers for config in container.configs}
 
 
 def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec] = ()) -> list[StackConfigOrSecret]:
@@ -230,24 +230,26 @@ def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
     """
     diagnostics = StackDiagnostics()
-    variables = {one.source: one for spec in specs for one in secret_variables(spec.task.container).values()}
+    variables = {
+        reference.source: reference for spec in specs for reference in secret_variables(spec.task.container).values()
+    }
     found = []
-    for one in data:
-        if one.spec is None:
-            found.append(one)
+    for declared in data:
+        if declared.spec is None:
+            found.append(declared)
             continue
-        key = next((key for key in one.kind.sources if key in one.node.mapping), "")
+        key = next((key for key in declared.kind.sources if key in declared.node.mapping), "")
         try:
-            text = one.text.encode(errors="surrogateescape")
-            content = text if one.file is None else read_data_file(one.file, one.kind.max_bytes)
-            if one.kind is SECRET and one.name in variables:
-                variable_value(variables[one.name], content)
+            text = declared.text.encode(errors="surrogateescape")
+            content = text if declared.file is None else read_data_file(declared.file, declared.kind.max_bytes)
+            if declared.kind is SECRET and declared.name in variables:
+                variable_value(variables[declared.name], content)
         except SwarmError as error:
-            diagnostics.error(node_at(one.node, key), f"{one.path}.{key}", error.message)
+            diagnostics.error(node_at(declared.node, key), f"{declared.path}.{key}", error.message)
             continue
-        spec = msgspec.structs.replace(one.spec, data=content)
-        for problem in one.kind.problems(spec):
-            diagnostics.error(node_at(one.node, key), one.path, str(problem))
-        found.append(replace(one, spec=spec))
+        spec = msgspec.structs.replace(declared.spec, data=content)
+        for problem in declared.kind.problems(spec):
+            diagnostics.error(node_at(declared.node, key), declared.path, str(problem))
+        found.append(replace(declared, spec=spec))
     diagnostics.raise_if_any()
     return found

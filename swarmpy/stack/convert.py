@@ -140,7 +140,7 @@ def convert(
     )
     converted = [_convert_service(name, node, context, diagnostics) for name, node in services.items()]
     converted = validate_dependencies(with_link_aliases(converted, services, diagnostics), services, diagnostics)
-    specs = {one.short: one.spec for one in converted}
+    specs = {service.short: service.spec for service in converted}
     _check_whole_stack(specs, services, diagnostics, strict=strict)
     spanning = span_bridge_networks(networks.values(), specs.values())
     attached_networks = used_networks(spanning, (s.spec.task.networks for s in converted))
@@ -159,7 +159,7 @@ def check_stack_name(stack: str) -> None:
 def _is_for_swarm(document: YamlNode) -> bool:
     """Return whether a service has `deploy`, as in most files for Docker Swarm. The document may be malformed."""
     services = node_at(document, "services").value
-    members = (one.value for one in services.values()) if isinstance(services, dict) else ()
+    members = (service.value for service in services.values()) if isinstance(services, dict) else ()
     return any(isinstance(keys, dict) and "deploy" in keys for keys in members)
 
 
@@ -210,10 +210,10 @@ def _required_data(
     """Return the stack's own secrets and configs, plus the external ones that its services use."""
     seen = used_data(specs)
     return tuple(
-        one
+        declared
         for kind, declared_ones in data.items()
-        for one in declared_ones.values()
-        if one.spec is not None or (kind, one.name) in seen
+        for declared in declared_ones.values()
+        if declared.spec is not None or (kind, declared.name) in seen
     )
 
 

@@ -65,7 +65,7 @@ def attribute_errors_to(node: YamlNode) -> Iterator[None]:
 
 def did_you_mean(name: str, known: Iterable[str]) -> str:
     """Return a "did you mean" suffix if `name` resembles a known name, otherwise an empty string."""
-    candidates = [one for one in islice(known, _MAX_CANDIDATES) if len(one) <= _MAX_NAME_LENGTH]
+    candidates = [candidate for candidate in islice(known, _MAX_CANDIDATES) if len(candidate) <= _MAX_NAME_LENGTH]
     close = difflib.get_close_matches(name[:_MAX_NAME_LENGTH], candidates, n=1)
     return f"; did you mean {close[0]}?" if close else ""
 
@@ -120,10 +120,10 @@ class StackDiagnostics:
 
         It is skipped if an error was already found during loading for this path, a parent of it, or this list item.
         """
-        for one in self._load_errors:
-            is_at_or_below = f"{path}.".startswith(f"{one.path}.")
-            is_the_item = one.place == node.place and one.path.startswith(f"{path}[")
-            if one.path and (is_at_or_below or is_the_item):
+        for error in self._load_errors:
+            is_at_or_below = f"{path}.".startswith(f"{error.path}.")
+            is_the_item = error.place == node.place and error.path.startswith(f"{path}[")
+            if error.path and (is_at_or_below or is_the_item):
                 return
         self._append(StackDiagnostic(node.place, path, f": {message}"))
 

@@ -58,11 +58,15 @@ def discovering_proxies(specs: Sequence[ServiceSpec]) -> Iterator[DiscoveringPro
     """Yield the discovering proxies among these services, each with the services that are its backends."""
     with_socket = [spec for spec in specs if mounts_docker_socket(spec)]
     for spec in specs if with_socket else ():
-        observer = spec if spec in with_socket else next((one for one in with_socket if _connects(spec, one)), None)
+        observer = (
+            spec if spec in with_socket else next((proxy for proxy in with_socket if _connects(spec, proxy)), None)
+        )
         if observer is None or (known := _identify(spec, specs)) is None:
             continue
         product, find = known
-        found = (find(one) for one in specs if one is not spec and not one.routes and not one.mode.kind.is_job)
+        found = (
+            find(other) for other in specs if other is not spec and not other.routes and not other.mode.kind.is_job
+        )
         yield DiscoveringProxy(product, spec, observer, tuple(filter(None, found)))
 
 
@@ -82,7 +86,10 @@ def _identify(
         return "Caddy", _caddy_backend
     has_docker, has_swarm = _DOCKER_PROVIDER.search(_settings(spec)) is not None, reads_services(spec)
     if has_docker and "swarmmode" not in _settings(spec):
-        return "Traefik", lambda one: None if has_swarm and _has_traefik_labels(one.labels) else _traefik_backend(one)
+        return (
+            "Traefik",
+            lambda spec: None if has_swarm and _has_traefik_labels(spec.labels) else _traefik_backend(spec),
+        )
     # Traefik's providers may be set in a file that we cannot see. Traefik labels on services then show that it uses the
     # swarm provider, since no other provider reads them.
     if (has_docker or "traefik" in image) and not has_swarm and not any(_has_traefik_labels(s.labels) for s in specs):

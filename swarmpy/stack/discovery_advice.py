@@ -33,14 +33,16 @@ def discovery_problem(
     """
     observer = proxy.observer
     backends = tuple(
-        one for one in proxy.backends if one.spec.name not in together and not _is_found(observer, one.spec, nodes)
+        backend
+        for backend in proxy.backends
+        if backend.spec.name not in together and not _is_found(observer, backend.spec, nodes)
     )
     if not backends:
         return None
     may_work = observer.mode.kind.is_global or all(
-        _is_found_by_chance(observer, one.spec, nodes, placed) for one in backends
+        _is_found_by_chance(observer, backend.spec, nodes, placed) for backend in backends
     )
-    names = join_words([one.spec.name for one in backends])
+    names = join_words([backend.spec.name for backend in backends])
     problem = (
         f"{proxy.product} ({proxy.spec.name}) finds containers through Docker's socket, which shows only those on its "
         f"own node, so it cannot serve {names} from another node"
@@ -78,7 +80,7 @@ def _is_found_by_chance(
 
 def _pin_fix(proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]) -> Iterator[str]:
     """Yield advice to pin the proxy and its backends to one node: a node with their data, or else the observer's."""
-    specs = [proxy.observer, *(one.spec for one in proxy.backends)]
+    specs = [proxy.observer, *(backend.spec for backend in proxy.backends)]
     suitable = colocation.common_nodes(specs, nodes)
     own = [node for node in suitable if node.id in placed.get(proxy.observer.name, ())]
     for node in (colocation.data_nodes(specs, suitable, placed) or own or suitable)[:1]:
@@ -88,12 +90,14 @@ def _pin_fix(proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str
 
 def _route_fix(proxy: DiscoveringProxy) -> Iterator[str]:
     """Yield advice to replace the proxy with swarm routes, if routes could be derived for every backend."""
-    if not all(one.routes for one in proxy.backends):
+    if not all(backend.routes for backend in proxy.backends):
         return
     has_tls = any(443 in (port.target, port.published) for port in proxy.spec.endpoint.ports)
     is_plain = bool(proxy.spec.endpoint.ports) and not has_tls
     lines = [f"let the swarm route the requests, to any node: remove {_short(proxy.spec)}, and add"]
-    for spec, routes, differences in ((one.spec, one.routes, one.differences) for one in proxy.backends):
+    for spec, routes, differences in (
+        (backend.spec, backend.routes, backend.differences) for backend in proxy.backends
+    ):
         quoted = ", ".join(f'"{route}{",tls=off" if is_plain else ""}"' for route in routes)
         caveats = [*(["PORT is the port that it listens on"] if ":PORT" in quoted else []), *differences]
         remark = f" ({'; '.join(caveats)})" if caveats else ""

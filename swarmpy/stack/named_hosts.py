@@ -17,7 +17,7 @@ _HOST_WITH_PORT: Final = re.compile(r"(?<![\w.-])([\w.-]+):\d+\b")
 def with_named_hosts(services: Sequence[StackService], names: Collection[str]) -> list[StackService]:
     """Make each service in `names` depend on the services that its environment names as hosts, avoiding cycles."""
     after = {service.short: service.after for service in services}
-    for service in (one for one in services if one.spec.name in names):
+    for service in (service for service in services if service.spec.name in names):
         for host in _named_hosts(service):
             if host in after and host not in after[service.short]:
                 extended = after | {service.short: (*after[service.short], host)}

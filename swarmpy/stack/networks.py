@@ -140,8 +140,10 @@ def used_networks(
     networks: Iterable[StackNetwork], services: Iterable[Iterable[NetworkAttachment]]
 ) -> list[StackNetwork]:
     """Return the networks that some service joins, sorted by name, excluding predefined ones."""
-    targets = {one.target for attachments in services for one in attachments}
-    found = {one.name: one for one in networks if one.name in targets and one.name not in PREDEFINED}
+    targets = {attachment.target for attachments in services for attachment in attachments}
+    found = {
+        network.name: network for network in networks if network.name in targets and network.name not in PREDEFINED
+    }
     return [found[name] for name in sorted(found)]
 
 
@@ -151,12 +153,12 @@ def span_bridge_networks(networks: Iterable[StackNetwork], specs: Iterable[Servi
     Compose files name `bridge` because it is the default on one machine. A bridge is kept only for a network of
     global services, where each task has its peers on its own node.
     """
-    spread = {one.target for spec in specs if not spec.mode.kind.is_global for one in spec.task.networks}
+    spread = {network.target for spec in specs if not spec.mode.kind.is_global for network in spec.task.networks}
     return [
-        replace(one, spec=msgspec.structs.replace(one.spec, driver=NetworkDriver.OVERLAY))
-        if one.spec is not None and one.spec.driver is NetworkDriver.BRIDGE and one.name in spread
-        else one
-        for one in networks
+        replace(network, spec=msgspec.structs.replace(network.spec, driver=NetworkDriver.OVERLAY))
+        if network.spec is not None and network.spec.driver is NetworkDriver.BRIDGE and network.name in spread
+        else network
+        for network in networks
     ]
 
 
@@ -264,8 +266,8 @@ def _parse_ipam(keys: Keys, path: str, diagnostics: StackDiagnostics) -> tuple[d
     ipam = keys["ipam"].mapping if "ipam" in keys else {}
     diagnostics.read(ipam, "driver", f"{path}.ipam", _check_ipam)
     given = diagnostics.read_each(ipam, "config", f"{path}.ipam", lambda node: (node, _parse_ipam_config(node)))
-    found = [one for one in given if ":" not in one[1][1].get("subnet", "")]
-    for key, (node, _) in [one for one in given if ":" in one[1][1].get("subnet", "")]:
+    found = [entry for entry in given if ":" not in entry[1][1].get("subnet", "")]
+    for key, (node, _) in [entry for entry in given if ":" in entry[1][1].get("subnet", "")]:
         diagnostics.warn(node, f"{path}.ipam.{key}", f"is ignored: {IPV6_RANGE_IGNORED}")
     for key, (node, _) in found[1:]:
         diagnostics.warn(node, f"{path}.ipam.{key}", "is ignored: only the first subnet of a network is used")

@@ -58,7 +58,9 @@ def all_dependencies(services: Sequence[StackService]) -> dict[str, tuple[str, .
     """Return, by short name, the services that each one depends on, even indirectly."""
     found: dict[str, tuple[str, ...]] = {}
     for service in sort_by_dependencies(services):
-        found[service.short] = tuple(dict.fromkeys(one for direct in service.after for one in (*found[direct], direct)))
+        found[service.short] = tuple(
+            dict.fromkeys(name for direct in service.after for name in (*found[direct], direct))
+        )
     return found
 
 

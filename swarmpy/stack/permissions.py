@@ -43,7 +43,7 @@ def drop_forbidden_privileges(
 
 def _without(isolation: Isolation, denied: Collection[str]) -> Isolation:
     if Capability.PRIVILEGED not in denied:
-        devices = tuple(one for one in isolation.devices if f"{DEVICE_PREFIX}{one.source}" not in denied)
+        devices = tuple(device for device in isolation.devices if f"{DEVICE_PREFIX}{device.source}" not in denied)
         return msgspec.structs.replace(isolation, devices=devices)
     own = {name: NamespaceMode.DEFAULT for name in _NAMESPACES if getattr(isolation, name) is NamespaceMode.HOST}
     return msgspec.structs.replace(isolation, privileged=False, device_rules=(), **own)

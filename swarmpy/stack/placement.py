@@ -30,7 +30,7 @@ def impossible_constraints(spec: ServiceSpec) -> Iterator[Problem]:
             continue
         if rule.key == "node.role" and not any(rule.holds(enum_name(role)) for role in NodeRole):
             yield Problem(f"{_CONSTRAINTS}[{number}]", f"no node can meet {rule}: write manager or worker")
-        elif other := next((one for one in rules.values() if _excludes(one, rule)), None):
+        elif other := next((other for other in rules.values() if _excludes(other, rule)), None):
             fix = "a node must meet all constraints; remove one, or allow several values with KEY==a|b"
             yield Problem(f"{_CONSTRAINTS}[{number}]", f"no node can meet both {rule} and {other}: {fix}")
             return

@@ -51,8 +51,10 @@ def with_link_aliases(
 def _with_aliases(service: StackService, aliases: Sequence[str]) -> StackService:
     # Skip attachments without aliases: they are to predefined networks, such as `host`, which have no DNS.
     networks = tuple(
-        msgspec.structs.replace(one, aliases=tuple(dict.fromkeys((*one.aliases, *aliases)))) if one.aliases else one
-        for one in service.spec.task.networks
+        msgspec.structs.replace(network, aliases=tuple(dict.fromkeys((*network.aliases, *aliases))))
+        if network.aliases
+        else network
+        for network in service.spec.task.networks
     )
     task = msgspec.structs.replace(service.spec.task, networks=networks)
     return replace(service, spec=msgspec.structs.replace(service.spec, task=task))
@@ -76,8 +78,8 @@ def reject_volumes_from(services: Mapping[str, YamlNode], diagnostics: StackDiag
 def _short_mounts(service: YamlNode, *, read_only: bool) -> list[str]:
     """Return a service's `volumes`, or nothing unless all are in the short syntax and have a source."""
     listed = service.mapping["volumes"].value if "volumes" in service.mapping else None
-    entries = [one.value for one in listed] if isinstance(listed, list) else []
-    mounts = [one for one in entries if isinstance(one, str) and ":" in one]
+    entries = [item.value for item in listed] if isinstance(listed, list) else []
+    mounts = [entry for entry in entries if isinstance(entry, str) and ":" in entry]
     if len(mounts) < len(entries):
         return []
-    return [":".join((*one.split(":")[:2], "ro")) if read_only else one for one in mounts]
+    return [":".join((*mount.split(":")[:2], "ro")) if read_only else mount for mount in mounts]

@@ -32,15 +32,15 @@ def check_renames(
         chosen: the services to deploy.
         declared: all services of the files.
     """
-    declared_names, deployed_names = {one.name for one in declared}, {one.name for one in deployed}
-    leftovers = [one for one in deployed if one.name not in declared_names]
+    declared_names, deployed_names = {spec.name for spec in declared}, {spec.name for spec in deployed}
+    leftovers = [spec for spec in deployed if spec.name not in declared_names]
     # Several files can each deploy a part of one stack. In that case, a service that is missing from this file has not
     # been renamed.
     is_same_file = prune or not declared_names.isdisjoint(deployed_names)
     mounted = {
-        mount.source for one in declared for mount in one.task.container.mounts if not renames.is_per_service(mount)
+        mount.source for spec in declared for mount in spec.task.container.mounts if not renames.is_per_service(mount)
     }
-    for service in (one for one in chosen if one.spec.name not in deployed_names):
+    for service in (service for service in chosen if service.spec.name not in deployed_names):
         for old in leftovers:
             if not prune and renames.may_be_second_copy(old, service.spec):
                 found = locate(service, [Problem("task.container.image", _second_copy(old))])
@@ -58,7 +58,7 @@ def check_renames(
 def _replaced_volumes(old: ServiceSpec, new: ServiceSpec) -> Iterator[Mount]:
     """Yield the volumes of `old` that `new`, with the same image, would replace with new named or anonymous volumes."""
     for mount in renames.kept_volumes(old) if renames.has_same_image(old, new) and not new.mode.kind.is_job else ():
-        there = next((one for one in new.task.container.mounts if renames.is_same_path(one, mount)), None)
+        there = next((other for other in new.task.container.mounts if renames.is_same_path(other, mount)), None)
         if there is None or not there.source:
             if mount in own_volumes(old).values():
                 yield mount
@@ -91,4 +91,7 @@ def _empty_start(old: ServiceSpec, mount: Mount) -> str:
 
 
 def _located(service: StackService, message: str, *, is_remark: bool) -> Iterator[StackDiagnostic]:
-    return (replace(one, is_remark=is_remark) for one in locate(service, [Problem("task.container.mounts", message)]))
+    return (
+        replace(diagnostic, is_remark=is_remark)
+        for diagnostic in locate(service, [Problem("task.container.mounts", message)])
+    )

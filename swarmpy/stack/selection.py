@@ -25,7 +25,9 @@ def select_services(stack: ConvertedStack, chosen: Collection[str]) -> Converted
     Raises:
         SwarmError: INVALID_ARGUMENT for an unknown name.
     """
-    known = {one.spec.name: one.short for one in stack.services} | {one.short: one.short for one in stack.services}
+    known = {service.spec.name: service.short for service in stack.services} | {
+        service.short: service.short for service in stack.services
+    }
     for name in chosen:
         if name not in known:
             hint = did_you_mean(name, known.values()) or ": check its name, and add --profile if it has a profile"
@@ -36,17 +38,17 @@ def select_services(stack: ConvertedStack, chosen: Collection[str]) -> Converted
     # Keep indirect dependencies: if A depends on C only through B, and B is not chosen, A still comes after C.
     ancestors = all_dependencies(stack.services)
     services = [
-        replace(one, after=tuple(short for short in ancestors[one.short] if short in shorts))
-        for one in stack.services
-        if one.short in shorts
+        replace(service, after=tuple(short for short in ancestors[service.short] if short in shorts))
+        for service in stack.services
+        if service.short in shorts
     ]
-    used = used_data([one.spec for one in services])
+    used = used_data([service.spec for service in services])
     return replace(
         stack,
         services=services,
-        networks=used_networks(stack.networks, (one.spec.task.networks for one in services)),
-        data=tuple(one for one in stack.data if (one.kind.key, one.name) in used),
-        images=with_base_images(stack.images, [one for one in stack.images if shorts.intersection(one.services)]),
+        networks=used_networks(stack.networks, (service.spec.task.networks for service in services)),
+        data=tuple(item for item in stack.data if (item.kind.key, item.name) in used),
+        images=with_base_images(stack.images, [image for image in stack.images if shorts.intersection(image.services)]),
     )
 
 
@@ -59,8 +61,8 @@ def check_dependencies(
         whole: all services of the files.
         deployed: the names of the stack's present services.
     """
-    by_short, ancestors = {one.short: one for one in whole}, all_dependencies(whole)
-    shorts = {one.short for one in chosen}
+    by_short, ancestors = {service.short: service for service in whole}, all_dependencies(whole)
+    shorts = {service.short for service in chosen}
     for service in chosen:
         assert service.node is not None, "everything in a converted stack has its node"
         place, path = node_at(service.node, "depends_on").place, f"services.{service.short}.depends_on"

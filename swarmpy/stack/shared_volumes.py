@@ -110,8 +110,10 @@ def global_readers(specs: Sequence[ServiceSpec]) -> Iterator[tuple[ServiceSpec, 
         if not spec.mode.kind.is_global or spec.task.placement.volume_affinity is VolumeAffinity.NONE:
             continue
         for volume in sorted({mount.source for mount in spec.task.container.mounts if is_on_one_node(mount)}):
-            mounts = ((one, shareable_mounts(one.task).get(volume)) for one in specs if not one.mode.kind.is_global)
-            if writer := next((one for one, mount in mounts if mount is not None and not mount.read_only), None):
+            mounts = ((spec, shareable_mounts(spec.task).get(volume)) for spec in specs if not spec.mode.kind.is_global)
+            if writer := next(
+                (service for service, mount in mounts if mount is not None and not mount.read_only), None
+            ):
                 warning = (
                     f"shares volume {volume} with {writer.name}, but it is global, so its tasks on other nodes will "
                     f"see different files: remove `mode: global`; if that is intended, set {_OPT_OUT}"

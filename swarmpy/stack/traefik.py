@@ -76,4 +76,4 @@ def _addresses(rule: str) -> list[str]:
     matches = [_MATCHERS.fullmatch(part) for part in "".join(rule.replace('"', "`").split()).split("||")]
     if not all(matches):
         return []
-    return [host + (one[2] or "").removesuffix("/") for one in matches if one for host in _HOST.findall(one[1])]
+    return [host + (match[2] or "").removesuffix("/") for match in matches if match for host in _HOST.findall(match[1])]

@@ -58,27 +58,27 @@ def check_no_switch(
     """
     wanted, present = _mounted_volumes(desired), _mounted_volumes(deployed)
     leftover = [
-        StackVolume(one.name, "" if one.driver == LOCAL else one.driver, one.options)
-        for one in on_node
-        if one.labels.get(STACK_LABEL) == stack
+        StackVolume(volume.name, "" if volume.driver == LOCAL else volume.driver, volume.options)
+        for volume in on_node
+        if volume.labels.get(STACK_LABEL) == stack
     ]
     problems = []
-    for one in ambiguous:
-        mount_keys = [mount_key for mount_key, volume in wanted.items() if volume == one.replaced]
+    for switch in ambiguous:
+        mount_keys = [mount_key for mount_key, volume in wanted.items() if volume == switch.replaced]
         used = [present[mount_key] for mount_key in mount_keys if mount_key in present]
         if (
             mount_keys
             and not used
-            and one.merged in (*present.values(), *leftover)
-            and one.merged not in wanted.values()
+            and switch.merged in (*present.values(), *leftover)
+            and switch.merged not in wanted.values()
         ):
-            used = [one.merged]
-        if other := next((volume for volume in used if volume != one.replaced), None):
+            used = [switch.merged]
+        if other := next((volume for volume in used if volume != switch.replaced), None):
             problems.append(
-                f"{one.place}: volumes.{one.short} replaces the earlier file's declaration, which would switch stack"
-                f" {stack} from volume {_describe(other)} to {_describe(one.replaced)}, without its data."
+                f"{switch.place}: volumes.{switch.short} replaces the earlier file's declaration, which would switch"
+                f" stack {stack} from volume {_describe(other)} to {_describe(switch.replaced)}, without its data."
                 " To keep the volume, repeat the earlier file's keys here;"
-                f" to switch, write `{one.short}: !override` or remove the earlier declaration"
+                f" to switch, write `{switch.short}: !override` or remove the earlier declaration"
             )
     if problems:
         raise precondition("\n".join(problems))

@@ -277,7 +277,7 @@ def _eval_fields(value: Value, names: tuple[str, ...]) -> Value:
 def _find_key(name: str, value: Mapping[str, Value]) -> str | None:
     """Find a field's key, falling back to a case-insensitive match because Go and JSON names differ (`.ID`, `Id`)."""
     fields = {**value, **value.empty} if isinstance(value, OmitEmptyDocument) else value
-    return name if name in fields else next((one for one in fields if one.lower() == name.lower()), None)
+    return name if name in fields else next((field for field in fields if field.lower() == name.lower()), None)
 
 
 def _unknown_field_error(path: str, value: Value, inside: str) -> SwarmError:

@@ -45,7 +45,10 @@ def task_addresses(
     if attachment is not None and attachment.netns:
         hosts = dict.fromkeys(filter(None, (*_LOOPBACK, *attachment.own, attachment.address)))
         return [TaskAddress(host, port, attachment.netns) for host in hosts]
-    assigned = next((one for one in host_ports if one.target == port and one.transport is Transport.TCP), None)
+    assigned = next(
+        (host_port for host_port in host_ports if host_port.target == port and host_port.transport is Transport.TCP),
+        None,
+    )
     if assigned is not None:
         data_addr, port = assigned.reached_at(data_addr), assigned.port
     return [TaskAddress(host, port) for host in dict.fromkeys((data_addr, *_LOOPBACK))]

@@ -154,7 +154,7 @@ class VolumeSaver:
                 # Wait inside the group: on older Pythons, a failure while the group exits leaves this task marked as
                 # cancelled.
                 await asyncio.wait(passes)
-        return [one.result() for one in passes]
+        return [finished.result() for finished in passes]
 
     async def _writers(self) -> dict[str, int]:
         """Return the pid of each running container that can write to one of the volumes, by the container's id."""

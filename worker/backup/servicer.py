@@ -51,8 +51,8 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
         api, volumes = await self._apis()
         async with AsyncExitStack() as stack:
             repositories = {
-                one.volume: await stack.enter_async_context(self._open(one, run_id, clock_error_s))
-                for one in request.repositories
+                repository.volume: await stack.enter_async_context(self._open(repository, run_id, clock_error_s))
+                for repository in request.repositories
             }
             policy = from_proto(request.policy, BackupPolicy)
             saver = VolumeSaver(api, volumes, repositories, policy, self._pause_lock, request.hostname)

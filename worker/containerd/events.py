@@ -50,7 +50,7 @@ class Events:
         """
         namespace_filter = f"namespace=={self._namespace}"
         scoped_filters = (
-            [f"{namespace_filter},{one}" for one in (*filters, f'topic=="{_MARKER_TOPIC}"')]
+            [f"{namespace_filter},{condition}" for condition in (*filters, f'topic=="{_MARKER_TOPIC}"')]
             if filters
             else [namespace_filter]
         )

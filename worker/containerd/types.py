@@ -52,7 +52,7 @@ class Mount:
         """The host's directory that receives the writes to an overlay or a bind mount."""
         if self.type == "bind":
             return Path(self.source)
-        upper = (Path(one.removeprefix("upperdir=")) for one in self.options if one.startswith("upperdir="))
+        upper = (Path(option.removeprefix("upperdir=")) for option in self.options if option.startswith("upperdir="))
         return next(upper, None) if self.type == "overlay" else None
 
 

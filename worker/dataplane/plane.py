@@ -325,7 +325,7 @@ class DataPlane:
                 {s: self._table.services[s] for s in change.changed},
                 {s: self._table.backends(s) for s in change.changed},
             )
-            if avoided := frozenset(one.task_id for s in change.changed for one in self._table.avoided(s)):
+            if avoided := frozenset(backend.task_id for s in change.changed for backend in self._table.avoided(s)):
                 self._balancer.resend_requests(avoided)
             for service_id in change.removed:
                 self._balancer.remove_service(service_id)

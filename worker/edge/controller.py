@@ -210,7 +210,10 @@ class EdgeController:
         """Return the requests since the previous call, for the services that are under analysis."""
         service_ids = {route.service_id for route in self._table.routes.values()}
         tasks = {
-            one.task_id: one for key in service_ids for one in self._endpoints.backends(key) if one.analyzed_version
+            backend.task_id: backend
+            for key in service_ids
+            for backend in self._endpoints.backends(key)
+            if backend.analyzed_version
         }
         servers = self._contents.servers if self._contents is not None else {}
         backends = {server: tasks[server.task_id] for server in servers if server.task_id in tasks}

@@ -143,18 +143,20 @@ def desired_contents(
     for route_id, slot in slots.items():
         route = table.routes[route_id]
         ready = backends_for(backends(route.service_id), TargetPort(route.spec.port))
-        targets = [(one, address) for one in ready if (address := backend_address(one, route.spec.port))]
-        targets = [(one, address) for one, address in targets if address not in unresponsive]
-        for (one, address), weight in zip(targets, _weights([one for one, _ in targets]), strict=True):
+        targets = [(backend, address) for backend in ready if (address := backend_address(backend, route.spec.port))]
+        targets = [(backend, address) for backend, address in targets if address not in unresponsive]
+        for (backend, address), weight in zip(targets, _weights([backend for backend, _ in targets]), strict=True):
             for grpc in (False, True):
-                server = Server(slot, grpc, route_id, route.service_id, one.task_id, *address, route.spec.backend_tls)
+                server = Server(
+                    slot, grpc, route_id, route.service_id, backend.task_id, *address, route.spec.backend_tls
+                )
                 servers[server] = True
                 if weight != 1:
                     weights[server] = weight
             if route.spec.sticky:  # the cookie depends only on the task, so that every node understands it
-                sticky[f"{short_digest(one.task_id)}/{route_id}"] = server.name
-            if one.max_latency_s:
-                latency[route_id] = str(math.ceil(one.max_latency_s * 1000))
+                sticky[f"{short_digest(backend.task_id)}/{route_id}"] = server.name
+            if backend.max_latency_s:
+                latency[route_id] = str(math.ceil(backend.max_latency_s * 1000))
         if not targets:
             waiting[route_id] = route.service_id if route.service_id in expecting_task else PRESENT
     # A request that is retrying a crashed task would fail at once in an empty backend. So a route's last servers stay
@@ -180,11 +182,11 @@ def ready_ports(table: RouteTable, backends: Callable[[str], Sequence[Backend]])
 
 
 def _weights(backends: Sequence[Backend]) -> list[int]:
-    shares = [one.canary_weight for one in backends if one.canary_weight]
+    shares = [backend.canary_weight for backend in backends if backend.canary_weight]
     if len(shares) in (0, len(backends)):
         return [1] * len(backends)
     stable, canary = task_weights(len(backends) - len(shares), len(shares), shares[0])
-    return [canary if one.canary_weight else stable for one in backends]
+    return [canary if backend.canary_weight else stable for backend in backends]
 
 
 def _assign_slots(table: RouteTable, current: Contents) -> dict[str, int]:

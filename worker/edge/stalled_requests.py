@@ -39,7 +39,7 @@ async def retry_stalled_requests(api: RuntimeApi, servers: Collection[Server]) -
 
 def _abort_connects(peers: Collection[tuple[str, int]]) -> int:
     with TcpSockets() as sockets:
-        found = [one for one in sockets.pending_connects() if one.peer in peers]
+        found = [connection for connection in sockets.pending_connects() if connection.peer in peers]
         for connection in found:
             sockets.abort(connection)
     return len(found)
@@ -47,7 +47,11 @@ def _abort_connects(peers: Collection[tuple[str, int]]) -> int:
 
 def _abort_connections(connections: Collection[ServerConnection]) -> int:
     with TcpSockets() as sockets:
-        found = [one for one in sockets.connections() if ServerConnection(one.local, one.peer) in connections]
+        found = [
+            connection
+            for connection in sockets.connections()
+            if ServerConnection(connection.local, connection.peer) in connections
+        ]
         for connection in found:
             sockets.abort(connection)
     return len(found)

@@ -176,9 +176,9 @@ class PortPool:
         self.mark_allocated((taken,))
         return taken
 
-    def _conflicts(self, one: _PortKey, other: _PortKey) -> bool:
-        own, others = one[1] or self._address, other[1] or self._address
-        return (one[0], one[2]) == (other[0], other[2]) and (own == others or WILDCARD_ADDRESS in (own, others))
+    def _conflicts(self, key: _PortKey, other: _PortKey) -> bool:
+        own, others = key[1] or self._address, other[1] or self._address
+        return (key[0], key[2]) == (other[0], other[2]) and (own == others or WILDCARD_ADDRESS in (own, others))
 
     def _find_free_number(self, ports: Iterable[ServicePort]) -> int:
         endpoints = {(port.transport, address) for port in ports for address in (self._address, WILDCARD_ADDRESS)}

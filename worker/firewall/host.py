@@ -32,7 +32,7 @@ class FirewallHost:
 
     def tcp_ports(self) -> set[int]:
         """Return the TCP ports in use, which is much faster than `listeners`."""
-        return {one.port for one in tcp_listeners()}
+        return {listener.port for listener in tcp_listeners()}
 
     def sockets(self, ports: Collection[PortRule]) -> set[int]:
         """Return the inodes of the sockets that listen on these ports, which is much faster than `listeners`."""
@@ -53,26 +53,29 @@ class FirewallHost:
         """Return the listeners on other addresses than loopback and the node's mesh address. Scans all of `/proc`."""
         mesh_address = self._node_env.data_addr if self._node_env.is_on_mesh else ""
         sockets = [
-            (protocol, one)
+            (protocol, listener)
             for protocol, found in (("tcp", tcp_listeners()), ("udp", udp_listeners()))
-            for one in found
-            if not _is_loopback(one.address) and one.address != mesh_address
+            for listener in found
+            if not _is_loopback(listener.address) and listener.address != mesh_address
         ]
-        holders = socket_holders({one.inode for _, one in sockets})
+        holders = socket_holders({sock.inode for _, sock in sockets})
         # A socket that has closed since has no holder either, and must not be taken for the kernel's.
-        still_open = {one.inode for one in (*tcp_listeners(), *udp_listeners())}
+        still_open = {listener.inode for listener in (*tcp_listeners(), *udp_listeners())}
         listeners = set()
-        for protocol, one in sockets:
-            pids = holders.get(one.inode, [])
+        for protocol, listener in sockets:
+            pids = holders.get(listener.inode, [])
             processes = _describe(pids)
             program = processes[-1][0] if processes else "kernel"
-            if (program, protocol) == ("systemd", "tcp") and one.port in _ssh_socket_ports():
+            if (program, protocol) == ("systemd", "tcp") and listener.port in _ssh_socket_ports():
                 program = SSH_SERVER
-            is_ephemeral = protocol == "udp" and one.port >= _FIRST_EPHEMERAL_PORT
+            is_ephemeral = protocol == "udp" and listener.port >= _FIRST_EPHEMERAL_PORT
             is_client = is_ephemeral and processes and not program.startswith(VPN_SERVERS)
-            if one.inode in still_open and not is_client:
-                is_own, executable = self._is_own(one.port, pids, processes), _executable(max(pids)) if pids else ""
-                listeners.add(HostListener(protocol, one.port, program, is_own, executable))
+            if listener.inode in still_open and not is_client:
+                is_own, executable = (
+                    self._is_own(listener.port, pids, processes),
+                    _executable(max(pids)) if pids else "",
+                )
+                listeners.add(HostListener(protocol, listener.port, program, is_own, executable))
         return listeners
 
     def _is_own(self, port: int, pids: Sequence[int], processes: Sequence[tuple[str, str]]) -> bool:
@@ -120,7 +123,10 @@ class FirewallHost:
                 if error.code is not Code.NOT_FOUND:
                     raise
                 return set()  # the node has no containers
-        return {PortRule.for_port(one.transport, one.port) for one in map(read_publication, elements)}
+        return {
+            PortRule.for_port(publication.transport, publication.port)
+            for publication in map(read_publication, elements)
+        }
 
     def accept_task_traffic(self) -> None:
         """Add the accept rules for task traffic to iptables' chains, before enabling ufw makes those chains drop.
@@ -161,7 +167,7 @@ def _is_loopback(text: str) -> bool:
 def _was_assigned(pid: int, port: int) -> bool:
     """Return whether a process is a task that got this port. It may listen before the endpoints list the port."""
     variables = proc.read(pid, "environ").split(b"\0")
-    return any(one.startswith(b"PORT_") and one.endswith(b"=%d" % port) for one in variables)
+    return any(variable.startswith(b"PORT_") and variable.endswith(b"=%d" % port) for variable in variables)
 
 
 def _executable(pid: int) -> str:
@@ -180,5 +186,14 @@ def _describe(pids: Sequence[int]) -> list[tuple[str, str]]:
     for pid in sorted(pids):
         with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # it has exited
             name, command = (Path(f"/proc/{pid}/{file}").read_text(errors="replace") for file in ("comm", "cmdline"))
-            found.append(("".join(one for one in name if one.isascii() and (one.isalnum() or one in "-_.")), command))
+            found.append(
+                (
+                    "".join(
+                        character
+                        for character in name
+                        if character.isascii() and (character.isalnum() or character in "-_.")
+                    ),
+                    command,
+                )
+            )
     return found

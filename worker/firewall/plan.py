@@ -232,7 +232,7 @@ def merge_ranges(rules: Iterable[PortRule]) -> set[PortRule]:
 
 def exposing_rules(published: Iterable[PortRule], listeners: Iterable[HostListener]) -> set[PortRule]:
     """Return the rules in `published` that would open a port on which another program listens."""
-    taken = {(one.protocol, one.port) for one in listeners if not one.is_own}
+    taken = {(listener.protocol, listener.port) for listener in listeners if not listener.is_own}
     return {rule for rule in published if (rule.protocol, rule.first) in taken}
 
 
@@ -243,11 +243,11 @@ def ports_to_keep(
     others = [rule for rule in existing if rule.comment != OWN_COMMENT]
     swarm_ports = [rule for rule in needed.nodes | needed.clients | needed.private if not rule.source]
     kept = {}
-    for one in sorted(listeners):
-        rule = PortRule.for_port(one.protocol, one.port)
-        is_swarms = one.is_own or any(_covers(own, rule) for own in swarm_ports)
-        if not (is_swarms or (one.protocol, one.port) in _CLIENT_PORTS or _is_decided(others, rule)):
-            kept[rule] = one
+    for listener in sorted(listeners):
+        rule = PortRule.for_port(listener.protocol, listener.port)
+        is_swarms = listener.is_own or any(_covers(own, rule) for own in swarm_ports)
+        if not (is_swarms or (listener.protocol, listener.port) in _CLIENT_PORTS or _is_decided(others, rule)):
+            kept[rule] = listener
     # Keep SSH open even if the user has a rule for its port, since that rule may not cover the current login.
     unruled = ssh_rules(listeners) - {as_port_rule(rule) for rule in others}
     return kept | {rule: HostListener("tcp", rule.first, SSH_SERVER) for rule in sorted(unruled)}
@@ -259,7 +259,7 @@ def _covers(rule: PortRule, port: PortRule) -> bool:
 
 def ssh_rules(listeners: Iterable[HostListener]) -> set[PortRule]:
     """Return the rules for sshd's ports. During a boot, or with socket activation, it may not be listening yet."""
-    ports = {one.port for one in listeners if (one.program, one.protocol) == (SSH_SERVER, "tcp")}
+    ports = {listener.port for listener in listeners if (listener.program, listener.protocol) == (SSH_SERVER, "tcp")}
     return {PortRule.for_port("tcp", port) for port in ports or (_DEFAULT_SSH_PORT,)}
 
 
@@ -267,7 +267,7 @@ def new_ssh_rules(listeners: Iterable[HostListener], existing: Sequence[UfwRule]
     """Return the rules for ports to which sshd has moved. There are none unless the node has added sshd's rule."""
     if not any(rule.comment == KEPT_COMMENT + SSH_SERVER for rule in existing):
         return set()
-    listening = [one for one in listeners if one.program == SSH_SERVER]
+    listening = [listener for listener in listeners if listener.program == SSH_SERVER]
     return {rule for rule in ssh_rules(listening) if listening and not _is_decided(existing, rule)}
 
 

@@ -23,10 +23,12 @@ def describe_listeners(
     """
     missing = {number for port in ports if port.target_port in closed for number in (port.target, port.port)}
     known = {number for port in ports for number in (port.target, port.port)}
-    own = sorted(one for one in listeners if one.address != TASK_NAME_SERVER)
-    if bound := [one for one in own if one.port in missing and not ip_address(one.address).is_unspecified]:
+    own = sorted(listener for listener in listeners if listener.address != TASK_NAME_SERVER)
+    if bound := [
+        listener for listener in own if listener.port in missing and not ip_address(listener.address).is_unspecified
+    ]:
         return f"the program listens on {_format(bound[0])} only: make it listen on 0.0.0.0"
-    others = list(dict.fromkeys(_format(one) for one in own if one.port not in known))
+    others = list(dict.fromkeys(_format(listener) for listener in own if listener.port not in known))
     if not others or not missing:
         return ""
     more = f" and {len(others) - _MAX_SHOWN} more" if len(others) > _MAX_SHOWN else ""
@@ -41,7 +43,7 @@ def may_still_open(
     For example, RabbitMQ opens 4369 long before 5672. A port that is already bound, but only on loopback, is a mistake
     and does not count, except while a database runs its initialization scripts.
     """
-    bound = set() if is_initializing else {one.port for one in listeners}
+    bound = set() if is_initializing else {listener.port for listener in listeners}
     return any(port == TargetPort(port.port) and port.port in exposed and port.port not in bound for port in closed)
 
 

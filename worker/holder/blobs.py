@@ -53,12 +53,14 @@ class HeldBlobs:
         """Return those of the blobs that a stack does not have."""
         await self._open(stack)
         leased = await self._leased(stack)
-        return [one for one in blobs if one.digest not in leased or not await self._client.content.exists(one.digest)]
+        return [
+            blob for blob in blobs if blob.digest not in leased or not await self._client.content.exists(blob.digest)
+        ]
 
     async def offset(self, stack: str, blob: ImageBlob) -> int:
         """Return the number of bytes that an interrupted upload of a blob has stored."""
         ref = _upload_ref(stack, blob)
-        return sum(one.offset for one in await self._client.content.list_ingests() if one.ref == ref)
+        return sum(ingest.offset for ingest in await self._client.content.list_ingests() if ingest.ref == ref)
 
     async def put(self, stack: str, document: bytes) -> None:
         """Store a manifest or config."""
@@ -148,7 +150,11 @@ class HeldBlobs:
         return self._client.with_lease(_lease_id(stack))
 
     async def _leased(self, stack: str) -> set[str]:
-        return {one.id for one in await self._client.leases.resources(_lease_id(stack)) if one.type == _CONTENT}
+        return {
+            resource.id
+            for resource in await self._client.leases.resources(_lease_id(stack))
+            if resource.type == _CONTENT
+        }
 
 
 async def _append(writer: ContentWriter, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:

@@ -79,7 +79,7 @@ async def serve_peers(
     options["grpc.max_receive_message_length"] = MAX_REQUEST_BYTES
     server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(),), options=tuple(options.items()))
     swarm_images_pb2_grpc.add_ImagePeerServicer_to_server(servicer, server)
-    port = next((one for one in PORTS if one not in taken and _listen(server, Address(host, one), identity)), 0)
+    port = next((port for port in PORTS if port not in taken and _listen(server, Address(host, port), identity)), 0)
     if not port:
         _log.warning("swarm_images_not_served", reason=f"cannot listen on {host}, ports {PORTS[-1]} to {PORTS[0]}")
     async with serving(server, 0.0):

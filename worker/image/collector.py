@@ -208,7 +208,9 @@ def _snapshot_plugin(driver: str) -> str:
 
 async def _plugin_disks(client: ContainerdConnection, *filters: str) -> list[os.statvfs_result]:
     disks = []
-    for root in (one.exports["root"] for one in await client.introspection.plugins(*filters) if "root" in one.exports):
+    for root in (
+        plugin.exports["root"] for plugin in await client.introspection.plugins(*filters) if "root" in plugin.exports
+    ):
         try:
             disks.append(await asyncio.to_thread(_disk_of, Path(root)))
         except OSError as error:

@@ -100,7 +100,7 @@ def _merge_container_settings(config: Document, container: ContainerSpec) -> Non
         if equals:
             _set_variable(config, name, value)
         else:
-            config["Env"] = [one for one in config.get("Env") or () if one.partition("=")[0] != name]
+            config["Env"] = [entry for entry in config.get("Env") or () if entry.partition("=")[0] != name]
     wanted = {"User": container.user, "WorkingDir": container.workdir, "StopSignal": container.stop_signal}
     config.update({key: value for key, value in wanted.items() if value})
     if (check := healthcheck_document(container.healthcheck)) is not None:  # unset fields keep the image's values
@@ -131,7 +131,7 @@ def _insert_placeholders(text: str) -> str:
     """Replace variable references with placeholders, so that spaces in their values do not affect word splitting."""
 
     def marked(part: str) -> str:
-        return _VARIABLE.sub(lambda one: f"\0{one[1] or one[2]}\0" if one.lastindex else one[0], part)
+        return _VARIABLE.sub(lambda match: f"\0{match[1] or match[2]}\0" if match.lastindex else match[0], part)
 
     return _SEGMENT.sub(lambda part: part[0] if part[0].startswith("'") else marked(part[0]), text)
 

@@ -76,7 +76,7 @@ class Importer:
             loaded: list[Image] = []
             for each, names in named:
                 image = await self._load(tarball, each, names, called)
-                loaded += [replace(image, name=str(one)) for one in names]
+                loaded += [replace(image, name=str(name)) for name in names]
             return tuple(loaded)
         finally:
             await asyncio.to_thread(tarball.close)

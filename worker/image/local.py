@@ -173,8 +173,12 @@ async def available_platform(
         document = decode(raw, row.media_type, image_name)
         if isinstance(document, Index):
             # Attestations have the platform unknown/unknown.
-            images = (one for one in document.manifests if one.platform is None or one.platform.as_platform())
-            pending.extend(one for one in images if one.media_type in MANIFESTS | INDEXES)
+            images = (
+                manifest
+                for manifest in document.manifests
+                if manifest.platform is None or manifest.platform.as_platform()
+            )
+            pending.extend(image for image in images if image.media_type in MANIFESTS | INDEXES)
         elif (raw_config := await read(document.config)) is not None:
             found = ImageConfig.decode(raw_config, image_name).platform
             if not found.architecture or rank_platform(preferred, found) is not None:

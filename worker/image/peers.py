@@ -100,7 +100,7 @@ class PeerReader:
         self, name: Reference, wanted: Descriptor, offset: int = 0, *, verify: bool = False
     ) -> AsyncGenerator[bytes, None]:
         """Yield a blob from `offset` on, continuing with the next node if one fails. The caller verifies it."""
-        for source in sorted(self._location.sources, key=lambda one: one.node_id in self._unreachable()):
+        for source in sorted(self._location.sources, key=lambda peer: peer.node_id in self._unreachable()):
             if source.node_id in self._failures:
                 continue
             self._last_sender[wanted.digest] = source

@@ -200,13 +200,13 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
         async with self._registry() as registry:
             found = await _without_retry(search(registry, request.term, request.limit))
         response = pb.SearchImagesResponse()
-        for one in found:
+        for result in found:
             response.images.add(
-                name=one.name,
-                description=one.description or "",
-                stars=one.star_count,
-                official=one.is_official,
-                automated=one.is_automated,
+                name=result.name,
+                description=result.description or "",
+                stars=result.star_count,
+                official=result.is_official,
+                automated=result.is_automated,
             )
         return response
 

@@ -116,7 +116,7 @@ class Tarball:
         if not isinstance(index, Index):
             raise SwarmError(Code.CORRUPT, f"index.json of {self._name} is not an image index")
         found: dict[str, tuple[Descriptor, list[str]]] = {}
-        for row in (one for one in index.manifests if not one.is_referrer):
+        for row in (manifest for manifest in index.manifests if not manifest.is_referrer):
             name = next((row.annotations[key] for key in NAME_ANNOTATIONS if row.annotations.get(key)), "")
             target = Descriptor(row.media_type, row.digest, row.size)
             found.setdefault(row.digest, (target, []))[1].extend([name] if name else [])

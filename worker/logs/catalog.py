@@ -26,7 +26,7 @@ class LogCatalog:
 
     async def keep(self, task: Assignment, status: TaskStatus) -> None:
         """Move a stopped service task's log to the archive, before its directory is deleted."""
-        others = (_ending(*one) for one in self._tasks().values() if one[1].state.is_stopped)
+        others = (_ending(*entry) for entry in self._tasks().values() if entry[1].state.is_stopped)
         await self._archive.keep(self.store.directory(task.id), _ending(task, status), others)
 
     async def select(self, selector: LogSelector, node_id: str) -> list[SearchedLog]:

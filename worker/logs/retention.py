@@ -61,8 +61,8 @@ def is_first_failure(ending: TaskEnding, others: Iterable[TaskEnding]) -> bool:
     if not ending.failed:
         return False
     slot = ending.task.service_id, ending.task.slot
-    earlier = (one for one in others if (one.task.service_id, one.task.slot) == slot and one.at < ending.at)
-    previous = max(earlier, key=lambda one: one.at, default=None)
+    earlier = (other for other in others if (other.task.service_id, other.task.slot) == slot and other.at < ending.at)
+    previous = max(earlier, key=lambda ending: ending.at, default=None)
     if previous is None or not previous.failed:
         return True
     return previous.version != ending.version or ending.at - previous.at > MAX_FAILURE_GAP_S

@@ -51,11 +51,11 @@ def _merge_siblings(networks: Iterable[IPv4Network]) -> set[IPv4Network]:
     """
     merged = set(networks)
     for bits in range(31, 1, -1):
-        for one in [network for network in merged if network.prefixlen == bits]:
-            other = IPv4Network((int(one.network_address) ^ 1 << 32 - bits, bits))
-            if one in merged and other in merged:
-                merged -= {one, other}
-                merged.add(one.supernet())
+        for half in [network for network in merged if network.prefixlen == bits]:
+            other = IPv4Network((int(half.network_address) ^ 1 << 32 - bits, bits))
+            if half in merged and other in merged:
+                merged -= {half, other}
+                merged.add(half.supernet())
     return merged
 
 

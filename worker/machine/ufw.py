@@ -60,9 +60,11 @@ def parse_rules(text: str) -> list[UfwRule]:
         if line.startswith(_TUPLE):
             fields, _, comment = line.removeprefix(_TUPLE).partition(_COMMENT)
             action, *matches, direction = fields.split()
-            protocol, ports, destination, source_ports, source = ("" if one in _ANY else one for one in matches[:5])
+            protocol, ports, destination, source_ports, source = (
+                "" if match in _ANY else match for match in matches[:5]
+            )
             if direction.startswith("in") and not action.startswith("route:"):
-                ranges = tuple((int(one.split(":")[0]), int(one.split(":")[-1])) for one in ports.split(",") if one)
+                ranges = tuple((int(span.split(":")[0]), int(span.split(":")[-1])) for span in ports.split(",") if span)
                 is_narrowed, comment = bool(source_ports) or direction != "in", _decode(comment)
                 is_ipv6 = ":" in matches[2]
                 rules.append(UfwRule(action, protocol, ranges, source, destination, is_narrowed, comment, is_ipv6))

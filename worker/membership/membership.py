@@ -126,7 +126,7 @@ class Membership:
         self.member = self._make_member(identity, self._save_identity, renewed, role_watch, self._keys)
         try:
             async with asyncio.TaskGroup() as group:
-                running = [group.create_task(one.run()) for one in (self.member, reconciler, self._keys)]
+                running = [group.create_task(component.run()) for component in (self.member, reconciler, self._keys)]
                 await self._changed.wait()
                 for task in running:
                     task.cancel()

@@ -83,8 +83,8 @@ class KernelConnections:
             sockets = await asyncio.to_thread(self._open_probes, if_connected, host_ports)
         try:
             on_hosts, on_networks = await asyncio.gather(
-                self._probe({one: sock for one, sock in sockets.items() if one.port}, self._data_address),
-                self._probe({one: sock for one, sock in sockets.items() if not one.port}, ""),
+                self._probe({backend: sock for backend, sock in sockets.items() if backend.port}, self._data_address),
+                self._probe({backend: sock for backend, sock in sockets.items() if not backend.port}, ""),
             )
         finally:
             for sock in sockets.values():
@@ -200,9 +200,13 @@ def _sockets_to(sockets: TcpSockets, addresses: Collection[TaskAddress]) -> list
                 flows = Conntrack(sock).translated_to(IPv4Address(address.address))
                 behind_vip.update({(flow.client, flow.destination): address for flow in flows})
     return [
-        (found, one)
-        for one in connections
-        if (found := behind_vip.get((one.local, one.peer)) or by_peer.get(one.peer) or by_peer.get((one.peer[0], 0)))
+        (found, connection)
+        for connection in connections
+        if (
+            found := behind_vip.get((connection.local, connection.peer))
+            or by_peer.get(connection.peer)
+            or by_peer.get((connection.peer[0], 0))
+        )
     ]
 
 

@@ -83,7 +83,10 @@ class HostNetwork:
         try:
             self.links.set_mesh(_mesh_underlay(mesh))
             gateway = self.links.gateway()
-            ports = [tunnel_port(config.tunnel_port(encrypted=one), config.data_address) for one in (False, True)]
+            ports = [
+                tunnel_port(config.tunnel_port(encrypted=is_encrypted), config.data_address)
+                for is_encrypted in (False, True)
+            ]
             self._table = HostNftTable(self._sock, config.key, TaskLinks(gateway.prefix, gateway.subnet, tuple(ports)))
             self._conntrack = Conntrack(self._sock)
             self._kernel_ports = PublishedPortDnatRules(
@@ -237,7 +240,7 @@ class HostNetwork:
         """Adopt the networks and VIP tables of a previous worker's tasks, so that endpoint updates reach them."""
         wirings = tuple(wirings)
         self._set_local_addresses(
-            {one.task_id: tuple(IPv4Address(link.address) for link in one.local_links) for one in wirings}
+            {wiring.task_id: tuple(IPv4Address(link.address) for link in wiring.local_links) for wiring in wirings}
         )
         self._update_task_sets(*wirings)
         for wiring in wirings:
@@ -291,8 +294,8 @@ class HostNetwork:
     def _update_task_sets(self, *wirings: TaskNetworkConfig) -> None:
         """Update the host table's sets of tasks on the default bridge, and of tasks that route via a LAN."""
         tasks = {wiring.task_id for wiring in wirings}
-        self._bridged = self._bridged - tasks | {one.task_id for one in wirings if one.bridged}
-        self._lan_routed = self._lan_routed - tasks | {one.task_id for one in wirings if self._router(one)}
+        self._bridged = self._bridged - tasks | {wiring.task_id for wiring in wirings if wiring.bridged}
+        self._lan_routed = self._lan_routed - tasks | {wiring.task_id for wiring in wirings if self._router(wiring)}
         self._table.set_bridged(self._addresses[task_id] for task_id in self._bridged if task_id in self._addresses)
         self._table.set_lan_routed(
             self._addresses[task_id] for task_id in self._lan_routed if task_id in self._addresses

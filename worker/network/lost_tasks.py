@@ -94,22 +94,28 @@ class LostTaskMonitor:
             await self._clock.sleep(max(0.0, started_s + ROUND_S - self._clock.monotonic()))
 
     def _update_suspects(self, current: Iterable[TaskAddress], now_s: float) -> None:
-        self._suspect_until_s = {one: until_s for one, until_s in self._suspect_until_s.items() if until_s > now_s}
+        self._suspect_until_s = {
+            backend: until_s for backend, until_s in self._suspect_until_s.items() if until_s > now_s
+        }
         self._suspect_until_s.update(dict.fromkeys(current, now_s + SUSPECT_FOR_S))
 
     async def _check(self) -> None:
         before, suspects, connections = self._unresponsive, tuple(self._suspect_until_s), self._connections()
-        results = await connections.probe(suspects, [one for one in suspects if one.port and one in before])
-        self._set_unresponsive(frozenset(one for one, result in results.items() if self._has_failed(one, result)))
+        results = await connections.probe(
+            suspects, [backend for backend in suspects if backend.port and backend in before]
+        )
+        self._set_unresponsive(
+            frozenset(backend for backend, result in results.items() if self._has_failed(backend, result))
+        )
         lost = before & self._unresponsive
         if lost and (count := await connections.reset(lost)):
-            tasks = sorted({one.task_id for one in lost})
+            tasks = sorted({backend.task_id for backend in lost})
             _log.info("lost_task_connections_reset", tasks=tasks, connections=count)
 
     def _set_unresponsive(self, addresses: frozenset[TaskAddress]) -> None:
         before, self._unresponsive = self._unresponsive, addresses
         if addresses != before and self._listener is not None:
-            self._listener(frozenset((one.address, one.port) for one in addresses if one.port))
+            self._listener(frozenset((address.address, address.port) for address in addresses if address.port))
 
     def _has_failed(self, address: TaskAddress, result: TcpProbeResult) -> bool:
         # On a network, a refusal comes from the task's own namespace. On a host port it comes from the host, which may

@@ -497,7 +497,9 @@ class NodeNetworks:
         return machine
 
     def _subnet_constraints(self, pools: tuple[IPv4Network, ...]) -> SubnetConstraints:
-        return self.kernel_sync.subnet_constraints(pools, self._peers(), (one.network for one in self._gateways()))
+        return self.kernel_sync.subnet_constraints(
+            pools, self._peers(), (gateway.network for gateway in self._gateways())
+        )
 
     def _unused_after(self, task_id: str) -> list[str]:
         """Return the networks that will be unused once this task and the other departing tasks have left."""

@@ -127,7 +127,9 @@ class PortPublisher:
             if not self._known[service_id]:
                 del self._known[service_id]
             backends = self._table.backends(service_id)
-            self._shares[service_id] = {one.task_id: one.canary_weight for one in backends if one.canary_weight}
+            self._shares[service_id] = {
+                backend.task_id: backend.canary_weight for backend in backends if backend.canary_weight
+            }
             if not self._shares[service_id]:
                 del self._shares[service_id]
         self._wake.set()

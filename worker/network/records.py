@@ -92,7 +92,7 @@ class TaskNetworkConfigStore:
 
     def networks(self) -> frozenset[str]:
         """Return the IDs of the networks that have a task on this node."""
-        return frozenset(one for row in [*self._rows.values()] for one in row.networks)
+        return frozenset(network for row in [*self._rows.values()] for network in row.networks)
 
     def _path(self, task_id: str) -> Path:
         return self._directory / f"{task_id}{_SUFFIX}"

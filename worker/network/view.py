@@ -104,7 +104,9 @@ class NetworkView:
         if not table.unreachable_nodes:
             return frozenset()
         avoided = {backend.task_id for service_id in table.services for backend in table.avoided(service_id)}
-        return frozenset(one for one in self._addresses_on(table.unreachable_nodes) if one.task_id in avoided)
+        return frozenset(
+            backend for backend in self._addresses_on(table.unreachable_nodes) if backend.task_id in avoided
+        )
 
     def _update_nodes(self, update: EndpointsUpdate) -> None:
         nodes = {} if update.complete else {n: a for n, a in self._nodes.items() if n not in update.removed_nodes}
@@ -123,9 +125,11 @@ class NetworkView:
         self._pending.private_ports |= bool(update.host_ports)
         for task_id in change.withdrawn:
             self._pending.private_ports |= self._backend_ports.pop(task_id, None) is not None
-        for one in update.all_backends:
-            if one.ports and one.task_id not in self._host_ports:
-                self._backend_ports[one.task_id] = TaskHostPorts(one.task_id, one.node_id, one.address, one.ports)
+        for backend in update.all_backends:
+            if backend.ports and backend.task_id not in self._host_ports:
+                self._backend_ports[backend.task_id] = TaskHostPorts(
+                    backend.task_id, backend.node_id, backend.address, backend.ports
+                )
                 self._pending.private_ports = True
 
     def pop_suspects(self) -> set[TaskAddress]:
@@ -147,8 +151,10 @@ class NetworkView:
         for row in self._table.neighbours.rows.values():
             if row.node_id in node_ids:
                 vips = self._vips_by_service.get(row.service_id, {})
-                for one in row.addresses:
-                    yield TaskAddress(row.task_id, one.address, 0, one.network_id, str(vips.get(one.network_id, "")))
+                for attached in row.addresses:
+                    yield TaskAddress(
+                        row.task_id, attached.address, 0, attached.network_id, str(vips.get(attached.network_id, ""))
+                    )
         for task in self._host_ports.values():
             for port in task.ports if task.node_id in node_ids else ():
                 address = port.reached_at(task.node_addr)

@@ -126,7 +126,7 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
     macs = {joined.target: joined.mac_address for joined in assignment.version.task.networks}
     if network.NONE in targets:
         return TaskNetworkConfig(task_id=assignment.id)
-    given = {one.row.id: one for one in assignment.networks}
+    given = {network.row.id: network for network in assignment.networks}
     links: list[NetworkLink] = []
     for target in targets:
         if network.is_network_mode(target):
@@ -136,10 +136,10 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
                 f"{assignment.name} has no address on the network {target}: this node is not in a swarm that has "
                 "that network; join the swarm, or disconnect the container from the network"
             )
-        one = given[target]
-        parent = parent_of(one.row.config_from) if one.row.config_from else ""
-        row = msgspec.structs.replace(one.row, parent=parent or one.row.parent, ipv6=None)
-        links.append(NetworkLink(row=row, address=one.address, inner=f"eth{len(links)}", mac=macs[target]))
+        attachment = given[target]
+        parent = parent_of(attachment.row.config_from) if attachment.row.config_from else ""
+        row = msgspec.structs.replace(attachment.row, parent=parent or attachment.row.parent, ipv6=None)
+        links.append(NetworkLink(row=row, address=attachment.address, inner=f"eth{len(links)}", mac=macs[target]))
     enclosed = bool(links) and network.BRIDGE not in targets and all(link.row.internal for link in links)
     serves_names = any(port.target == DNS_PORT for port in assignment.version.ports)
     return TaskNetworkConfig(
@@ -211,8 +211,8 @@ def plan_rewiring(old: TaskNetworkConfig, wanted: TaskNetworkConfig) -> TaskNetw
 
 def public_node_ports(published: Iterable[HostPortForward]) -> tuple[NodePort, ...]:
     """Return those of a task's published ports that are public and on all of the node's addresses."""
-    open_ones = sorted(one for one in published if one.address.is_unspecified and not one.private)
-    return tuple(NodePort(transport=one.transport, port=one.port) for one in open_ones)
+    open_ones = sorted(port for port in published if port.address.is_unspecified and not port.private)
+    return tuple(NodePort(transport=port.transport, port=port.port) for port in open_ones)
 
 
 def task_namespace(wiring: TaskNetworkConfig, namespace: Path) -> TaskNamespace | None:

@@ -42,7 +42,9 @@ def build_mounts(
         _normalize_path(mount.target) == "/dev" for mount in wanted
     )  # which may lack the default mount points
     chosen = {
-        one["destination"]: one for one in defaults if not (has_own_dev and one["destination"].startswith("/dev/"))
+        mount["destination"]: mount
+        for mount in defaults
+        if not (has_own_dev and mount["destination"].startswith("/dev/"))
     }
     for mount in wanted:
         entry = _bind_mount(mount, supports_rro=has_rro) if isinstance(mount, BindMountSpec) else _tmpfs_mount(mount)
@@ -67,8 +69,8 @@ def mount_depth(path: str) -> int:
 def is_on_root(mount: BindMountSpec | TmpfsMountSpec, wanted: Iterable[BindMountSpec | TmpfsMountSpec]) -> bool:
     """Return whether a mount point lies on the root file system rather than inside another mount."""
     others = (
-        *(one["destination"] for one in _kernel_mounts(privileged=False)),
-        *(_normalize_path(one.target) for one in wanted),
+        *(mount["destination"] for mount in _kernel_mounts(privileged=False)),
+        *(_normalize_path(mount.target) for mount in wanted),
     )
     return not any(_normalize_path(mount.target).startswith(f"{other}/") for other in others)
 

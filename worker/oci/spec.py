@@ -141,7 +141,8 @@ def _build_namespaces(
     modes = {"mount": NamespaceMode.PRIVATE, "pid": isolation.pid, "ipc": isolation.ipc, "uts": isolation.uts}
     namespaces = [{"type": kind} for kind, mode in modes.items() if mode is not NamespaceMode.HOST]
     namespaces = [
-        {**one, "path": inputs.joined[one["type"]]} if one["type"] in inputs.joined else one for one in namespaces
+        {**namespace, "path": inputs.joined[namespace["type"]]} if namespace["type"] in inputs.joined else namespace
+        for namespace in namespaces
     ]
     if inputs.netns:
         namespaces.append({"type": "network", "path": inputs.netns})

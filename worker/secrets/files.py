@@ -58,7 +58,7 @@ class TaskSecretAndConfigFiles:
         wanted = mounted_files(container)
         if file_references(container):
             self._store.create_task_directory(assignment.id, owner)
-        for target, reference in (*wanted, *(("", one) for one in secret_variables(container).values())):
+        for target, reference in (*wanted, *(("", reference) for reference in secret_variables(container).values())):
             lock = self._locks.get(reference.payload)
             if lock is None:
                 lock = self._locks[reference.payload] = asyncio.Lock()
@@ -88,7 +88,7 @@ class TaskSecretAndConfigFiles:
             return self._store.read(reference.payload)
 
         references = secret_variables(assignment.version.task.container)
-        return {name: variable_value(one, read(one)) for name, one in references.items()}
+        return {name: variable_value(reference, read(reference)) for name, reference in references.items()}
 
     async def unpack(self, assignment: Assignment, owner: tuple[int, int], copies: WritableCopies) -> dict[str, Path]:
         """Unpack a task's archives after `provide`. Return the host path of each, keyed by its path in the task.
@@ -103,7 +103,7 @@ class TaskSecretAndConfigFiles:
         found = archives(assignment.version.task.container)
         if not found:
             return {}
-        payloads = {target: [one.payload for one in parts] for target, parts in found.items()}
+        payloads = {target: [part.payload for part in parts] for target, parts in found.items()}
         writable = writable_archives(assignment.version.task.container)
 
         def write() -> dict[str, Path]:
@@ -124,15 +124,15 @@ class TaskSecretAndConfigFiles:
         container, node = assignment.version.task.container, self._node()
 
         def read_reference(references: Iterable[FileReference], name: str) -> str:
-            for one in references:
-                if name in (one.target or one.source, one.source):
-                    return self._store.read(one.payload).decode("utf-8", "surrogateescape")
+            for reference in references:
+                if name in (reference.target or reference.source, reference.source):
+                    return self._store.read(reference.payload).decode("utf-8", "surrogateescape")
             raise invalid(f"template {template.source} refers to {name}, which the service does not have")
 
         def variable(name: str) -> str:
             if secret := secret_variables(container).get(name):
                 return read_reference((secret,), secret.source)
-            found = (value for key, _, value in (one.partition("=") for one in container.env) if key == name)
+            found = (value for key, _, value in (entry.partition("=") for entry in container.env) if key == name)
             return expand(next(found, ""), assignment, node)
 
         functions = {

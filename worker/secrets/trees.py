@@ -98,7 +98,7 @@ def create_mount_point(root: Path, relative: str, *, is_directory: bool) -> None
     path = Path(os.path.realpath(root / relative))
     if not path.is_relative_to(root):
         return
-    for missing in (one for one in (*reversed(path.parents), path) if not os.path.lexists(one)):
+    for missing in (directory for directory in (*reversed(path.parents), path) if not os.path.lexists(directory)):
         if missing != path or is_directory:
             missing.mkdir()
         else:

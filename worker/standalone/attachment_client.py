@@ -29,7 +29,7 @@ class GrpcAttachmentClient:
         response = await self._managers.request(
             lambda channel: pb_grpc.AttachmentsStub(channel).Attach(request, timeout=CALL_DEADLINE_S)
         )
-        addresses = {one.network_id: one.address for one in response.container.addresses}
+        addresses = {address.network_id: address.address for address in response.container.addresses}
         rows = (from_proto(network, NetworkRow) for network in response.networks)
         return tuple(TaskNetworkAttachment(row=row, address=addresses[row.id]) for row in rows)
 

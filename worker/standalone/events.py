@@ -148,11 +148,14 @@ def connected_networks(
         requested: the configured networks, by id or by predefined name.
         attachments: the networks on which it has an address.
     """
-    targets = [one.target for one in requested] or [BRIDGE]
+    targets = [attachment.target for attachment in requested] or [BRIDGE]
     modes = {name: {"name": name, "type": "null" if name == NONE else name} for name in targets if name in PREDEFINED}
     others = {
-        one.row.id: {"name": one.row.name, "type": "bridge" if one.own or one.row.local else "overlay"}
-        for one in attachments
+        attachment.row.id: {
+            "name": attachment.row.name,
+            "type": "bridge" if attachment.own or attachment.row.local else "overlay",
+        }
+        for attachment in attachments
     }
     return {**others, **modes}
 

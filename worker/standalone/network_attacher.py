@@ -103,7 +103,9 @@ class NetworkAttacher:
             await self._sync_needed.wait()
 
     async def _sync_all_interfaces(self) -> None:
-        for container_id in [one for one in self._pending_sync if not self._is_starting(one)]:
+        for container_id in [
+            container_id for container_id in self._pending_sync if not self._is_starting(container_id)
+        ]:
             async with self._lock:
                 await self._try_sync_interfaces(container_id)
 
@@ -207,7 +209,7 @@ class NetworkAttacher:
     async def leave(self) -> None:
         """Detach all containers from cluster networks when the node leaves the cluster. Never raises."""
         for container_id in [
-            one.id for one in self._container_manager.records.values() if networks.cluster_attachments(one)
+            record.id for record in self._container_manager.records.values() if networks.cluster_attachments(record)
         ]:
             async with self._lock:
                 self._detach_from_cluster(container_id)
@@ -293,18 +295,23 @@ class NetworkAttacher:
                 "name and is not in a swarm; run `swarmpy network create` first"
             )
         wanted = requested.config.task.networks
-        if with_local_options := next((one for one in wanted if one.links or one.mac_address), None):
+        if with_local_options := next(
+            (attachment for attachment in wanted if attachment.links or attachment.mac_address), None
+        ):
             what = "links" if with_local_options.links else "a MAC address"
             raise invalid(f"{what} can only be set on local networks, and {with_local_options.target} is not one")
         try:
             # A just-removed container may hold the address. Report that here: we hold the lock, so nothing else can.
-            while any(one.address for one in wanted) and (attachments := self._current_attachments()) != self._reported:
+            while (
+                any(attachment.address for attachment in wanted)
+                and (attachments := self._current_attachments()) != self._reported
+            ):
                 await self._report(self._managers, attachments)
             allocated = await self._managers.attach(networks.to_container_attachment(requested))
-            for one, actual in zip(wanted, allocated, strict=True):
-                if one.address not in ("", actual.address):
+            for attachment, actual in zip(wanted, allocated, strict=True):
+                if attachment.address not in ("", actual.address):
                     raise precondition(
-                        f"the managers' version does not support the static address {one.address}; upgrade them"
+                        f"the managers' version does not support the static address {attachment.address}; upgrade them"
                     )
             return allocated
         finally:

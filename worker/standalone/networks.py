@@ -27,13 +27,15 @@ Networks = tuple[NetworkAttachment, ...]
 
 def is_fully_attached(record: ContainerRecord) -> bool:
     """Return whether a container has an address on each of its configured networks."""
-    attached_ids = {one.row.id for one in record.networks}
-    return all(one.target in attached_ids or is_network_mode(one.target) for one in record.config.task.networks)
+    attached_ids = {network.row.id for network in record.networks}
+    return all(
+        network.target in attached_ids or is_network_mode(network.target) for network in record.config.task.networks
+    )
 
 
 def exclusive_mode(record: ContainerRecord) -> str:
     """Return the container's network mode if it rules out other networks, otherwise an empty string."""
-    return next((one.target for one in record.config.task.networks if is_exclusive_mode(one.target)), "")
+    return next((network.target for network in record.config.task.networks if is_exclusive_mode(network.target)), "")
 
 
 def linked_container_ids(config: ContainerConfig) -> frozenset[str]:
@@ -113,14 +115,18 @@ def add_network(record: ContainerRecord, network: NetworkAttachment) -> Containe
             f"network {network.target} can only be set when a container is created; use `swarmpy run --network`"
         )
     present, target = () if has_none else _configured_networks(record), _resolve_network_id(record, network.target)
-    if target not in [one.target for one in present]:
+    if target not in [attachment.target for attachment in present]:
         return _with_networks(record, (*present, network))
     if record.is_live:
         raise SwarmError(
             Code.ALREADY_EXISTS, f"container {record.name} is already connected to network {network.target}"
         )
-    changed = _with_networks(record, tuple(network if one.target == target else one for one in present))
-    return msgspec.structs.replace(changed, networks=tuple(one for one in record.networks if one.row.id != target))
+    changed = _with_networks(
+        record, tuple(network if attachment.target == target else attachment for attachment in present)
+    )
+    return msgspec.structs.replace(
+        changed, networks=tuple(network for network in record.networks if network.row.id != target)
+    )
 
 
 def remove_network(record: ContainerRecord, name: str) -> ContainerRecord:
@@ -130,7 +136,7 @@ def remove_network(record: ContainerRecord, name: str) -> ContainerRecord:
         SwarmError: FAILED_PRECONDITION if it is not on that network, or is running and has no other.
     """
     target, present = _resolve_network_id(record, name), _configured_networks(record)
-    rest = tuple(one for one in present if one.target != target)
+    rest = tuple(attachment for attachment in present if attachment.target != target)
     if len(rest) == len(present):
         raise precondition(f"container {record.name} is not connected to network {name}")
     if not rest and not record.is_live and not is_exclusive_mode(target):
@@ -141,7 +147,9 @@ def remove_network(record: ContainerRecord, name: str) -> ContainerRecord:
             "it with --network none"
         )
     left = _with_networks(record, rest)
-    return msgspec.structs.replace(left, networks=tuple(one for one in record.networks if one.row.id != target))
+    return msgspec.structs.replace(
+        left, networks=tuple(network for network in record.networks if network.row.id != target)
+    )
 
 
 def with_addresses(
@@ -155,15 +163,16 @@ def with_addresses(
     """
     rest = iter(allocated)
     networks, attachments = [], []
-    for one in record.config.task.networks:
-        if not is_network_mode(one.target):
-            attachments.append(local[one.target] if one.target in local else next(rest))
-            one = msgspec.structs.replace(one, target=attachments[-1].row.id)
-        networks.append(one)
+    for network in record.config.task.networks:
+        if not is_network_mode(network.target):
+            attachments.append(local[network.target] if network.target in local else next(rest))
+            network = msgspec.structs.replace(network, target=attachments[-1].row.id)
+        networks.append(network)
     # Clients may refer to one network twice: by id as the network mode, and by name with the endpoint's settings.
-    distinct = tuple({one.target: one for one in networks}.values())
+    distinct = tuple({network.target: network for network in networks}.values())
     return msgspec.structs.replace(
-        _with_networks(record, distinct), networks=tuple({one.row.id: one for one in attachments}.values())
+        _with_networks(record, distinct),
+        networks=tuple({attachment.row.id: attachment for attachment in attachments}.values()),
     )
 
 
@@ -174,21 +183,23 @@ def with_cluster_networks_only(record: ContainerRecord, local: Container[str]) -
         local: the references or ids of its local networks.
     """
     cluster_networks = tuple(
-        one for one in record.config.task.networks if one.target not in local and not is_network_mode(one.target)
+        network
+        for network in record.config.task.networks
+        if network.target not in local and not is_network_mode(network.target)
     )
     return msgspec.structs.replace(_with_networks(record, cluster_networks), networks=cluster_attachments(record))
 
 
 def cluster_attachments(record: ContainerRecord) -> tuple[TaskNetworkAttachment, ...]:
     """Return a container's attachments to cluster networks."""
-    return tuple(one for one in record.networks if not one.own)
+    return tuple(network for network in record.networks if not network.own)
 
 
 def has_address_conflict(record: ContainerRecord, others: Iterable[ContainerRecord]) -> bool:
     """Return whether another container holds one of this container's static addresses on a cluster network."""
     attachments = [attached for other in others for attached in cluster_attachments(other)]
     held = {(name, attached.address) for attached in attachments for name in (attached.row.id, attached.row.name)}
-    return any((one.target, one.address) in held for one in record.config.task.networks)
+    return any((network.target, network.address) in held for network in record.config.task.networks)
 
 
 def detach_from_cluster(record: ContainerRecord) -> ContainerRecord:
@@ -196,30 +207,37 @@ def detach_from_cluster(record: ContainerRecord) -> ContainerRecord:
 
     Its config then refers to them by name, so it can reattach later, even in another cluster.
     """
-    names = {one.row.id: one.row.name for one in cluster_attachments(record)}
+    names = {attachment.row.id: attachment.row.name for attachment in cluster_attachments(record)}
     networks = tuple(
-        msgspec.structs.replace(one, target=names.get(one.target, one.target)) for one in record.config.task.networks
+        msgspec.structs.replace(network, target=names.get(network.target, network.target))
+        for network in record.config.task.networks
     )
-    local = tuple(one for one in record.networks if one.own)
+    local = tuple(network for network in record.networks if network.own)
     return msgspec.structs.replace(_with_networks(record, networks), networks=local)
 
 
 def with_attached_networks_only(record: ContainerRecord) -> ContainerRecord:
     """Return the record with its configured networks limited to those on which it has an address."""
-    attached_ids = {one.row.id for one in record.networks}
-    networks = (one for one in record.config.task.networks if one.target in attached_ids or is_network_mode(one.target))
+    attached_ids = {network.row.id for network in record.networks}
+    networks = (
+        network
+        for network in record.config.task.networks
+        if network.target in attached_ids or is_network_mode(network.target)
+    )
     return _with_networks(record, tuple(networks))
 
 
 def to_container_attachment(record: ContainerRecord) -> ContainerAttachment:
     """Return the `ContainerAttachment` to report to the managers. It lists cluster networks only."""
-    cluster_record = with_cluster_networks_only(record, {one.row.id for one in record.networks if one.own})
+    cluster_record = with_cluster_networks_only(record, {network.row.id for network in record.networks if network.own})
     return ContainerAttachment(
         id=cluster_record.id,
         name=cluster_record.name,
         networks=cluster_record.config.task.networks,
         running=cluster_record.is_running,
-        addresses=tuple(NetworkAddress(network_id=one.row.id, address=one.address) for one in cluster_record.networks),
+        addresses=tuple(
+            NetworkAddress(network_id=network.row.id, address=network.address) for network in cluster_record.networks
+        ),
     )
 
 
@@ -230,7 +248,12 @@ def _configured_networks(record: ContainerRecord) -> Networks:
 def _resolve_network_id(record: ContainerRecord, name: str) -> str:
     """Resolve `name` to a network id if the container is attached to that network; otherwise return `name`."""
     return next(
-        (one.row.id for one in record.networks if name in (one.row.name, one.row.id, short_id(one.row.id))), name
+        (
+            network.row.id
+            for network in record.networks
+            if name in (network.row.name, network.row.id, short_id(network.row.id))
+        ),
+        name,
     )
 
 

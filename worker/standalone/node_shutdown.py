@@ -33,8 +33,8 @@ async def stop_containers(api: ContainerApi) -> tuple[str, ...]:
     stopping = manager.stop_all_for_shutdown(MAX_GRACE_S)
     try:
         async with asyncio.timeout(MAX_GRACE_S + KILL_TIMEOUT_S):
-            for one in stopping:
-                await manager.wait_until(one.id, lambda one=one: manager.is_idle(one.id))  # type: ignore[misc]  # bound at once
+            for container in stopping:
+                await manager.wait_until(container.id, lambda container=container: manager.is_idle(container.id))  # type: ignore[misc]  # bound at once
     except TimeoutError:
-        return tuple(one.name for one in stopping if not manager.is_idle(one.id))
+        return tuple(container.name for container in stopping if not manager.is_idle(container.id))
     return ()

@@ -123,8 +123,10 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
     async def List(self, request: pb.ListContainersRequest, context: Any) -> pb.ListContainersResponse:
         api = await self._ready_api()
         response = pb.ListContainersResponse()
-        async for one in iterate_cooperatively(await api.list(every=request.all)):
-            response.containers.append(api.list_cache.get_message(await _with_size(api, one) if request.sizes else one))
+        async for container in iterate_cooperatively(await api.list(every=request.all)):
+            response.containers.append(
+                api.list_cache.get_message(await _with_size(api, container) if request.sizes else container)
+            )
         return response
 
     async def Get(self, request: pb.GetContainerRequest, context: Any) -> pb.ContainerResponse:

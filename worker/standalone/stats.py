@@ -41,7 +41,7 @@ class MetricsSample:
 
 async def sample_metrics(api: ContainerApi, containers: Sequence[Container], clock: Clock) -> MetricsSample:
     """Sample the metrics of those containers that are running."""
-    running = [one.id for one in containers if one.state.pid]
+    running = [container.id for container in containers if container.state.pid]
     metrics = await api.containers.client.tasks.metrics(*running) if running else {}
     return MetricsSample(clock.monotonic(), metrics)
 

@@ -192,7 +192,7 @@ async def stream_stats(
     async def select_containers() -> list[Container]:
         if request.refs:
             return [api.get(ref) for ref in request.refs]
-        return [one for one in await api.list() if one.state.pid]
+        return [container for container in await api.list() if container.state.pid]
 
     before = await sample_metrics(api, await select_containers(), api.clock)
     wait_s = MIN_STATS_INTERVAL_S
@@ -204,7 +204,8 @@ async def stream_stats(
             return  # a requested container has been removed
         now = await sample_metrics(api, containers, api.clock)
         rows = [
-            to_proto(compute_stats(one, before, now, memory_bytes)) async for one in iterate_cooperatively(containers)
+            to_proto(compute_stats(container, before, now, memory_bytes))
+            async for container in iterate_cooperatively(containers)
         ]
         yield pb.ContainerStatsResponse(figures=cast("list[pb.ContainerFigures]", rows))
         if not request.interval_s:

@@ -122,17 +122,17 @@ def inherited_settings(image: ImageConfig | None) -> InheritedConfig:
 def _network_views(
     attachments: Iterable[TaskNetworkAttachment], configured: Iterable[NetworkAttachment]
 ) -> tuple[ContainerNetwork, ...]:
-    aliases = {one.target: one.aliases for one in configured}
+    aliases = {attachment.target: attachment.aliases for attachment in configured}
     return tuple(
         ContainerNetwork(
-            id=one.row.id,
-            name=one.row.name,
-            address=one.address,
-            aliases=aliases.get(one.row.id, ()),
-            subnet=one.row.subnet,
-            gateway=one.row.gateway,
+            id=attachment.row.id,
+            name=attachment.row.name,
+            address=attachment.address,
+            aliases=aliases.get(attachment.row.id, ()),
+            subnet=attachment.row.subnet,
+            gateway=attachment.row.gateway,
         )
-        for one in attachments
+        for attachment in attachments
     )
 
 

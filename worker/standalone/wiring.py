@@ -53,7 +53,7 @@ def build_container_api(
 
     async def release_volumes(record: ContainerRecord) -> None:
         image = _read_image_config(containers, record.id)
-        being_removed = {one.id for one in manager.records.values() if one.removing and not one.is_live}
+        being_removed = {record.id for record in manager.records.values() if record.removing and not record.is_live}
         catalog = containers.volume_catalog
         await catalog.remove_unused(volumes_to_remove(record, image.volumes if image else ()), ignoring=being_removed)
         await catalog.retain_task_volumes(record.id)  # earlier releases marked them for deletion with the container

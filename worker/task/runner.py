@@ -142,7 +142,7 @@ class TaskRunner:
 
     def service_tasks(self) -> dict[str, tuple[Assignment, TaskStatus]]:
         """Return every service task and its status by ID, including tasks that are being removed."""
-        return {i: (one.assignment, one.status) for i, one in self._tasks.items() if not one.assignment.local}
+        return {i: (task.assignment, task.status) for i, task in self._tasks.items() if not task.assignment.local}
 
     def status(self, task_id: str) -> TaskStatus | None:
         """Return the status of a service task or local task, or None if the task is unknown."""

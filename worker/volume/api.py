@@ -98,10 +98,10 @@ class VolumeApi:
         records = await asyncio.to_thread(self._catalog.records.list)
         known = {record.name: record for record in records if record.driver == plugin.name}
         found = (
-            VolumeWithPath(known.get(one.name) or Volume(name=one.name, driver=plugin.name), one.mountpoint)
-            for one in listed
+            VolumeWithPath(known.get(entry.name) or Volume(name=entry.name, driver=plugin.name), entry.mountpoint)
+            for entry in listed
         )
-        return [_to_view(one, usage, is_global=is_global) for one in found]
+        return [_to_view(volume, usage, is_global=is_global) for volume in found]
 
     async def get(self, name: str) -> LocalVolume:
         """Return the volume with this name.
@@ -152,7 +152,9 @@ class VolumeApi:
         reclaimed_bytes = 0
         for volume in await self._list_local(await self._catalog.users.usage()):
             chosen = (every or ANONYMOUS in volume.labels) and asked.takes(volume.labels, volume.created_at)
-            is_reserved = ANONYMOUS not in volume.labels and any(fnmatchcase(volume.name, one) for one in reserved)
+            is_reserved = ANONYMOUS not in volume.labels and any(
+                fnmatchcase(volume.name, pattern) for pattern in reserved
+            )
             if volume.options or volume.used_by or is_reserved or not chosen:
                 continue
             size_bytes = await run_tree_operation(disk_usage_bytes, Path(volume.mountpoint))

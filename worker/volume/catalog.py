@@ -101,7 +101,7 @@ class VolumeCatalog:
             plugin_volume = await plugin.get(record.name, briefly=True)
             if plugin_volume is None:
                 # A plugin reports a missing volume like any other error, such as a storage outage. The list is proof.
-                plugin_volume = next((one for one in await plugin.list() if one.name == record.name), None)
+                plugin_volume = next((listed for listed in await plugin.list() if listed.name == record.name), None)
         except SwarmError as error:
             raise SwarmError(
                 Code.UNAVAILABLE,

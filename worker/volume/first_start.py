@@ -115,7 +115,9 @@ class FirstStartRecords:
     def find_unused(self, names: Iterable[str]) -> frozenset[str]:
         """Return the volumes that are new, before the image's files are copied into them."""
         found = ((name, self._volumes.find(name)) for name in names)
-        return frozenset(name for name, one in found if one is None or (not one.used_at and self._is_empty(one)))
+        return frozenset(
+            name for name, volume in found if volume is None or (not volume.used_at and self._is_empty(volume))
+        )
 
     def begin(
         self, names: Collection[str], unused: Collection[str], start: FirstStart, is_live: Callable[[str], bool]

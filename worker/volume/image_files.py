@@ -118,7 +118,7 @@ def find_copied_directory(target: str, names: Collection[str]) -> str:
             entries = list(scan)
         if 2 * (shared := sum(entry.name in names for entry in entries)) > len(entries):
             best = max(best, (shared, directory))
-        pending.extend(one.path for one in entries if one.is_dir(follow_symlinks=False) and one.path != target)
+        pending.extend(entry.path for entry in entries if entry.is_dir(follow_symlinks=False) and entry.path != target)
     return best[1]
 
 
@@ -155,10 +155,10 @@ def refill(files: VolumeFiles, staged: Path) -> None:
     data, new, origins = files.data, _read(files.listing), _read_origins(files.origin)
     changed = sorted(_changed_paths(origins, new))
     sync_file_system(staged)
-    _write_origins(files, [*(one for one in origins if one != new), new])
+    _write_origins(files, [*(origin for origin in origins if origin != new), new])
     # Delete cached bytecode. Python would reuse it if a source file keeps its size, since builds set fixed mtimes.
     caches = {posixpath.join(posixpath.dirname(key), _BYTECODE) for key in changed if key.endswith(".py")}
-    for key in (key for key, one in _inspect(data, caches).items() if one.content == _DIRECTORY):
+    for key in (key for key, entry in _inspect(data, caches).items() if entry.content == _DIRECTORY):
         remove_contents(data / _path(key))
     found = _inspect(data, changed)
     for key in reversed(changed):
@@ -210,9 +210,9 @@ def _changed_paths(origins: list[Listing], new: Listing) -> set[str]:
 
 def _with_old_access(data: Path, origins: list[Listing], new: Listing) -> list[str]:
     """Return the files and directories that still have an earlier image's owner and mode, which the new one changes."""
-    old = {(key, one.access) for origin in origins for key, one in origin.items() if key in new}
+    old = {(key, entry.access) for origin in origins for key, entry in origin.items() if key in new}
     found = _inspect(data, (key for key, access in old if access != new[key].access))
-    outdated = (key for key, one in found.items() if one.access != new[key].access and (key, one.access) in old)
+    outdated = (key for key, entry in found.items() if entry.access != new[key].access and (key, entry.access) in old)
     return [key for key in outdated if not found[key].content.startswith(_LINK)]
 
 
@@ -238,19 +238,19 @@ def _is_in_the_way(data: Path, origins: list[Listing], new: Listing, key: str) -
     They do if the replica has replaced one of its parent directories, or has files in a directory at its path.
     """
     parents = _inspect(data, _parents(key))
-    if any(one.content != _DIRECTORY and not _is_from(origins, parents, name) for name, one in parents.items()):
+    if any(entry.content != _DIRECTORY and not _is_from(origins, parents, name) for name, entry in parents.items()):
         return True
     path = data / _path(key)
     if _content(new, key) in ("", _DIRECTORY) or _content(_inspect(data, [key]), key) != _DIRECTORY:
         return False
-    return not all(any(_key(one.relative_to(data)) in origin for origin in origins) for one in path.rglob("*"))
+    return not all(any(_key(child.relative_to(data)) in origin for origin in origins) for child in path.rglob("*"))
 
 
 def _is_unmodified(data: Path, listings: list[Listing]) -> bool:
     """Return whether all of a volume's files came from an image. Only directories that the images have are read."""
     known = {key for listing in listings for key in listing}
     found = _inspect(data, known)
-    directories = {Path(), *(_path(key) for key, one in found.items() if one.content == _DIRECTORY)}
+    directories = {Path(), *(_path(key) for key, entry in found.items() if entry.content == _DIRECTORY)}
     present = (_key(parent / name) for parent in directories for name in iter_names(data / parent))
     added = (key for key in present if key not in known and not _is_bytecode(key))
     return all(_is_mount_point(data / _path(key)) for key in added) and all(_is_from(listings, found, k) for k in known)
@@ -269,9 +269,11 @@ def _inspect(data: Path, keys: Iterable[str]) -> Listing:
     wanted, found = set(keys), Listing()
     for key in sorted(wanted.union(*map(_parents, wanted))):
         parent = posixpath.dirname(key)
-        if (not parent or _content(found, parent) == _DIRECTORY) and (one := _describe(data / _path(key))) is not None:
-            found[key] = one
-    return {key: one for key, one in found.items() if key in wanted}
+        if (not parent or _content(found, parent) == _DIRECTORY) and (
+            entry := _describe(data / _path(key))
+        ) is not None:
+            found[key] = entry
+    return {key: entry for key, entry in found.items() if key in wanted}
 
 
 def _describe(path: Path) -> ListedFile | None:

@@ -198,8 +198,8 @@ class VolumeTransfers:
     async def _lock_for_swap(self, transfer_id: str, name: str) -> AsyncIterator[None]:
         staged = staging_name(name, transfer_id)
         async with self._catalog.lock(staged), self.open_staged(transfer_id, name):
-            for one in (name, staged):
-                _refuse_users(one, await self._running_users(one))
+            for volume in (name, staged):
+                _refuse_users(volume, await self._running_users(volume))
             await self._sync(staged)
             yield
 

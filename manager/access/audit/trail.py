@@ -60,7 +60,7 @@ class AuditTrail:
         if not audit_log.is_enabled(self._store.view()):
             return
         now_s, key = self._clock.monotonic(), call_record(caller, 0.0, targets, detail=detail)
-        self._recent = {one: at_s for one, at_s in self._recent.items() if now_s < at_s + REPEAT_INTERVAL_S}
+        self._recent = {key: at_s for key, at_s in self._recent.items() if now_s < at_s + REPEAT_INTERVAL_S}
         if key in self._recent:
             return
         is_stored = await self._store_or_log(call_record(caller, self._clock.now(), targets, detail=detail))

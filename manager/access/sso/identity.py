@@ -32,7 +32,7 @@ def identify(spec: IssuerSpec, claims: Claims) -> SsoIdentity:
     rules = tuple(
         rule
         for rule in spec.rules
-        if (not rule.group or rule.group in groups) and all(_meets(claims, one) for one in rule.claims)
+        if (not rule.group or rule.group in groups) and all(_meets(claims, claim) for claim in rule.claims)
     )
     printable = "".join(char if char.isprintable() else "?" for char in name[:MAX_NAME_LENGTH])
     return SsoIdentity(printable, hex_digest(ascii(claims["sub"]))[:32], rules)
@@ -46,7 +46,7 @@ def values_of(claims: Claims, name: str) -> list[str]:
     for part in [name] if name in claims else name.split("."):
         value = value.get(part) if isinstance(value, Mapping) else None
     values = value if isinstance(value, list) else [value]
-    return [one if isinstance(one, str) else str(one).lower() for one in values if isinstance(one, str | int)]
+    return [value if isinstance(value, str) else str(value).lower() for value in values if isinstance(value, str | int)]
 
 
 def _has_verified_email(claims: Claims) -> bool:
@@ -56,7 +56,7 @@ def _has_verified_email(claims: Claims) -> bool:
 
 def lacks_claims(spec: IssuerSpec, claims: Claims) -> bool:
     """Return whether the name or a rule needs a claim that an ID token does not have."""
-    names = {spec.name_claim or "email", *(one.partition("=")[0] for rule in spec.rules for one in rule.claims)}
+    names = {spec.name_claim or "email", *(claim.partition("=")[0] for rule in spec.rules for claim in rule.claims)}
     names |= {spec.groups_claim for rule in spec.rules if rule.group}
     return not all(values_of(claims, name) for name in names)
 

@@ -52,7 +52,7 @@ def peek(text: str) -> UnverifiedJwt:
 
 def import_keys(entries: Iterable[dict[str, Any]]) -> list[jwk.Key]:
     """Return the public signing keys in a key set. Others are skipped, as RFC 7517 asks."""
-    signing = [one for one in entries if one.get("kty") in ("RSA", "EC") and one.get("use", "sig") == "sig"]
+    signing = [entry for entry in entries if entry.get("kty") in ("RSA", "EC") and entry.get("use", "sig") == "sig"]
     return [key for entry in signing[:MAX_KEYS] if (key := _import_key(entry)) is not None]
 
 

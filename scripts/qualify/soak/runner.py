@@ -181,7 +181,9 @@ class _Soak:
     async def _wait_out_symptoms(self, repaired_s: float, *, after_fault: bool) -> bool:
         """Wait until every symptom has ended or has been reported. Return whether a remedy was applied."""
         seen: dict[str, Symptom] = {}
-        while symptoms := [one for one in await self._symptoms(after_fault) if one.key not in self._reported]:
+        while symptoms := [
+            symptom for symptom in await self._symptoms(after_fault) if symptom.key not in self._reported
+        ]:
             for symptom in symptoms:
                 if symptom.key not in seen:
                     seen[symptom.key] = symptom

@@ -165,4 +165,4 @@ def missing_samples(
 
 def started_during_another(periods: Sequence[Period]) -> int:
     """Return how many of the steps that ran in these periods began while another one was running."""
-    return sum(any(other.start_s < one.start_s < other.end_s for other in periods) for one in periods)
+    return sum(any(other.start_s < period.start_s < other.end_s for other in periods) for period in periods)

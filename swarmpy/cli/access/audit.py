@@ -73,8 +73,14 @@ def _document(record: AuditRecord) -> dict[str, Any]:
         "Source": record.source,
         "Call": record.call,
         "Objects": [
-            {"Kind": one.kind, "Name": one.name, "Stack": one.stack, "Action": one.action, "Keys": list(one.keys)}
-            for one in record.targets
+            {
+                "Kind": target.kind,
+                "Name": target.name,
+                "Stack": target.stack,
+                "Action": target.action,
+                "Keys": list(target.keys),
+            }
+            for target in record.targets
         ],
         "Result": record.result,
         "Detail": record.detail,

@@ -82,9 +82,9 @@ class GrantChange:
 
     def apply(self, grant: Grant) -> Grant:
         removed = parse_allow(self.allow_rm)
-        if missing := [one for one in removed if one not in grant.allow]:
+        if missing := [exception for exception in removed if exception not in grant.allow]:
             raise precondition(f"there is no exception {missing[0]} to remove: the grant is {format_grant(grant)}")
-        allow = (*(one for one in grant.allow if one not in removed), *self.allow)
+        allow = (*(exception for exception in grant.allow if exception not in removed), *self.allow)
         return normalize_grants([replace(grant, allow=allow, quota=parse_quota(self.quota, grant.quota))])[0]
 
 
@@ -105,7 +105,7 @@ def new_grant(session: Session, grant: Grant) -> Grant:
 
 def merged_grant(session: Session, existing: Iterable[Grant], requested: Grant, change: GrantChange) -> Grant:
     """Return the existing grant with the role and stacks of `requested` after the change, or else a new one."""
-    same = [one for one in existing if is_same_scope(one, requested)]
+    same = [grant for grant in existing if is_same_scope(grant, requested)]
     return changed_grant(session, same[0], change) if same else new_grant(session, change.apply(requested))
 
 
@@ -117,8 +117,8 @@ def changed_grant(session: Session, grant: Grant, change: GrantChange) -> Grant:
     return changed
 
 
-def is_same_scope(one: Grant, other: Grant) -> bool:
-    return (one.role, one.stacks) == (other.role, other.stacks)
+def is_same_scope(grant: Grant, other: Grant) -> bool:
+    return (grant.role, grant.stacks) == (other.role, other.stacks)
 
 
 def _require_quota_support(session: Session, grant: Grant) -> None:

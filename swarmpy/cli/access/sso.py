@@ -134,9 +134,13 @@ def grant(
     (requested,) = parse_grants(role, stacks, change)
     rule = SsoRule(grant=requested, group=group, claims=tuple(sorted(set(claims))))
     issuer = session.run(lambda client: _get_issuer(client, name))
-    same = [one for one in issuer.spec.rules if one.condition == rule.condition and is_same_scope(one.grant, requested)]
-    rule = replace(rule, grant=merged_grant(session, (one.grant for one in same), requested, change))
-    spec = replace(issuer.spec, rules=(*(one for one in issuer.spec.rules if one not in same), rule))
+    same = [
+        other
+        for other in issuer.spec.rules
+        if other.condition == rule.condition and is_same_scope(other.grant, requested)
+    ]
+    rule = replace(rule, grant=merged_grant(session, (other.grant for other in same), requested, change))
+    spec = replace(issuer.spec, rules=(*(rule for rule in issuer.spec.rules if rule not in same), rule))
     session.echo(_format_rules(session.run(lambda client: client.sso.update(issuer, spec)), "\n"))
 
 
@@ -171,17 +175,17 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
     issuers, root_digest = session.run(work)
     rows = [
         {
-            "Name": one.name,
-            "Kind": one.spec.kind.value,
-            "URL": one.spec.url,
-            "Audience": one.spec.audience,
-            "Rules": _format_rules(one, "; "),
-            "GroupsClaim": one.spec.groups_claim,
-            "NameClaim": one.spec.name_claim,
-            "Scopes": " ".join(one.spec.scopes),
+            "Name": issuer.name,
+            "Kind": issuer.spec.kind.value,
+            "URL": issuer.spec.url,
+            "Audience": issuer.spec.audience,
+            "Rules": _format_rules(issuer, "; "),
+            "GroupsClaim": issuer.spec.groups_claim,
+            "NameClaim": issuer.spec.name_claim,
+            "Scopes": " ".join(issuer.spec.scopes),
             "RootDigest": root_digest,
         }
-        for one in issuers
+        for issuer in issuers
     ]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
 
@@ -226,7 +230,7 @@ def _with_settings(session: Session, spec: IssuerSpec, *, ca_file: str | None, *
 
 
 async def _get_issuer(client: Client, name: str) -> Issuer:
-    issuer = next((one for one in await client.sso.list() if one.name.casefold() == name.casefold()), None)
+    issuer = next((issuer for issuer in await client.sso.list() if issuer.name.casefold() == name.casefold()), None)
     if issuer is None:
         raise not_found(f"issuer {name} not found: see `swarmpy sso ls`")
     return issuer

@@ -78,7 +78,7 @@ def create(
     grants, ttl_s = parse_grants(role, stacks, GrantChange(**change)), parse_ttl_s(ttl)
     if bool(user) == bool(grants):
         raise usage_error("specify either --user, or --role and --stack")
-    grants = tuple(new_grant(session, one) for one in grants)
+    grants = tuple(new_grant(session, grant) for grant in grants)
 
     async def work(client: Client) -> None:
         cluster = (await client.cluster.get()).cluster
@@ -103,7 +103,9 @@ def update(session: Session, /, ref: str, **flags: Sequence[str]) -> None:
     if not any(flags.values()):
         raise usage_error("specify what to change with --allow, --allow-rm or --quota")
     tokens = session.run(lambda client: client.tokens.list())
-    found = next((one for one in tokens if ref.casefold() in (one.name.casefold(), one.id, short_id(one.id))), None)
+    found = next(
+        (token for token in tokens if ref.casefold() in (token.name.casefold(), token.id, short_id(token.id))), None
+    )
     if found is None:
         raise not_found(f"token {ref} not found: see `swarmpy token ls`")
     if found.user_id or found.issuer_id:
@@ -129,7 +131,7 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
 
     tokens, users = session.run(work)
     by_id = {user.id: user for user in users if user.id}
-    rows = [_row(one, by_id.get(one.user_id), session.now()) for one in tokens]
+    rows = [_row(token, by_id.get(token.user_id), session.now()) for token in tokens]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet)
 
 
@@ -147,15 +149,15 @@ def _check_not_secret(refs: Sequence[str]) -> None:
         raise usage_error("give the token's name or ID from `swarmpy token ls`, not the token itself")
 
 
-def _row(one: Token, user: User | None, now: float) -> dict[str, Any]:
+def _row(token: Token, user: User | None, now: float) -> dict[str, Any]:
     return {
-        "ID": short_id(one.id),
-        "Name": one.name,
-        "Kind": one.kind.value,
+        "ID": short_id(token.id),
+        "Name": token.name,
+        "Kind": token.kind.value,
         "User": user.name if user else "",
-        "Roles": format_grants(user.grants if user else one.grants),
-        "Expires": format_expiry(one, now),
-        "LastUsed": format_ago(one.last_used_at, now) if one.last_used_at else "",
-        "CreatedAt": format_ago(one.created_at, now),
-        "CreatedBy": one.created_by,
+        "Roles": format_grants(user.grants if user else token.grants),
+        "Expires": format_expiry(token, now),
+        "LastUsed": format_ago(token.last_used_at, now) if token.last_used_at else "",
+        "CreatedAt": format_ago(token.created_at, now),
+        "CreatedBy": token.created_by,
     }

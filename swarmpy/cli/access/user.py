@@ -56,7 +56,7 @@ user.add_command(logout)
 @click.pass_obj
 def create(session: Session, /, name: str, role: str | None, stacks: Sequence[str], **change: Sequence[str]) -> None:
     """Create a user. To let it connect, run `swarmpy token create --user NAME TOKEN`."""
-    grants = [new_grant(session, one) for one in parse_grants(role, stacks, GrantChange(**change))]
+    grants = [new_grant(session, grant) for grant in parse_grants(role, stacks, GrantChange(**change))]
     session.echo(session.run(lambda client: client.users.create(name, grants)).name)
 
 
@@ -76,7 +76,7 @@ def grant(session: Session, /, name: str, role: str | None, stacks: Sequence[str
     (requested,) = parse_grants(role, stacks, change)
     current = session.run(lambda client: client.users.get(name))
     new = merged_grant(session, current.grants, requested, change)
-    grants = [*(one for one in current.grants if not is_same_scope(one, new)), new]
+    grants = [*(grant for grant in current.grants if not is_same_scope(grant, new)), new]
     session.echo(format_grants(session.run(lambda client: client.users.update(current, grants)).grants))
 
 
@@ -107,12 +107,12 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
     """List users."""
     rows = [
         {
-            "ID": one.id,
-            "Name": one.name,
-            "Roles": format_grants(one.grants),
-            "CreatedAt": format_ago(one.created_at, session.now()),
+            "ID": user.id,
+            "Name": user.name,
+            "Roles": format_grants(user.grants),
+            "CreatedAt": format_ago(user.created_at, session.now()),
         }
-        for one in session.run(lambda client: client.users.list())
+        for user in session.run(lambda client: client.users.list())
     ]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
 
@@ -158,11 +158,11 @@ def _grant_document(grant: Grant) -> dict[str, Any]:
 def without_grants(grants: Sequence[Grant], role: str | None, patterns: Sequence[str]) -> list[Grant]:
     """Return the grants that remain when `role` (None: any) is revoked on `patterns` (none: all)."""
     kept = []
-    for one in grants:
-        if role not in (None, one.role) or (patterns and not one.stacks):
-            kept.append(one)
-        elif patterns and (stacks := tuple(pattern for pattern in one.stacks if pattern not in patterns)):
-            kept.append(msgspec.structs.replace(one, stacks=stacks))
+    for grant in grants:
+        if role not in (None, grant.role) or (patterns and not grant.stacks):
+            kept.append(grant)
+        elif patterns and (stacks := tuple(pattern for pattern in grant.stacks if pattern not in patterns)):
+            kept.append(msgspec.structs.replace(grant, stacks=stacks))
     return kept
 
 

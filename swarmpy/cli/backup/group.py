@@ -160,7 +160,7 @@ async def _find_points(client: Client, name: str, target_name: str) -> dict[str,
         points = ()
     if points or not volumes:
         return {name: points}
-    return {one: await client.backups.points(one, target=target_name) for one in volumes}
+    return {volume: await client.backups.points(volume, target=target_name) for volume in volumes}
 
 
 def _check_selection(services: Sequence[str], *, everything: bool) -> None:

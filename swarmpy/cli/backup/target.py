@@ -120,7 +120,7 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
 
     async def work(client: Client) -> None:
         await _check_feature_level(client, flags, "keep-state", *_UNSET_FIELDS)
-        stored = next((one.url for one in await client.backups.targets() if one.name == ref), "/")
+        stored = next((target.url for target in await client.backups.targets() if target.name == ref), "/")
         credentials = read_credentials(url or stored, flags, session.environ if flags.enabled("credentials") else {})
         if flags.enabled("credentials") and credentials == TargetCredentials():
             raise usage_error("the environment has no credentials for this target: see `swarmpy backup target add -h`")
@@ -160,15 +160,15 @@ def ls(session: Session, format_: str, quiet: bool) -> None:
     """List the targets. The first is the default for services."""
     rows = [
         {
-            "ID": one.id,
-            "Name": one.name,
-            "URL": one.url,
-            "Access": "read-only" if one.is_read_only else "writable",
-            "CreatedAt": format_ago(one.created_at, session.now()),
-            "Owner": "" if one.ownership is Ownership.OWN else one.owner_label,
-            "KeepState": "" if one.state_keep_s is None else format_keep(one.state_keep_s),
+            "ID": target.id,
+            "Name": target.name,
+            "URL": target.url,
+            "Access": "read-only" if target.is_read_only else "writable",
+            "CreatedAt": format_ago(target.created_at, session.now()),
+            "Owner": "" if target.ownership is Ownership.OWN else target.owner_label,
+            "KeepState": "" if target.state_keep_s is None else format_keep(target.state_keep_s),
         }
-        for one in session.run(lambda client: client.backups.targets())
+        for target in session.run(lambda client: client.backups.targets())
     ]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
 

@@ -140,7 +140,10 @@ def _volume_driver(flags: FlagValues) -> str:
 def _parse_mounts(flags: FlagValues, base_dir: Path) -> tuple[Mount, ...]:
     driver = _volume_driver(flags)
     mounts = (
-        *(with_driver(one, driver) for one in flags.parse_items("volume", lambda text: parse_volume(text, base_dir))),
+        *(
+            with_driver(mount, driver)
+            for mount in flags.parse_items("volume", lambda text: parse_volume(text, base_dir))
+        ),
         *flags.parse_items("mount", lambda text: parse_mount(text, base_dir)),
         *flags.parse_items("tmpfs", parse_tmpfs),
     )
@@ -172,10 +175,10 @@ def _parse_networks(flags: FlagValues) -> tuple[NetworkAttachment, ...]:
                 )
         return ()
     found = [
-        one
-        if network.is_network_mode(one.target)
-        else msgspec.structs.replace(one, aliases=tuple(dict.fromkeys((*one.aliases, *aliases))))
-        for one in attachments
+        attachment
+        if network.is_network_mode(attachment.target)
+        else msgspec.structs.replace(attachment, aliases=tuple(dict.fromkeys((*attachment.aliases, *aliases))))
+        for attachment in attachments
     ]
     # --ip, --mac-address and --link apply to the first network.
     first = found[0]

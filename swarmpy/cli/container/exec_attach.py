@@ -88,9 +88,9 @@ def attach(session: Session, ref: str, detach_keys: str, no_stdin: bool, sig_pro
     keys = parse_detach_keys(detach_keys or DEFAULT_DETACH_KEYS)
 
     async def work(client: Client) -> Ended:
-        one = await client.containers.get(ref)
-        tty = one.config.task.container.tty
-        stdin = one.config.open_stdin and not no_stdin
+        container = await client.containers.get(ref)
+        tty = container.config.task.container.tty
+        stdin = container.config.open_stdin and not no_stdin
         size = window_size() if tty and os.isatty(0) else None
         async with await client.containers.attach(ref, stdin=stdin, size=size) as attachment:
             return await relay_streams(session, attachment, stdin=stdin, sig_proxy=sig_proxy, keys=keys)

@@ -32,10 +32,10 @@ def inspect(session: Session, refs: Sequence[str], size: bool, format_: str) -> 
 
 async def inspect_container(client: Client, ref: str, *, size: bool = False) -> dict[str, Any]:
     """Return the `inspect` JSON document for a container."""
-    one = await client.containers.get(ref, size=size)
-    has_volumes = any(mount.type is MountType.VOLUME for mount in one.mounts)
+    container = await client.containers.get(ref, size=size)
+    has_volumes = any(mount.type is MountType.VOLUME for mount in container.mounts)
     volumes = await client.volumes.list() if has_volumes else ()
     driver = (await client.node.info()).description.storage_driver
     return container_document(
-        with_drivers(one, volumes), {volume.name: volume.mountpoint for volume in volumes}, driver
+        with_drivers(container, volumes), {volume.name: volume.mountpoint for volume in volumes}, driver
     )

@@ -217,5 +217,5 @@ def remove_stopped(session: Session, prune_filter: PruneFilter, node: str | None
     for error in errors:
         session.warn(f"Error: {error.message}")
     if removed:
-        session.echo("Deleted Containers:\n" + "\n".join(one.id for one in removed) + "\n")
-    return sum(one.written_bytes or 0 for one in removed), int(bool(errors))
+        session.echo("Deleted Containers:\n" + "\n".join(container.id for container in removed) + "\n")
+    return sum(container.written_bytes or 0 for container in removed), int(bool(errors))

@@ -65,7 +65,7 @@ def logs(
         async for lines in client.containers.logs(ref, follow=follow, tail=last, since=since_at, until=until_at):
             if as_json:
                 show_json(
-                    session, *(log_document(one, is_partial=not one.data.endswith(b"\n")) | extra for one in lines)
+                    session, *(log_document(line, is_partial=not line.data.endswith(b"\n")) | extra for line in lines)
                 )
                 session.out.flush()
                 continue

@@ -85,31 +85,31 @@ def ls(
         return found, {ref: (await on_node(client, node).containers.get(ref)).created_at for ref in refs}
 
     found, times = session.run(work)
-    selected = [one for one in found if matches_container(one, wanted, times)]
+    selected = [container for container in found if matches_container(container, wanted, times)]
     if newest > 0:
         selected = selected[:newest]
     columns = COLUMNS | ({"SIZE": "Size"} if sizes else {})
-    rows = [container_row(one, session.now(), no_trunc=no_trunc) for one in selected]
+    rows = [container_row(container, session.now(), no_trunc=no_trunc) for container in selected]
     show_list(session, columns, rows, format_=format_, quiet=quiet)
 
 
-def container_row(one: Container, now: float, *, no_trunc: bool = False) -> dict[str, Any]:
+def container_row(container: Container, now: float, *, no_trunc: bool = False) -> dict[str, Any]:
     """Return a container's fields for the `ls` table and for `--format` templates."""
-    listed = container_summary(one, now)
+    listed = container_summary(container, now)
     return {
-        "ID": short_id(one.id, no_trunc=no_trunc),
-        "Names": one.name,
+        "ID": short_id(container.id, no_trunc=no_trunc),
+        "Names": container.name,
         "Image": listed["Image"] if no_trunc else without_digest(listed["Image"]),
         "Command": f'"{listed["Command"] if no_trunc else shorten(listed["Command"], _COMMAND_WIDTH)}"',
-        "CreatedAt": format_timestamp(one.created_at),
-        "RunningFor": format_ago(one.created_at, now),
+        "CreatedAt": format_timestamp(container.created_at),
+        "RunningFor": format_ago(container.created_at, now),
         "State": listed["State"],
         "Status": listed["Status"],
         "Ports": format_ports(listed["Ports"]),
         "Labels": ",".join(f"{key}={value}" for key, value in listed["Labels"].items()),
-        "Mounts": ",".join(mount.source or mount.target for mount in one.mounts),
-        "LocalVolumes": str(sum(mount.type is MountType.VOLUME for mount in one.mounts)),
-        "Networks": ",".join(network_names(one)),
-        "Size": "" if one.written_bytes is None else units.human_bytes(one.written_bytes),
-        "Service": one.service,
+        "Mounts": ",".join(mount.source or mount.target for mount in container.mounts),
+        "LocalVolumes": str(sum(mount.type is MountType.VOLUME for mount in container.mounts)),
+        "Networks": ",".join(network_names(container)),
+        "Size": "" if container.written_bytes is None else units.human_bytes(container.written_bytes),
+        "Service": container.service,
     }

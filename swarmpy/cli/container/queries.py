@@ -28,10 +28,10 @@ _ANY_ADDRESS: Final = "0.0.0.0"
 @click.pass_obj
 def port(session: Session, ref: str, target: str, as_json: bool) -> None:
     """List the port mappings of a container."""
-    one = session.run(lambda client: client.containers.get(ref))
+    container = session.run(lambda client: client.containers.get(ref))
     wanted = target if "/" in target or not target else f"{target}/tcp"
     found = 0
-    for binding in one.ports:
+    for binding in container.ports:
         protocol, address = enum_name(binding.transport), binding.address or _ANY_ADDRESS
         container_port, host_address = f"{binding.target}/{protocol}", f"{address}:{binding.port}"
         if wanted not in ("", container_port):

@@ -44,29 +44,29 @@ def stats(session: Session, refs: Sequence[str], every: bool, no_stream: bool, n
     """Show the resource usage of containers, updated every second until interrupted."""
 
     async def work(client: Client) -> None:
-        chosen = refs or ([one.id for one in await client.containers.list(every=True)] if every else ())
+        chosen = refs or ([container.id for container in await client.containers.list(every=True)] if every else ())
         stream = client.containers.stats(chosen, interval_s=0.0 if no_stream else REFRESH_INTERVAL_S)
         async with aclosing(stream) as batches:
             async for batch in batches:
                 if session.terminal and not no_stream and is_default_table(format_):
                     session.out.write(_CLEAR_SCREEN)
-                rows = [_row(one, no_trunc=no_trunc) for one in batch]
+                rows = [_row(stats, no_trunc=no_trunc) for stats in batch]
                 show_list(session, COLUMNS, rows, format_=format_, quiet=False)
                 session.out.flush()
 
     session.run(work)
 
 
-def _row(one: ContainerFigures, *, no_trunc: bool) -> dict[str, Any]:
-    memory_percent = 100 * one.memory_bytes / one.memory_limit_bytes if one.memory_limit_bytes else 0.0
+def _row(stats: ContainerFigures, *, no_trunc: bool) -> dict[str, Any]:
+    memory_percent = 100 * stats.memory_bytes / stats.memory_limit_bytes if stats.memory_limit_bytes else 0.0
     human = units.human_bytes
     cells = {
-        "CPUPerc": f"{100 * one.cpu_ratio:.2f}%",
-        "MemUsage": f"{human(one.memory_bytes)} / {human(one.memory_limit_bytes)}",
+        "CPUPerc": f"{100 * stats.cpu_ratio:.2f}%",
+        "MemUsage": f"{human(stats.memory_bytes)} / {human(stats.memory_limit_bytes)}",
         "MemPerc": f"{memory_percent:.2f}%",
-        "NetIO": f"{human(one.received_bytes)} / {human(one.sent_bytes)}",
-        "BlockIO": f"{human(one.read_bytes)} / {human(one.written_bytes)}",
-        "PIDs": str(one.pids),
+        "NetIO": f"{human(stats.received_bytes)} / {human(stats.sent_bytes)}",
+        "BlockIO": f"{human(stats.read_bytes)} / {human(stats.written_bytes)}",
+        "PIDs": str(stats.pids),
     }
-    shown = cells if one.running else dict.fromkeys(cells, "--")
-    return {"ID": short_id(one.id, no_trunc=no_trunc), "Container": one.id, "Name": one.name, **shown}
+    shown = cells if stats.running else dict.fromkeys(cells, "--")
+    return {"ID": short_id(stats.id, no_trunc=no_trunc), "Container": stats.id, "Name": stats.name, **shown}

@@ -38,7 +38,7 @@ def normalize_arguments(command: click.Command, args: Sequence[str]) -> tuple[li
             groups.append((None, (word, *rest)))
             break
         if equals and option is not None and _is_boolean_flag(option):
-            groups = [one for one in groups if one[0] is not option]
+            groups = [group for group in groups if group[0] is not option]
             if _parse_boolean(name, value):
                 groups.append((option, (name,)))
             else:

@@ -60,7 +60,7 @@ def apply_isolation_flags(current: Isolation, flags: FlagValues, *, added: str =
     to_remove = {name: flags.items(f"{name}{removed}") if removed else () for name in ("device", "device-cgroup-rule")}
     devices = flags.parse_items(f"device{added}", parse_device)
     replaced = {*to_remove["device"], *map(_container_path, devices)}
-    changes["devices"] = (*(one for one in current.devices if _container_path(one) not in replaced), *devices)
+    changes["devices"] = (*(device for device in current.devices if _container_path(device) not in replaced), *devices)
     rules = [rule for rule in current.device_rules if rule not in to_remove["device-cgroup-rule"]]
     changes["device_rules"] = tuple(dict.fromkeys((*rules, *flags.items(f"device-cgroup-rule{added}"))))
     for field in flags.parse_items(f"security-opt{removed}", _security_field) if removed else ():

@@ -42,7 +42,7 @@ _CREATED_BY_WIDTH: Final = 45
 def inspect(session: Session, refs: Sequence[str], format_: str, node: str | None) -> int:
     """Show images in detail."""
     found, failed = collect_each(session, refs, lambda client, ref: on_node(client, node).images.get(ref))
-    show_objects(session, [image_document(one) for _, one in found], format_=format_)
+    show_objects(session, [image_document(image) for _, image in found], format_=format_)
     return failed
 
 

@@ -45,19 +45,19 @@ def search(session: Session, term: str, filters: Sequence[str], format_: str, li
     stars = max(map(int, wanted["stars"]), default=0)
     official = {parse_bool(text) for text in wanted["is-official"]} or {True, False}
     rows = [
-        _row(one, no_truncate=no_trunc or not is_default_table(format_))
-        for one in session.run(lambda client: client.images.search(term, limit))
-        if one.stars >= stars and one.official in official
+        _row(result, no_truncate=no_trunc or not is_default_table(format_))
+        for result in session.run(lambda client: client.images.search(term, limit))
+        if result.stars >= stars and result.official in official
     ]
     show_list(session, COLUMNS, rows, format_=format_, quiet=False)
 
 
-def _row(one: FoundImage, *, no_truncate: bool) -> Mapping[str, Any]:
-    text = " ".join(one.description.split())
+def _row(result: FoundImage, *, no_truncate: bool) -> Mapping[str, Any]:
+    text = " ".join(result.description.split())
     return {
-        "Name": one.name,
+        "Name": result.name,
         "Description": text if no_truncate or len(text) <= _DESCRIPTION_WIDTH else f"{text[: _DESCRIPTION_WIDTH - 1]}…",
-        "StarCount": one.stars,
-        "IsOfficial": "[OK]" if one.official else "",
-        "IsAutomated": "[OK]" if one.automated else "",
+        "StarCount": result.stars,
+        "IsOfficial": "[OK]" if result.official else "",
+        "IsAutomated": "[OK]" if result.automated else "",
     }

@@ -152,8 +152,12 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool, no_t
         return known, await dangling_networks(client, known) if requested else set()
 
     known, dangling = session.run(work)
-    selected = [one for one in known if _matches(one, wanted) and (not requested or (one.id in dangling) in requested)]
-    rows = [network_row(one, no_trunc=no_trunc) for one in sorted(selected, key=lambda one: natural_sort_key(one.name))]
+    selected = [
+        view for view in known if _matches(view, wanted) and (not requested or (view.id in dangling) in requested)
+    ]
+    rows = [
+        network_row(view, no_trunc=no_trunc) for view in sorted(selected, key=lambda view: natural_sort_key(view.name))
+    ]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet)
 
 
@@ -171,10 +175,10 @@ def inspect(session: Session, refs: Sequence[str], verbose: bool, format_: str) 
         known = await _list_networks(client)
 
         async def inspect_one(client: Client, ref: str) -> Document:
-            one = await with_addresses(client, find_network(known, ref))
-            document = network_document(one, await containers_on(client, one))
+            view = await with_addresses(client, find_network(known, ref))
+            document = network_document(view, await containers_on(client, view))
             if verbose:
-                document["Services"] = await _attached_services(client, one.id)
+                document["Services"] = await _attached_services(client, view.id)
             return document
 
         return await collect_each_async(session, client, refs, inspect_one)
@@ -229,7 +233,7 @@ def rm(session: Session, refs: Sequence[str], force: bool) -> int:
         from swarmpy.client.known_networks import find_network, remove_network
 
         known = await _list_networks(client)
-        if ref in _UNNEEDED_NETWORKS and all(ref != one.name for one in known):
+        if ref in _UNNEEDED_NETWORKS and all(ref != other.name for other in known):
             _warn_unneeded(session, ref, print_name=False)
             return
         await remove_network(client, find_network(known, ref))
@@ -251,18 +255,18 @@ def prune(session: Session, filters: Sequence[str], force: bool) -> None:
         from swarmpy.client.known_networks import remove_network
 
         removed = []
-        for one in sorted(await _list_networks(client), key=lambda n: n.name):
-            if one.network is None or one.spec.config_only:
+        for view in sorted(await _list_networks(client), key=lambda n: n.name):
+            if view.network is None or view.spec.config_only:
                 continue
-            if not requested.takes(one.spec.labels, one.network.created_at):
+            if not requested.takes(view.spec.labels, view.network.created_at):
                 continue
             try:
-                await remove_network(client, one)
+                await remove_network(client, view)
             except SwarmError as error:
                 if error.code not in (Code.FAILED_PRECONDITION, Code.NOT_FOUND):
                     raise
             else:
-                removed.append(one.name)
+                removed.append(view.name)
         return removed
 
     removed = session.run(work)
@@ -321,14 +325,14 @@ def _build_spec(name: str, flags: FlagValues) -> NetworkSpec:
     )
 
 
-def _matches(one: NetworkView, wanted: dict[str, tuple[str, ...]]) -> bool:
+def _matches(view: NetworkView, wanted: dict[str, tuple[str, ...]]) -> bool:
     return (
-        (not wanted["id"] or one.id.startswith(wanted["id"]))
-        and matches_name(one.name, wanted["name"])
-        and matches_labels(one.spec.labels, wanted["label"])
-        and (not wanted["driver"] or one.driver in wanted["driver"])
-        and (not wanted["scope"] or one.scope in wanted["scope"])
-        and (not wanted["type"] or ("builtin" if one.is_predefined else "custom") in wanted["type"])
+        (not wanted["id"] or view.id.startswith(wanted["id"]))
+        and matches_name(view.name, wanted["name"])
+        and matches_labels(view.spec.labels, wanted["label"])
+        and (not wanted["driver"] or view.driver in wanted["driver"])
+        and (not wanted["scope"] or view.scope in wanted["scope"])
+        and (not wanted["type"] or ("builtin" if view.is_predefined else "custom") in wanted["type"])
     )
 
 
@@ -337,9 +341,9 @@ async def _attached_services(client: Client, network_id: str) -> Document:
     from swarmpy.client import TaskFilter
 
     joined = [
-        one.service
-        for one in await client.services.list()
-        if any(joined.target == network_id for joined in one.service.spec.task.networks)
+        service.service
+        for service in await client.services.list()
+        if any(joined.target == network_id for joined in service.service.spec.task.networks)
     ]
     tasks = await client.tasks.list(TaskFilter(service_ids=tuple(s.id for s in joined))) if joined else []
     nodes = {node.id: node for node in await client.nodes.list()}

@@ -89,9 +89,11 @@ async def _describe(client: Client, node: Node, *, move_volumes: bool) -> list[s
             planned.update(plan.transfer.volumes)
             stops = f", which stops {', '.join(plan.replicas)} briefly" if plan.replicas else ""
             effects.append(f"volume {plan.transfer.name} will move to another node{stops}")
-    incoming = (one for one in await client.transfers.list() if one.node_id == node.id and not one.has_ended)
-    doomed = (one for one in incoming if not one.is_committed and not one.error)
-    effects += (f"the {one.kind} of volume {one.name} to this node will be given up" for one in doomed)
+    incoming = (
+        transfer for transfer in await client.transfers.list() if transfer.node_id == node.id and not transfer.has_ended
+    )
+    doomed = (transfer for transfer in incoming if not transfer.is_committed and not transfer.error)
+    effects += (f"the {transfer.kind} of volume {transfer.name} to this node will be given up" for transfer in doomed)
     return effects
 
 

@@ -76,15 +76,15 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
         # No node is ever pending: a valid join token grants membership immediately.
         is_member = not wanted["membership"] or "accepted" in wanted["membership"]
         nodes = await client.nodes.list(_build_filter(wanted)) if is_member else []
-        found = [one for one in nodes if has_labels(one.description.engine_labels, labels)]
+        found = [node for node in nodes if has_labels(node.description.engine_labels, labels)]
         root_ca = (await client.cluster.get()).cluster.root_ca if shows_tls else RootCA()
         return found, (await client.node.info()).node_id, root_ca, {} if quiet else await _upgrade_steps(client)
 
     nodes, local_node_id, root_ca, steps = session.run(work)
-    nodes.sort(key=lambda one: (natural_sort_key(one.name), one.id))
-    rows = [_row(one, local_node_id, root_ca) | {"Upgrade": steps.get(one.id, "")} for one in nodes]
-    columns = COLUMNS | {"REBOOT": "Reboot"} if any(one.reboot_text for one in nodes) else COLUMNS
-    if any(one.mesh_text for one in nodes):
+    nodes.sort(key=lambda node: (natural_sort_key(node.name), node.id))
+    rows = [_row(node, local_node_id, root_ca) | {"Upgrade": steps.get(node.id, "")} for node in nodes]
+    columns = COLUMNS | {"REBOOT": "Reboot"} if any(node.reboot_text for node in nodes) else COLUMNS
+    if any(node.mesh_text for node in nodes):
         columns = columns | {"MESH": "Mesh"}
     if any(listed.absence and listed.absence.cause is not AbsenceCause.SILENT for listed in nodes):
         columns = columns | {"ABSENCE": "Absence"}
@@ -100,7 +100,7 @@ async def _upgrade_steps(client: Client) -> dict[str, str]:
             raise
         return {}  # an older manager, or a worker, which forwards only some reads
     nodes = () if upgrade is None else upgrade.not_restored if upgrade.has_ended else upgrade.nodes
-    return {one.node_id: one.step.capitalize() for one in nodes}
+    return {node.node_id: node.step.capitalize() for node in nodes}
 
 
 @node.command()
@@ -116,8 +116,8 @@ def ps(session: Session, /, refs: Sequence[str], **view: Any) -> int:
         resolved, failed = await collect_each_async(session, client, refs or ("self",), _get_node)
         if not resolved:
             return None, failed
-        nodes = [one for _, one in resolved]
-        tasks = await client.tasks.list(TaskFilter(node_ids=tuple(one.id for one in nodes)))
+        nodes = [node for _, node in resolved]
+        tasks = await client.tasks.list(TaskFilter(node_ids=tuple(node.id for node in nodes)))
         services = await _services_with_ids(client, {task.service_id for task in tasks})
         return await TaskListing.fetch(client, tasks, services, nodes), failed
 
@@ -137,17 +137,17 @@ def inspect(session: Session, refs: Sequence[str], pretty: bool, format_: str) -
 
     async def work(client: Client) -> tuple[list[tuple[Node, ConsensusMember | None]], int]:
         resolved, failed = await collect_each_async(session, client, refs, _get_node)
-        nodes = [one for _, one in resolved]
+        nodes = [node for _, node in resolved]
         members: dict[str, ConsensusMember] = {}
-        if any(one.manager is not None for one in nodes):
+        if any(node.manager is not None for node in nodes):
             members = {member.node_id: member for member in (await client.cluster.consensus()).members}
-        return [(one, members.get(one.id)) for one in nodes], failed
+        return [(node, members.get(node.id)) for node in nodes], failed
 
     found, failed = session.run(work)
     if pretty:
-        show_pretty(session, (format_node(*one) for one in found))
+        show_pretty(session, (format_node(*pair) for pair in found))
     else:
-        show_objects(session, [node_document(*one) for one in found], format_=format_)
+        show_objects(session, [node_document(*pair) for pair in found], format_=format_)
     return failed
 
 
@@ -181,8 +181,8 @@ def update(
         return msgspec.structs.replace(spec, labels=labels, **changes)
 
     async def work(client: Client) -> None:
-        one = await _get_node(client, ref)
-        await _update_node(session, client, one, changed(one.spec))
+        node = await _get_node(client, ref)
+        await _update_node(session, client, node, changed(node.spec))
 
     session.run(work)
     session.echo(ref)
@@ -220,11 +220,11 @@ def rm(session: Session, refs: Sequence[str], force: bool) -> int:
     """
 
     async def remove(client: Client, ref: str) -> str:
-        one = await _get_node(client, ref)
+        node = await _get_node(client, ref)
         # The managers refuse to remove any other node, so there is no impact to warn about.
-        if one.role is NodeRole.WORKER and (force or one.state is NodeState.DOWN):
-            _warn(session, await client.nodes.impact(one.id))
-        removed = await client.nodes.remove(one.id, force=force)
+        if node.role is NodeRole.WORKER and (force or node.state is NodeState.DOWN):
+            _warn(session, await client.nodes.impact(node.id))
+        removed = await client.nodes.remove(node.id, force=force)
         if client.remote is not None:
             await client.remote.update_hosts()
         return removed
@@ -235,14 +235,14 @@ def rm(session: Session, refs: Sequence[str], force: bool) -> int:
 def _set_role(session: Session, refs: Sequence[str], role: NodeRole) -> None:
     async def work(client: Client) -> None:
         # List the roles first, because the node that serves these calls may be demoted below.
-        roles = {one.id: one.spec.role for one in await client.nodes.list()}
+        roles = {node.id: node.spec.role for node in await client.nodes.list()}
         for ref in refs:
-            one = await _get_node(client, ref)
-            roles[one.id] = role
-            if one.spec.role is role:
+            node = await _get_node(client, ref)
+            roles[node.id] = role
+            if node.spec.role is role:
                 session.echo(f"Node {ref} is already a {enum_name(role)}.")
                 continue
-            await _update_node(session, client, one, msgspec.structs.replace(one.spec, role=role))
+            await _update_node(session, client, node, msgspec.structs.replace(node.spec, role=role))
             done = "promoted to a manager in" if role is NodeRole.MANAGER else "demoted in"
             session.echo(f"Node {ref} {done} the swarm.")
         warn_of_two_managers(session, roles.values())
@@ -250,9 +250,9 @@ def _set_role(session: Session, refs: Sequence[str], role: NodeRole) -> None:
     session.run(work)
 
 
-async def _update_node(session: Session, client: Client, one: Node, spec: NodeSpec) -> None:
-    _warn(session, await client.nodes.impact(one.id, spec))
-    await client.nodes.update(one, spec)
+async def _update_node(session: Session, client: Client, node: Node, spec: NodeSpec) -> None:
+    _warn(session, await client.nodes.impact(node.id, spec))
+    await client.nodes.update(node, spec)
 
 
 def _warn(session: Session, warnings: Sequence[str]) -> None:
@@ -275,16 +275,16 @@ def _parse_choice_flag(flag: str, text: str, choices: Any) -> Any:
         raise usage_error(f'invalid argument "{text}" for "--{flag}": {error}') from error
 
 
-def _row(one: Node, local_node_id: str, root_ca: RootCA) -> dict[str, Any]:
-    manager, security = one.manager, one.security
+def _row(node: Node, local_node_id: str, root_ca: RootCA) -> dict[str, Any]:
+    manager, security = node.manager, node.security
     is_current = security is None or (security.issuer, security.trusted) == (issuing_digest(root_ca), root_ca.digest)
     return {
-        "ID": one.id,
-        "MarkedID": f"{one.id} *" if one.id == local_node_id else one.id,
-        "Self": one.id == local_node_id,
-        "Hostname": one.name,
-        "Status": one.status_text,
-        "Availability": enum_name(one.spec.availability).title(),
+        "ID": node.id,
+        "MarkedID": f"{node.id} *" if node.id == local_node_id else node.id,
+        "Self": node.id == local_node_id,
+        "Hostname": node.name,
+        "Status": node.status_text,
+        "Availability": enum_name(node.spec.availability).title(),
         "ManagerStatus": ""
         if manager is None
         else "Leader"
@@ -292,13 +292,13 @@ def _row(one: Node, local_node_id: str, root_ca: RootCA) -> dict[str, Any]:
         else "Reachable"
         if manager.reachable
         else "Unreachable",
-        "EngineVersion": one.description.engine_version,
-        "Addr": one.addr,
-        "Absence": one.absence.cause.capitalize() if one.absence else "",
-        "Reboot": one.reboot_text.capitalize(),
-        "Mesh": one.mesh_text.capitalize(),
-        "TLSStatus": "Unknown" if not one.description.hostname else "Ready" if is_current else "Needs Rotation",
-        "Labels": sorted_by_key(one.spec.labels),
+        "EngineVersion": node.description.engine_version,
+        "Addr": node.addr,
+        "Absence": node.absence.cause.capitalize() if node.absence else "",
+        "Reboot": node.reboot_text.capitalize(),
+        "Mesh": node.mesh_text.capitalize(),
+        "TLSStatus": "Unknown" if not node.description.hostname else "Ready" if is_current else "Needs Rotation",
+        "Labels": sorted_by_key(node.spec.labels),
     }
 
 
@@ -316,7 +316,7 @@ def _build_filter(wanted: dict[str, tuple[str, ...]]) -> NodeFilter:
 
 async def _services_with_ids(client: Client, ids: set[str]) -> list[Service]:
     """Return those of the services that still exist, including the jobs of hooks, which lists leave out."""
-    listed = [one.service for one in await client.services.list()]
+    listed = [service.service for service in await client.services.list()]
     services = [service for service in listed if service.id in ids]
     for job_id in ids & {service.hook_run.job_id for service in listed if service.hook_run is not None}:
         try:

@@ -183,7 +183,9 @@ async def _warn_of_broken_pairs(session: Session, client: Client, earlier: Set[s
     except SwarmError as error:
         session.warn(f"Warning: the mesh was not tested ({error.message}): run `swarmpy node ping`")
         return
-    if broken := [one for one in results if one.is_failure and not new.isdisjoint((one.source_id, one.target_id))]:
+    if broken := [
+        result for result in results if result.is_failure and not new.isdisjoint((result.source_id, result.target_id))
+    ]:
         session.warn("Warning: not all nodes reach each other. Fix this, and check with `swarmpy node ping`:")
         explain_problems(session, broken)
 

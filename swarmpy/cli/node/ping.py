@@ -49,16 +49,16 @@ def ping(session: Session, refs: Sequence[str], show_all: bool, mesh: bool, form
 
     results = session.run(work)
     show_results(session, results, format_=format_, show_all=show_all)
-    if any(one.is_failure for one in results):
+    if any(result.is_failure for result in results):
         raise click.exceptions.Exit(1)
 
 
 def show_results(session: Session, results: Sequence[PingResult], *, format_: str, show_all: bool) -> None:
     is_cut = is_default_table(format_) and not show_all and len(results) > MAX_ROWS
     by_name = functools.cache(natural_sort_key)
-    ordered = sorted(results, key=lambda one: (by_name(one.source), by_name(one.target)))
+    ordered = sorted(results, key=lambda result: (by_name(result.source), by_name(result.target)))
     shown = sorted(ordered, key=_badness, reverse=True)[:MAX_ROWS] if is_cut else ordered
-    show_list(session, _COLUMNS, [_row(one) for one in shown], format_=format_, quiet=False)
+    show_list(session, _COLUMNS, [_row(result) for result in shown], format_=format_, quiet=False)
     if is_cut:
         session.warn(f"These are the worst {MAX_ROWS} of {len(results)} rows; --all shows every row.")
     if not results:
@@ -89,10 +89,10 @@ def _row(result: PingResult) -> dict[str, Any]:
 def explain_problems(session: Session, results: Sequence[PingResult]) -> None:
     """Print the cause and the fix of the first problems, once for both directions of a pair."""
     problems: dict[tuple[frozenset[str], str], PingResult] = {}
-    for one in sorted(results, key=lambda one: not one.is_failure):
-        if one.cause:
-            problems.setdefault((frozenset((one.source_id, one.target_id)), one.status), one)
-    for one in list(problems.values())[:MAX_EXPLANATIONS]:
-        session.warn(f"{one.cause}; {one.fix}")
+    for result in sorted(results, key=lambda other: not other.is_failure):
+        if result.cause:
+            problems.setdefault((frozenset((result.source_id, result.target_id)), result.status), result)
+    for result in list(problems.values())[:MAX_EXPLANATIONS]:
+        session.warn(f"{result.cause}; {result.fix}")
     if len(problems) > MAX_EXPLANATIONS:
         session.warn(f"and {len(problems) - MAX_EXPLANATIONS} more; `--format json` has each cause and fix")

@@ -30,7 +30,7 @@ def stats(session: Session, refs: Sequence[str], format_: str) -> None:
     async def work(client: Client) -> list[NodeStats]:
         return await client.stats.nodes([(await client.node.info()).node_id if ref == "self" else ref for ref in refs])
 
-    nodes = sorted(session.run(work), key=lambda one: natural_sort_key(one.name))
-    show_list(session, NODE_COLUMNS, [node_row(one) for one in nodes], format_=format_, quiet=False)
+    nodes = sorted(session.run(work), key=lambda stats: natural_sort_key(stats.name))
+    show_list(session, NODE_COLUMNS, [node_row(node) for node in nodes], format_=format_, quiet=False)
     for note in unknown_node_notes(nodes):
         session.warn(note)

@@ -45,40 +45,40 @@ NODE_COLUMNS: Final = {
 }
 
 
-def service_row(one: ServiceStats) -> Row:
-    is_whole = one.measured_tasks == one.running_tasks
-    tasks = str(one.running_tasks) if is_whole else f"{one.running_tasks} ({one.measured_tasks} measured)"
-    return {**_common_fields(one), "Tasks": tasks, "Totals": msgspec.structs.asdict(one.totals)}
+def service_row(stats: ServiceStats) -> Row:
+    is_whole = stats.measured_tasks == stats.running_tasks
+    tasks = str(stats.running_tasks) if is_whole else f"{stats.running_tasks} ({stats.measured_tasks} measured)"
+    return {**_common_fields(stats), "Tasks": tasks, "Totals": msgspec.structs.asdict(stats.totals)}
 
 
-def task_row(one: TaskStats) -> Row:
+def task_row(stats: TaskStats) -> Row:
     return {
-        **_common_fields(one),
-        "Node": one.node_name,
-        "MemUsage": _memory(one.usage, one.memory_limit_bytes),
-        "Totals": msgspec.structs.asdict(one.totals),
+        **_common_fields(stats),
+        "Node": stats.node_name,
+        "MemUsage": _memory(stats.usage, stats.memory_limit_bytes),
+        "Totals": msgspec.structs.asdict(stats.totals),
     }
 
 
-def node_row(one: NodeStats) -> Row:
+def node_row(stats: NodeStats) -> Row:
     """Return a node's row. Its CPU percentage is that of the whole machine, not of one core."""
-    cores = one.usage.cpu_cores
+    cores = stats.usage.cpu_cores
     return {
-        **_common_fields(one),
-        "Tasks": str(one.running_tasks),
-        "CPUPerc": _percent(cores / one.cpu_count if cores is not None and one.cpu_count else None),
-        "MemUsage": _memory(one.usage, one.memory_total_bytes),
-        "DiskPerc": _percent(one.disk_ratio),
-        "UnknownReason": one.unknown_reason,
+        **_common_fields(stats),
+        "Tasks": str(stats.running_tasks),
+        "CPUPerc": _percent(cores / stats.cpu_count if cores is not None and stats.cpu_count else None),
+        "MemUsage": _memory(stats.usage, stats.memory_total_bytes),
+        "DiskPerc": _percent(stats.disk_ratio),
+        "UnknownReason": stats.unknown_reason,
     }
 
 
 def unknown_node_notes(nodes: Sequence[NodeStats]) -> list[str]:
     """Return one line for each reason why nodes have no sample."""
     names: dict[str, list[str]] = {}
-    for one in nodes:
-        if one.unknown_reason:
-            names.setdefault(one.unknown_reason, []).append(one.name)
+    for node in nodes:
+        if node.unknown_reason:
+            names.setdefault(node.unknown_reason, []).append(node.name)
     return [f"{_summarize(some)}: {reason}" for reason, some in names.items()]
 
 
@@ -86,11 +86,11 @@ def _summarize(names: Sequence[str], shown: int = 3) -> str:
     return ", ".join(names[:shown]) + (f" and {len(names) - shown} more" if len(names) > shown else "")
 
 
-def _common_fields(one: ServiceStats | TaskStats | NodeStats) -> dict[str, Any]:
-    usage = one.usage
+def _common_fields(stats: ServiceStats | TaskStats | NodeStats) -> dict[str, Any]:
+    usage = stats.usage
     return {
-        "ID": short_id(one.id),
-        "Name": one.name,
+        "ID": short_id(stats.id),
+        "Name": stats.name,
         "CPUPerc": _percent(usage.cpu_cores),
         "MemUsage": _memory(usage, None),
         "NetIO": _rates(usage.received_bytes_per_s, usage.sent_bytes_per_s),

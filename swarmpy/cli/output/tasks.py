@@ -201,7 +201,7 @@ def _row(
         "CurrentState": state,
         "Error": reason if view.no_trunc or not in_table else shorten(reason, REASON_WIDTH),
         "Ports": format_host_ports(task, service),
-        "Addresses": ", ".join(one.address for one in task.networks),
+        "Addresses": ", ".join(network.address for network in task.networks),
         "ExitCode": task.exit_code,
         "Restarts": task.total_restarts,
         "OOMKills": task.oom_kills,
@@ -222,7 +222,7 @@ def _select(session: Session, listing: TaskListing, view: TaskTableOptions) -> l
     wanted = parse_filters(view.filters, FILTERS)
     if "self" in wanted["node"]:
         local_node_id = session.run(lambda client: client.node.info()).node_id
-        wanted["node"] = tuple(local_node_id if one == "self" else one for one in wanted["node"])
+        wanted["node"] = tuple(local_node_id if ref == "self" else ref for ref in wanted["node"])
     states = [state for text in wanted["desired-state"] for state in _parse_desired_state(text)]
     labels = parse_label_filters(wanted["label"])
 

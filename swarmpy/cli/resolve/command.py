@@ -99,8 +99,8 @@ def _document(found: DnsLookupResult, explanation: DnsExplanation) -> dict[str, 
         "OtherRecords": found.answer.others,
         "Explanation": " ".join(explanation.sentences),
         "Backends": [
-            {"Name": one.name, "Node": one.node, "Address": one.address, "Problem": one.problem}
-            for one in explanation.backends or ()
+            {"Name": backend.name, "Node": backend.node, "Address": backend.address, "Problem": backend.problem}
+            for backend in explanation.backends or ()
         ],
         "Difference": explanation.difference,
     }
@@ -118,7 +118,7 @@ async def _resolve_from_task(client: Client, name: str, ref: str) -> DnsLookupRe
         name = full
         response, _ = await client.tasks.ask_name_server(task.id, encode_query(name))
     answer = parse_response(response)
-    networks, has_ipv6 = frozenset(one.network_id for one in task.networks), False
+    networks, has_ipv6 = frozenset(network.network_id for network in task.networks), False
     if answer == DnsLookupResponse(NOERROR):  # the name exists, so it may have addresses of the other family
         response, _ = await client.tasks.ask_name_server(task.id, encode_query(name, "AAAA"))
         answer = answer._replace(ipv6_addresses=parse_response(response).ipv6_addresses)
@@ -168,7 +168,7 @@ async def _fetch_cluster_view(client: Client, found: DnsLookupResult) -> DnsClus
         service.id
         for service in services
         if candidates
-        & {n.lower() for n in (service.name, *(a for one in service.spec.task.networks for a in one.aliases))}
+        & {n.lower() for n in (service.name, *(a for network in service.spec.task.networks for a in network.aliases))}
         or service.spec.task.container.hostname
     )
     tasks = await client.tasks.list(TaskFilter(service_ids=service_ids)) if service_ids else []

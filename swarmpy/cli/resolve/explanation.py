@@ -67,7 +67,8 @@ class DnsExplanation(NamedTuple):
         if self.backends is None:
             return self.sentences
         rows = [
-            [one.name, one.node, one.address, f"no: {one.problem}" if one.problem else "yes"] for one in self.backends
+            [backend.name, backend.node, backend.address, f"no: {backend.problem}" if backend.problem else "yes"]
+            for backend in self.backends
         ]
         return *self.sentences, "", table.render([["TASK", "NODE", "ADDRESS", "CONNECTIONS"], *rows])
 
@@ -93,7 +94,7 @@ def explain_response(
     if not origin.sees(subject := found.subjects[0][0]):
         return DnsExplanation((f"The {subject.title} is not in the stack of {origin.title}, which is on no network.",))
     possible = expected_addresses(found, origin, swarm.local)
-    matching = next((one for one in possible if matches_expected(response.addresses, one)), None)
+    matching = next((expected for expected in possible if matches_expected(response.addresses, expected)), None)
     backends = tuple(_backends(found, origin, swarm))
     if is_srv_name(name):
         title = found.subjects[0][0].title

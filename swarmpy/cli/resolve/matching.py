@@ -125,10 +125,12 @@ def match_name(
     if matched_networks and len(labels) > 1 and (found := named(".".join(labels[:-1]), matched_networks)):
         return DnsNameMatch(found)
     own = [
-        one for one in subjects if own_stack and one.stack == own_stack and not one.names.keys().isdisjoint(networks)
+        subject
+        for subject in subjects
+        if own_stack and subject.stack == own_stack and not subject.names.keys().isdisjoint(networks)
     ]
-    taken = {one.first_hostname for one in own if one.first_hostname}
-    others = (one for one in subjects if one.first_hostname not in taken)
+    taken = {task.first_hostname for task in own if task.first_hostname}
+    others = (subject for subject in subjects if subject.first_hostname not in taken)
     found = tuple(_match_hostname(full_name, own, networks)) or tuple(_match_hostname(full_name, others, networks))
     return DnsNameMatch(found, TASKS_LABEL, is_hostname=True) if found else None
 
@@ -219,5 +221,5 @@ def matches_expected(received: Collection[str], wanted: ExpectedDnsAnswer) -> bo
     """Return whether the addresses in a DNS response match the expected ones."""
     start, star, end = next(iter(wanted.addresses), "").partition("*")
     if star:
-        return bool(received) and all(one.startswith(start) and one.endswith(end) for one in received)
+        return bool(received) and all(name.startswith(start) and name.endswith(end) for name in received)
     return set(received) == wanted.addresses

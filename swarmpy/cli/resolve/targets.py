@@ -81,8 +81,13 @@ def service_target(service: Service, tasks: Iterable[Task], nodes: Mapping[str, 
     """Build a `DnsTarget` from a service and its tasks that are running or should be."""
     live_tasks = [task for task in tasks if task.service_id == service.id and (task.is_wanted or task.occupies_node)]
     members = [_task_member(service, task, nodes) for task in sorted(live_tasks, key=lambda t: (t.place, t.created_at))]
-    if any(not (one.flaw or one.is_starting or one.is_standby or one.is_on_down_node) for one in members):
-        members = [one._replace(flaw=one.flaw or "its node is down") if one.is_on_down_node else one for one in members]
+    if any(
+        not (member.flaw or member.is_starting or member.is_standby or member.is_on_down_node) for member in members
+    ):
+        members = [
+            member._replace(flaw=member.flaw or "its node is down") if member.is_on_down_node else member
+            for member in members
+        ]
     has_vip = service.spec.endpoint.mode is not EndpointMode.DNSRR
     return DnsTarget(
         "service",
@@ -105,12 +110,12 @@ def container_target(row: ContainerAttachment, nodes: Mapping[str, Node]) -> Dns
     node = nodes.get(row.node_id)
     lost = node is None or node.state is NodeState.DOWN
     unavailable_reason = "its node is down" if lost else "" if row.running else "it is not running"
-    addresses = {one.network_id: one.address for one in row.addresses}
+    addresses = {address.network_id: address.address for address in row.addresses}
     names = (row.name, row.id, short_id(row.id))
     return DnsTarget(
         "container",
         row.name,
-        {one.target: frozenset(name.lower() for name in (*names, *one.aliases)) for one in row.networks},
+        {network.target: frozenset(name.lower() for name in (*names, *network.aliases)) for network in row.networks},
         members=(DnsTargetContainer(row.name, frozenset({row.id}), node, addresses, unavailable_reason),),
     )
 
@@ -124,7 +129,7 @@ def _task_member(service: Service, task: Task, nodes: Mapping[str, Node]) -> Dns
         f"{service.name}.{task.place}",
         frozenset(labels | {"canary"} if is_canary(service, task) else labels),
         node,
-        {one.network_id: one.address for one in task.networks},
+        {network.network_id: network.address for network in task.networks},
         flaw if task.is_discoverable else _unavailable_reason(task),
         task_hostname(service, task, node) if node is not None else "",
         is_standby,

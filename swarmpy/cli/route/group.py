@@ -193,11 +193,11 @@ def _settings_document(edge: EdgeSpec) -> dict[str, Any]:
 
 def _row(status: RouteStatus, now: float) -> dict[str, Any]:
     spec, certificate, redirects = status.spec, next(iter(status.certificates), None), status.troubled_redirects
-    states = ", ".join(f"{one.host}: {one.state}" for one in redirects)
+    states = ", ".join(f"{redirect.host}: {redirect.state}" for redirect in redirects)
     problems = [
-        one.problem if one is certificate else f"{one.host}: {one.problem}"
-        for one in status.certificates
-        if one.problem
+        other.problem if other is certificate else f"{other.host}: {other.problem}"
+        for other in status.certificates
+        if other.problem
     ]
     expires_at = certificate.expires_at if certificate else 0.0
     return {

@@ -46,7 +46,7 @@ def explain(session: Session, ref: str, as_json: bool) -> None:
             pending.append((f"{service.name}.{task.place}", task.pending_reason))
     is_global = service.spec.mode.kind.is_global
     if as_json:
-        nodes = [_node_document(one, tasks_by_node[one.node_id], is_global=is_global) for one in verdicts]
+        nodes = [_node_document(verdict, tasks_by_node[verdict.node_id], is_global=is_global) for verdict in verdicts]
         waiting = [{"Task": name, "Reason": reason} for name, reason in pending]
         held = [{"Task": wait.task_name, "Reason": wait.description} for wait in waits]
         show_json(session, {"Service": service.name, "Pending": waiting, "Waiting": held, "Nodes": nodes})
@@ -58,17 +58,17 @@ def explain(session: Session, ref: str, as_json: bool) -> None:
     session.echo(table.render(verdict_rows(verdicts, tasks_by_node, on_each_node=is_global)))
 
 
-def _node_document(one: NodeVerdict, tasks: Sequence[str], *, is_global: bool) -> dict[str, Any]:
+def _node_document(verdict: NodeVerdict, tasks: Sequence[str], *, is_global: bool) -> dict[str, Any]:
     return {
-        "ID": one.node_id,
-        "Name": one.node_name,
+        "ID": verdict.node_id,
+        "Name": verdict.node_name,
         "Tasks": tasks,
-        "Fits": not one.obstacles,
-        "IsNext": one.is_next and not is_global,
-        "Obstacles": one.obstacles,
-        "ServiceTasks": one.tasks_of_service,
-        "TotalTasks": one.tasks,
-        "RecentFailures": one.failures,
+        "Fits": not verdict.obstacles,
+        "IsNext": verdict.is_next and not is_global,
+        "Obstacles": verdict.obstacles,
+        "ServiceTasks": verdict.tasks_of_service,
+        "TotalTasks": verdict.tasks,
+        "RecentFailures": verdict.failures,
     }
 
 
@@ -77,22 +77,24 @@ def verdict_rows(
 ) -> list[list[str]]:
     """Return the table rows: each node, the service's tasks on it, and whether the next task can be placed there."""
     lines = [["NODE", "TASKS", "THE NEXT TASK"]]
-    for one in verdicts:
-        messages = list(one.obstacles) or [_describe_verdict(one, is_global=on_each_node)]
+    for verdict in verdicts:
+        messages = list(verdict.obstacles) or [_describe_verdict(verdict, is_global=on_each_node)]
         for number, message in enumerate(messages):
-            node, tasks = (one.node_name, ", ".join(tasks_by_node.get(one.node_id, ()))) if number == 0 else ("", "")
+            node, tasks = (
+                (verdict.node_name, ", ".join(tasks_by_node.get(verdict.node_id, ()))) if number == 0 else ("", "")
+            )
             lines.append([node, tasks, message])
     return lines
 
 
-def _describe_verdict(one: NodeVerdict, *, is_global: bool) -> str:
+def _describe_verdict(verdict: NodeVerdict, *, is_global: bool) -> str:
     if is_global:
         return "fits"
-    return f"{'goes here' if one.is_next else 'could go here'}: {', '.join(_describe_counts(one))}"
+    return f"{'goes here' if verdict.is_next else 'could go here'}: {', '.join(_describe_counts(verdict))}"
 
 
-def _describe_counts(one: NodeVerdict) -> Iterator[str]:
-    yield f"{one.tasks_of_service} of the service's tasks"
-    yield f"{one.tasks} in total"
-    if one.failures:
-        yield f"{one.failures} failed recently"
+def _describe_counts(verdict: NodeVerdict) -> Iterator[str]:
+    yield f"{verdict.tasks_of_service} of the service's tasks"
+    yield f"{verdict.tasks} in total"
+    if verdict.failures:
+        yield f"{verdict.failures} failed recently"

@@ -78,7 +78,9 @@ def diff(session: Session, ref: str, old: int | None, new: int | None, as_json: 
     is_restart = not changes and before.spec.task.force_update != after.spec.task.force_update
     if as_json:
         versions = {"Service": after.spec.name, "Old": before.number, "New": after.number}
-        show_json(session, {**versions, "OnlyRestart": is_restart, "Keys": [one.as_document() for one in changes]})
+        show_json(
+            session, {**versions, "OnlyRestart": is_restart, "Keys": [change.as_document() for change in changes]}
+        )
         return
     # Viewers get masked values, so there may be differences that they cannot see.
     summary = ":" if changes else ": only a restart" if is_restart else ": no visible differences"

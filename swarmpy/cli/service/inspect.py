@@ -34,9 +34,9 @@ def inspect(session: Session, refs: Sequence[str], pretty: bool, format_: str) -
 
     found, networks, failed = session.run(work)
     if pretty:
-        names = {one.id: one.name for one in networks}
+        names = {network.id: network.name for network in networks}
         show_pretty(session, (format_service(listed, session.now(), names) for listed in found))
     else:
-        subnets = {one.id: one.subnet for one in networks}
+        subnets = {network.id: network.subnet for network in networks}
         show_objects(session, [service_document(listed.service, subnets) for listed in found], format_=format_)
     return failed

@@ -142,7 +142,11 @@ def _apply_container_flags(
             to_remove("mount"),
         ),
         secrets=merge_file_references(
-            (one for one in container.secrets if not (name := variable_name(one)) or name not in to_remove("env")),
+            (
+                secret
+                for secret in container.secrets
+                if not (name := variable_name(secret)) or name not in to_remove("env")
+            ),
             flags.parse_items(f"secret{added}", parse_file_reference),
             to_remove("secret"),
             SECRETS_DIR,
@@ -259,8 +263,8 @@ def _merge_ports(current: Iterable[PortSpec], flags: FlagValues, added: str, rem
     ports = list(current)
     if removed:
         for named in flags.parse_items(f"publish{removed}", parse_publish):  # matched by target port, as in Docker
-            for one in named:
-                ports = [p for p in ports if not _is_target(p, one.target, one.transport, publish=True)]
+            for unwanted in named:
+                ports = [p for p in ports if not _is_target(p, unwanted.target, unwanted.transport, publish=True)]
         for target, transport in flags.parse_items(f"expose{removed}", parse_target):
             ports = [p for p in ports if not _is_target(p, target, transport, publish=False)]
     new = tuple(

@@ -116,7 +116,7 @@ class _PrefixFormat:
 
     def of_task(self, line: LogLine) -> str:
         """Return the part of the prefix that all lines of a task share."""
-        task, node = (short_id(one, no_trunc=self.no_trunc) for one in (line.task_id, line.node_id))
+        task, node = (short_id(full_id, no_trunc=self.no_trunc) for full_id in (line.task_id, line.node_id))
         if not self.no_resolve:
             node = line.node_name or node
             if line.service:

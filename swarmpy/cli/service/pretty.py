@@ -151,10 +151,12 @@ def _network_lines(service: Service, names: Mapping[str, str]) -> Iterator[str]:
     attachments = service.spec.task.networks
     if not attachments:
         return
-    yield _line("Networks", ", ".join(names.get(one.target, one.target) for one in attachments))
-    for one in attachments:
-        if one.aliases:
-            yield _line("Aliases", f"{', '.join(one.aliases)} on {names.get(one.target, one.target)}", 1)
+    yield _line("Networks", ", ".join(names.get(attachment.target, attachment.target) for attachment in attachments))
+    for attachment in attachments:
+        if attachment.aliases:
+            yield _line(
+                "Aliases", f"{', '.join(attachment.aliases)} on {names.get(attachment.target, attachment.target)}", 1
+            )
     for vip in service.endpoint.vips:
         yield _line("Virtual IP", f"{vip.address} on {names.get(vip.network_id, vip.network_id)}", 1)
 
@@ -275,13 +277,13 @@ def _container_lines(name: str, container: ContainerSpec) -> Iterator[str]:
         yield "Uploaded files:"
     yield from (f" {target}" for target in uploads)
     for heading, files, directory in (
-        ("Secrets", tuple(one for one in container.secrets if not one.archive_part), SECRETS_DIR),
+        ("Secrets", tuple(secret for secret in container.secrets if not secret.archive_part), SECRETS_DIR),
         ("Configs", container.configs, CONFIGS_DIR),
     ):
         if files:
             yield f"{heading}:"
-        for one in files:
-            yield f" {one.source} -> {f'${name}' if (name := variable_name(one)) else target_path(one, directory)}"
+        for file in files:
+            yield f" {file.source} -> {f'${name}' if (name := variable_name(file)) else target_path(file, directory)}"
 
 
 def _isolation_lines(isolation: Isolation) -> Iterator[str]:

@@ -27,7 +27,7 @@ def stats(session: Session, refs: Sequence[str], format_: str) -> None:
 
     async def work(client: Client) -> list[Row]:
         if not refs:
-            return [service_row(one) for one in await client.stats.services()]
-        return [task_row(one) for ref in refs for one in await client.stats.tasks(ref) if one.running]
+            return [service_row(stats) for stats in await client.stats.services()]
+        return [task_row(stats) for ref in refs for stats in await client.stats.tasks(ref) if stats.running]
 
     show_list(session, TASK_COLUMNS if refs else SERVICE_COLUMNS, session.run(work), format_=format_, quiet=False)

@@ -56,7 +56,7 @@ def _row(deploy: StackDeploy, now_s: float) -> dict[str, Any]:
         "Commit": "" if deploy.source is None else deploy.source.short,
         "Subject": deploy.subject,
         "Author": deploy.author,
-        "Services": ",".join(one.name for one in deploy.services if one.is_changed),
+        "Services": ",".join(service.name for service in deploy.services if service.is_changed),
         "Result": deploy.result.label,
         "URL": next(iter(deploy.urls), ""),
         "Details": deploy.message,

@@ -31,10 +31,12 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
     from swarmpy.deploy.remove import remove_stacks
 
     found, is_complete = session.run(lambda client: _find(session, client, names))
-    users = users_in_other_stacks((one.service for one in session.run(lambda client: client.services.list())), names)
-    for volume in (one for one in found if one.name in users):
+    users = users_in_other_stacks(
+        (listed.service for listed in session.run(lambda client: client.services.list())), names
+    )
+    for volume in (volume for volume in found if volume.name in users):
         session.warn(f"Warning: volume {volume} will be kept: service {users[volume.name]} mounts it")
-    volumes = [one for one in found if one.name not in users]
+    volumes = [volume for volume in found if volume.name not in users]
     if asks and not _confirm(session, volumes):
         session.echo("Nothing was removed.")
         return 1
@@ -43,9 +45,9 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
     is_removed = session.run(lambda client: _remove_all(session, client, volumes))
 
     # List the volumes again: nodes may have put the unsaved files of the tasks that just stopped into new volumes.
-    seen = {(one.node.id, one.name) for one in found}
+    seen = {(volume.node.id, volume.name) for volume in found}
     later, is_still_complete = session.run(lambda client: _find(session, client, names, warns=is_complete))
-    rescued = [one for one in later if (one.node.id, one.name) not in seen and one.name not in users]
+    rescued = [volume for volume in later if (volume.node.id, volume.name) not in seen and volume.name not in users]
     if asks and not _confirm(session, rescued):
         session.echo("Those volumes were kept.")
         return 1

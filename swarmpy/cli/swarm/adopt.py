@@ -72,10 +72,10 @@ async def _fetch_existing(client: Client) -> ExistingObjects:
     from swarmpy.adoption.plan import ExistingObjects
 
     return ExistingObjects(
-        networks={one.name for one in await client.networks.list()},
-        configs={one.name for one in await client.configs.list()},
-        secrets={one.name for one in await client.secrets.list()},
-        services={one.service.name for one in await client.services.list()},
+        networks={network.name for network in await client.networks.list()},
+        configs={config.name for config in await client.configs.list()},
+        secrets={secret.name for secret in await client.secrets.list()},
+        services={service.service.name for service in await client.services.list()},
         nodes={node.name: node.spec.labels for node in await client.nodes.list()},
     )
 
@@ -108,9 +108,9 @@ async def _apply_plan(session: Session, client: Client, adoption: SwarmMigration
 
 def _document(adoption: SwarmMigrationPlan) -> dict[str, object]:
     return {
-        "Networks": [one.name for one in adoption.networks],
-        "Configs": [one.name for one in adoption.configs],
-        "Services": [one.name for one in adoption.services],
+        "Networks": [network.name for network in adoption.networks],
+        "Configs": [config.name for config in adoption.configs],
+        "Services": [service.name for service in adoption.services],
         "NodeLabels": adoption.labels,
         "Skipped": adoption.left,
         "MissingSecrets": adoption.secrets,
@@ -122,11 +122,11 @@ def _document(adoption: SwarmMigrationPlan) -> dict[str, object]:
 
 
 def _describe_plan(adoption: SwarmMigrationPlan) -> Iterator[str]:
-    yield from (f"network {one.name}" for one in adoption.networks)
-    yield from (f"config {one.name}" for one in adoption.configs)
+    yield from (f"network {network.name}" for network in adoption.networks)
+    yield from (f"config {config.name}" for config in adoption.configs)
     for name, labels in adoption.labels.items():
         yield f"labels of node {name}: {', '.join(f'{key}={value}' for key, value in sorted(labels.items()))}"
-    yield from (f"service {one.name}" for one in adoption.services)
+    yield from (f"service {service.name}" for service in adoption.services)
 
 
 def _manual_steps(adoption: SwarmMigrationPlan) -> Iterator[str]:

@@ -60,8 +60,8 @@ def ca(session: Session, /, as_json: bool, rotate: bool, detach: bool, quiet: bo
     if as_json:
         raise usage_error("--format cannot be combined with --rotate: rotate first, then show the certificate")
     if flags.any("ca-cert") != flags.any("ca-key"):
-        one, other = ("ca-cert", "ca-key") if flags.any("ca-cert") else ("ca-key", "ca-cert")
-        raise invalid(f"the --{one} flag requires that a --{other} flag be provided as well")
+        given, other = ("ca-cert", "ca-key") if flags.any("ca-cert") else ("ca-key", "ca-cert")
+        raise invalid(f"the --{given} flag requires that a --{other} flag be provided as well")
     cert_pem, key_pem = _read_pem(flags, "ca-cert"), _read_pem(flags, "ca-key")
 
     async def work(client: Client) -> str:

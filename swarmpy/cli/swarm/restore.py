@@ -106,7 +106,7 @@ async def _print_next_steps(
         for node in labeled:
             options = shlex.join(f"--label-add={key}={value}" for key, value in sorted(node.spec.labels.items()))
             session.echo(f"    {prefix} node update {options} NEW_NODE    # was {node.name}")
-    if not destination.is_drill and any(one.service.spec.routes for one in await client.services.list()):
+    if not destination.is_drill and any(service.service.spec.routes for service in await client.services.list()):
         session.echo("\nIf the servers have new addresses, change the DNS records of the hosts in `swarmpy route ls`.")
     options = f" --at {shlex.quote(at)}" if at else ""
     session.echo(f"\nThen run `{prefix} volume restore --lost{options}`. Replicas with data wait for it.")

@@ -52,8 +52,12 @@ async def _missing_images(client: Client) -> tuple[list[SwarmImageStatus], bool]
             return [], False
         raise
     connected = {node.id for node in await client.nodes.list() if node.state is NodeState.READY}
-    missing = [one for one in statuses if (one.users or one.earlier_users) and connected.isdisjoint(one.image.holders)]
-    return missing, any(one.image.new_holder for one in statuses)
+    missing = [
+        status
+        for status in statuses
+        if (status.users or status.earlier_users) and connected.isdisjoint(status.image.holders)
+    ]
+    return missing, any(status.image.new_holder for status in statuses)
 
 
 class _RestoreAttempts:
@@ -67,7 +71,7 @@ class _RestoreAttempts:
         self._first_idle_versions: dict[str, int] = {}
 
     def have_all_failed(self, missing: Sequence[SwarmImageStatus]) -> bool:
-        idle = [one.image for one in missing if not one.ready_holders and not one.image.new_holder]
+        idle = [status.image for status in missing if not status.ready_holders and not status.image.new_holder]
         for image in idle:
             self._first_idle_versions.setdefault(image.id, image.version)
         failed = [image for image in idle if image.problem and image.version > self._first_idle_versions[image.id]]

@@ -47,7 +47,7 @@ def unlock_key(session: Session, as_json: bool, quiet: bool, rotate: bool) -> No
     if not keys.unlock_key and (quiet or not keys.former):
         raise precondition("no unlock key is set")
     if as_json:
-        previous = [{"UnlockKey": one.unlock_key, "Nodes": one.nodes} for one in keys.former]
+        previous = [{"UnlockKey": former.unlock_key, "Nodes": former.nodes} for former in keys.former]
         show_json(session, {"UnlockKey": keys.unlock_key, "Previous": previous})
         return
     if quiet:

@@ -97,7 +97,7 @@ def _assemble(session: Session) -> list[ReleaseArchive]:
 
     nodes = session.run(lambda client: client.nodes.list())
     descriptions = [node.description for node in nodes if Capability.UPGRADE in node.description.capabilities]
-    architectures = sorted({one.platform.machine for one in descriptions})
+    architectures = sorted({description.platform.machine for description in descriptions})
     if not architectures:
         raise precondition('no node runs from a release archive: follow "From pip to the archive" in the manual')
     return [asyncio.run(assemble_archive(session, architecture)) for architecture in architectures]
@@ -111,8 +111,10 @@ def _start(
     Return it with the path of its automatic snapshot; the path is None if the user chose the file.
     """
     archives = {
-        UpgradeArchive(one.manifest.version, one.manifest.architecture, one.sha256, one.needed_bytes): one.path
-        for one in releases
+        UpgradeArchive(
+            release.manifest.version, release.manifest.architecture, release.sha256, release.needed_bytes
+        ): release.path
+        for release in releases
     }
     last = session.run(lambda client: client.upgrades.get())
     is_new = last is None or last.has_ended

@@ -95,9 +95,11 @@ def df(ctx: click.Context, format_: str, verbose: bool, node: str | None) -> Non
         containers = await on_node(client, node).containers.list(every=True, sizes=True)
         volumes = await on_node(client, node).volumes.list(sizes=True)
         return [
-            _row("Images", ((one.size_bytes, bool(one.used_by)) for one in images)),
-            _row("Containers", ((one.written_bytes or 0, not one.state.is_over) for one in containers)),
-            _row("Local Volumes", ((one.size_bytes or 0, bool(one.used_by)) for one in volumes)),
+            _row("Images", ((image.size_bytes, bool(image.used_by)) for image in images)),
+            _row(
+                "Containers", ((container.written_bytes or 0, not container.state.is_over) for container in containers)
+            ),
+            _row("Local Volumes", ((volume.size_bytes or 0, bool(volume.used_by)) for volume in volumes)),
         ]
 
     show_list(session, COLUMNS, session.run(work), format_=format_, quiet=False)

@@ -89,7 +89,7 @@ def version(session: Session, format_: str) -> None:
         }
         server = {
             **docker_fields,
-            "Components": [{**one, "Version": server_version} for one in docker_fields["Components"]],
+            "Components": [{**component, "Version": server_version} for component in docker_fields["Components"]],
             "Version": server_version,
             "ApiVersion": API_VERSION,
             "Os": description.platform.os,
@@ -225,8 +225,8 @@ def _warnings(node: NodeInfo) -> Iterator[str]:
 def _swarm_lines(cluster: ClusterInfo, nodes: list[Node]) -> Iterator[str]:
     spec = cluster.cluster.spec
     yield f"  Leader: {cluster.leader_addr or 'none'}"
-    yield f"  Managers: {sum(one.spec.role is NodeRole.MANAGER for one in nodes)}"
-    yield f"  Nodes: {len(nodes)} ({sum(one.state is NodeState.READY for one in nodes)} ready)"
+    yield f"  Managers: {sum(node.spec.role is NodeRole.MANAGER for node in nodes)}"
+    yield f"  Nodes: {len(nodes)} ({sum(node.state is NodeState.READY for node in nodes)} ready)"
     if spec.mesh is not None:
         yield f"  Mesh: {cluster.cluster.mesh_status.phase}, {spec.mesh.address_range}, {spec.mesh.port}/udp"
     yield f"  Heartbeat: {spec.heartbeat_period_s:g}s"
@@ -262,6 +262,6 @@ def _document(node: NodeInfo, swarm: SwarmInfo | None, problem: str) -> dict[str
     if swarm is not None:
         cluster, nodes = swarm
         document["Swarm"]["Nodes"] = len(nodes)
-        document["Swarm"]["Managers"] = sum(one.spec.role is NodeRole.MANAGER for one in nodes)
+        document["Swarm"]["Managers"] = sum(node.spec.role is NodeRole.MANAGER for node in nodes)
         document["Swarm"]["Leader"] = cluster.leader_addr
     return document

@@ -36,8 +36,8 @@ _TRY_NEXT_TYPE_CODES: Final = frozenset({Code.NOT_FOUND, Code.FAILED_PRECONDITIO
 async def _inspect_network(client: Client, ref: str) -> Document:
     from swarmpy.client.known_networks import containers_on, find_network, known_networks, with_addresses
 
-    one = await with_addresses(client, find_network(await known_networks(client), ref))
-    return network_document(one, await containers_on(client, one))
+    view = await with_addresses(client, find_network(await known_networks(client), ref))
+    return network_document(view, await containers_on(client, view))
 
 
 async def _inspect_image(client: Client, ref: str) -> Document:
@@ -55,13 +55,13 @@ async def _inspect_node(client: Client, ref: str) -> Document:
 async def _inspect_service(client: Client, ref: str) -> Document:
     service = (await client.services.get(ref)).service
     networks = await client.networks.list() if service.endpoint.vips else []
-    return service_document(service, {one.id: one.subnet for one in networks})
+    return service_document(service, {network.id: network.subnet for network in networks})
 
 
 async def _inspect_task(client: Client, ref: str) -> Document:
     task, version = await client.tasks.get(ref)
     networks = await client.networks.list() if task.networks else []
-    return task_with_template(task, version, {one.id: one for one in networks})
+    return task_with_template(task, version, {network.id: network for network in networks})
 
 
 async def _with_task(client: Client, container: Document) -> Document:

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 async def data_at_stake(client: Client, plan: TransferPlan) -> list[str]:
     """Describe what happens to each existing copy of a transfer's volumes. The list is empty if no copy exists."""
     transfer, node_ids, effects = plan.transfer, {node.id for node in await client.nodes.list()}, []
-    for volume in (one for one in transfer.volumes if one not in plan.missing):
+    for volume in (volume for volume in transfer.volumes if volume not in plan.missing):
         if await _may_have(client, transfer.node_id, volume):
             effects.append(
                 f"the present data of {volume} on node {transfer.node_name} is replaced, and kept there under another "

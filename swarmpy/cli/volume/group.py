@@ -88,13 +88,17 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool, node
     """List volumes."""
     wanted = parse_filters(filters, VOLUME_FILTERS)
     found = session.run(lambda client: on_node(client, node).volumes.list(sizes=".Size" in format_))
-    chosen = sorted((one for one in found if matches_volume(one, wanted)), key=lambda one: natural_sort_key(one.name))
-    rows = [{**volume_with_users(one), "Links": len(one.used_by), "Size": _format_size(one)} for one in chosen]
+    chosen = sorted(
+        (volume for volume in found if matches_volume(volume, wanted)), key=lambda volume: natural_sort_key(volume.name)
+    )
+    rows = [
+        {**volume_with_users(volume), "Links": len(volume.used_by), "Size": _format_size(volume)} for volume in chosen
+    ]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
 
 
-def _format_size(one: LocalVolume) -> str:
-    return "N/A" if one.size_bytes is None else units.human_bytes(one.size_bytes)
+def _format_size(volume: LocalVolume) -> str:
+    return "N/A" if volume.size_bytes is None else units.human_bytes(volume.size_bytes)
 
 
 @volume.command()
@@ -106,7 +110,7 @@ def inspect(session: Session, names: Sequence[str], format_: str, node: str | No
     """Show volumes in detail."""
 
     found, failed = collect_each(session, names, lambda client, name: on_node(client, node).volumes.get(name))
-    show_objects(session, [volume_with_users(one) for _, one in found], format_=format_)
+    show_objects(session, [volume_with_users(volume) for _, volume in found], format_=format_)
     return failed
 
 

@@ -39,10 +39,10 @@ def restore_lost(session: Session, *, at: float, yes: bool) -> int:
     for message in errors:
         session.warn(f"Error: {message}")
     nodes = () if errors else session.run(lambda client: client.nodes.list())
-    if down := [one for one in nodes if one.state is NodeState.DOWN]:  # by ID, since names may be ambiguous
-        managers = " ".join(one.id for one in down if one.manager is not None)
+    if down := [node for node in nodes if node.state is NodeState.DOWN]:  # by ID, since names may be ambiguous
+        managers = " ".join(node.id for node in down if node.manager is not None)
         demote = f"{session.command_prefix} node demote {managers} && " if managers else ""
-        remove = f"{session.command_prefix} node rm {' '.join(one.id for one in down)}"
+        remove = f"{session.command_prefix} node rm {' '.join(node.id for node in down)}"
         session.echo(f"\nTo remove the nodes that are down: {demote}{remove}")
     return 1 if errors else 0
 
@@ -69,16 +69,16 @@ class VolumeRecovery:
         self._errors: list[str] = []
         self._volumes: dict[str, list[str]] = {}
         self._started: set[str] = set()
-        for one in lost:
-            if one.has_backups and not one.node_id:
-                self._volumes.setdefault(one.replica, []).append(one.source)
-            elif not one.node_id:
-                abandon = f"`{session.command_prefix} service abandon-data {one.replica}`"
-                self._errors.append(f"{one.source} has no backup: {abandon} starts without it")
+        for loss in lost:
+            if loss.has_backups and not loss.node_id:
+                self._volumes.setdefault(loss.replica, []).append(loss.source)
+            elif not loss.node_id:
+                abandon = f"`{session.command_prefix} service abandon-data {loss.replica}`"
+                self._errors.append(f"{loss.source} has no backup: {abandon} starts without it")
 
     async def run(self) -> list[str]:
         """Return the errors. One failure does not stop the other restores."""
-        for node_id in sorted({one.node_id for one in self._lost} - {""}):
+        for node_id in sorted({loss.node_id for loss in self._lost} - {""}):
             await self._client.backups.adopt(node_id)
         remaining = list(self._volumes)
         while remaining:
@@ -102,12 +102,12 @@ class VolumeRecovery:
         except SwarmError as error:
             refused.update(dict.fromkeys(replicas, error.message))
             return
-        for batch in ([one for one in replicas if one not in later], later):
+        for batch in ([replica for replica in replicas if replica not in later], later):
             transfers = []
             for replica in batch:
                 # Skip volumes whose restore has started: a restore includes the volumes of all services that must run
                 # on the same node.
-                if not (volumes := [one for one in self._volumes[replica] if one not in self._started]):
+                if not (volumes := [volume for volume in self._volumes[replica] if volume not in self._started]):
                     continue
                 try:
                     transfers.append(await self._client.backups.restore(volumes, at=self._at))
@@ -124,8 +124,8 @@ class VolumeRecovery:
         times = {}
         for replica in replicas:
             points = await self._client.backups.points(self._volumes[replica][0])
-            usable = (one for one in points if one.began_by(self._at) and not one.shrunk_from_bytes)
-            times[replica] = max((one.created_at for one in usable), default=0.0)
+            usable = (point for point in points if point.began_by(self._at) and not point.shrunk_from_bytes)
+            times[replica] = max((point.created_at for point in usable), default=0.0)
         return held_back(times, (await self._client.services.get(service)).service.desired_replicas)
 
     async def _follow(self, transfer: VolumeTransfer) -> None:

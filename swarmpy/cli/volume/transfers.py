@@ -129,7 +129,7 @@ def _pack_directory(directory: Path) -> AsyncIterator[bytes]:
 @click.pass_obj
 def transfers(session: Session, format_: str, quiet: bool) -> None:
     """List recent moves, imports and restores of volumes."""
-    rows = [_row(one, time.time()) for one in session.run(lambda client: client.transfers.list())]
+    rows = [_row(transfer, time.time()) for transfer in session.run(lambda client: client.transfers.list())]
     show_list(session, COLUMNS, rows, format_=format_, quiet=quiet, key="Name")
 
 

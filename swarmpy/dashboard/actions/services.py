@@ -97,7 +97,9 @@ async def edit(
         return [f"Updating {service.name}", *written.warnings]
     check = await client.services.check(spec)
     if check.refusals:
-        raise SwarmError(Code.PERMISSION_DENIED, "\n".join(f"not allowed: {one.message}" for one in check.refusals))
+        raise SwarmError(
+            Code.PERMISSION_DENIED, "\n".join(f"not allowed: {refusal.message}" for refusal in check.refusals)
+        )
     warnings = list(check.warnings)
     if service.stack:
         warnings.append(f"The next deploy of the stack {service.stack} undoes this, unless you also change its file.")
@@ -135,7 +137,7 @@ async def roll_back_stack(client: Client, service_id: str, form: Form) -> list[s
     revision = _number(form, "revision", MAX_REVISION)
     stack = (await client.services.get(service_id)).service.stack
     members = await client.services.list(ServiceFilter(labels={STACK_LABEL: stack}))
-    if any(one.service.spec_revision > revision for one in members):
+    if any(member.service.spec_revision > revision for member in members):
         raise _changed_since_opened(f"stack {stack}")
     messages = [f"Rolling back {stack}"]
     for step in await client.services.rollback_stack(stack):

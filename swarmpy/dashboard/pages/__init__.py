@@ -77,7 +77,7 @@ def navigation(view: PageContext) -> dict[str, list[NavigationItem]]:
             NavigationItem("jobs", "Jobs", jobs),
         ],
         "Resources": [
-            NavigationItem("routes", "Routes", sum(len(one.spec.routes) for one in mirror.services.values())),
+            NavigationItem("routes", "Routes", sum(len(service.spec.routes) for service in mirror.services.values())),
             NavigationItem("networks", "Networks", len(mirror.networks)),
             NavigationItem("volumes", "Volumes"),
             NavigationItem("configs", "Configs", len(mirror.configs)),

@@ -15,17 +15,17 @@ _END_OF_LOG: Final = 2**62
 
 def user_list(view: PageContext) -> Page:
     users = view.query("users", lambda client: client.users.list())
-    shown = view.paginate([one for one in users.value or () if view.matches(one.name)])
+    shown = view.paginate([user for user in users.value or () if view.matches(user.name)])
     return Page("users.html", "Users", {"users": users, "shown": shown})
 
 
 def token_list(view: PageContext) -> Page:
     tokens = view.query("tokens", lambda client: client.tokens.list())
-    users = {one.id: one for one in view.query("users", lambda client: client.users.list()).value or ()}
+    users = {user.id: user for user in view.query("users", lambda client: client.users.list()).value or ()}
     rows = [
-        one
-        for one in tokens.value or ()
-        if view.matches(one.name, one.kind, users[one.user_id].name if one.user_id in users else "")
+        token
+        for token in tokens.value or ()
+        if view.matches(token.name, token.kind, users[token.user_id].name if token.user_id in users else "")
     ]
     return Page("tokens.html", "Tokens", {"tokens": tokens, "users": users, "shown": view.paginate(rows)})
 
@@ -33,9 +33,11 @@ def token_list(view: PageContext) -> Page:
 def audit_log(view: PageContext) -> Page:
     records = view.query("audit", _fetch_latest_records)
     rows = [
-        one
-        for one in records.value or ()
-        if view.matches(one.user, one.source, one.call, one.result, *(target.name for target in one.targets))
+        record
+        for record in records.value or ()
+        if view.matches(
+            record.user, record.source, record.call, record.result, *(target.name for target in record.targets)
+        )
     ]
     values = {"records": records, "shown": view.paginate(rows), "limit": AUDIT_RECORDS_SHOWN}
     return Page("audit.html", "Audit log", values)

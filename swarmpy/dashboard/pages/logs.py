@@ -21,12 +21,12 @@ def log_page(view: PageContext, service: Service | None = None) -> Page:
     if service is not None:
         parameters["service"] = service.name
     ref = parameters.get("service", "")
-    service = next((one for one in mirror.services.values() if ref in (one.id, one.name)), None)
+    service = next((service for service in mirror.services.values() if ref in (service.id, service.name)), None)
     stack = service.stack if service else view.parameter("stack")
-    readable = [one for one in by_name(mirror.services.values()) if view.may("log-reader", one.stack)]
+    readable = [service for service in by_name(mirror.services.values()) if view.may("log-reader", service.stack)]
     request = LogRequest.from_parameters(parameters)
     if not (request.ref or request.stack):
-        stacks = sorted({one.stack for one in readable} - {""}, key=sort_key)
+        stacks = sorted({service.stack for service in readable} - {""}, key=sort_key)
         shown = view.paginate(readable)
         return Page("log_sources.html", "Logs", {"stacks": stacks, "shown": shown})
     tasks = [task for task in mirror.tasks_of(service.id) if task.node_id] if service else []
@@ -38,7 +38,7 @@ def log_page(view: PageContext, service: Service | None = None) -> Page:
         "service": service,
         "stack": stack,
         "stack_url": logs_link(stack=stack, **{key: view.parameter(key) for key in _SEARCH_PARAMETERS}),
-        "members": [one for one in readable if stack and one.stack == stack],
+        "members": [service for service in readable if stack and service.stack == stack],
         "tasks": tasks[:MAX_TASK_CHOICES],
         "ranges": RANGES,
         "parameters": parameters,

@@ -27,7 +27,7 @@ class NodeLoad(NamedTuple):
 
 def node_stats(view: PageContext) -> dict[str, NodeStats]:
     async def fetch(client: Client) -> dict[str, NodeStats]:
-        return {one.id: one for one in await client.stats.nodes()}
+        return {stats.id: stats for stats in await client.stats.nodes()}
 
     return view.query("node stats", fetch).value or {}
 
@@ -43,8 +43,8 @@ def node_load(view: PageContext, node: Node) -> NodeLoad:
     tasks = [task for task in mirror.tasks_on(node.id) if task.occupies_node]
     tasks.sort(key=lambda task: (not task_badge(mirror, task).is_problem, sort_key(mirror.task_name(task)), task.id))
     reserved = [mirror.services[t.service_id].spec.task.reservations for t in tasks if t.service_id in mirror.services]
-    cores = sum(one.nano_cpus for one in reserved) / 1e9
-    return NodeLoad(node, tasks, cores, sum(one.memory_bytes for one in reserved))
+    cores = sum(resources.nano_cpus for resources in reserved) / 1e9
+    return NodeLoad(node, tasks, cores, sum(resources.memory_bytes for resources in reserved))
 
 
 def node_list(view: PageContext) -> Page:
@@ -66,7 +66,7 @@ def _task_usage(view: PageContext, tasks: Sequence[Task]) -> dict[str, Usage]:
     service_ids = frozenset(task.service_id for task in tasks if task.service_id in view.mirror.services)
 
     async def fetch(client: Client) -> dict[str, Usage]:
-        return {one.id: one.usage for service_id in service_ids for one in await client.stats.tasks(service_id)}
+        return {stats.id: stats.usage for service_id in service_ids for stats in await client.stats.tasks(service_id)}
 
     return view.query(("task usage", service_ids), fetch).value or {}
 
@@ -77,7 +77,7 @@ def node_detail(view: PageContext, ref: str) -> Page:
     load = node_load(view, node)
     tasks = view.paginate(load.tasks)
     # A machine that has rejoined is listed twice under one name.
-    is_unique = sum(one.name == node.name for one in view.mirror.nodes.values()) == 1
+    is_unique = sum(other.name == node.name for other in view.mirror.nodes.values()) == 1
     values = {
         "node": node,
         "ref": node.name if node.name and is_unique else node.id,

@@ -21,13 +21,17 @@ MAX_OPERATIONS: Final = 50
 def overview(view: PageContext) -> Page:
     mirror = view.mirror
     issues, events, stats = view.issues(), recent_events(view), node_stats(view)
-    services = service_rows(view, (one for one in mirror.services.values() if not one.spec.mode.kind.is_job))
-    measured = [one for one in stats.values() if not one.unknown_reason]
+    services = service_rows(
+        view, (service for service in mirror.services.values() if not service.spec.mode.kind.is_job)
+    )
+    measured = [node for node in stats.values() if not node.unknown_reason]
     operations = view.query("operations", lambda client: client.operations.list(), follows_store=True)
     values = {
         "operations": operations,
         "shown_operations": (operations.value or ())[:MAX_OPERATIONS],
-        "may_cancel": lambda one: one.cancel is not None and view.may(one.role_to_cancel, one.stack),
+        "may_cancel": lambda operation: (
+            operation.cancel is not None and view.may(operation.role_to_cancel, operation.stack)
+        ),
         "issues": issues,
         "shown_issues": view.paginate(issues.value or (), MAX_ISSUES),
         "nodes": sorted_nodes(view)[:MAX_ROWS],
@@ -38,10 +42,10 @@ def overview(view: PageContext) -> Page:
         "service_tones": Counter(row.badge.tone.value for row in services),
         "ready_tasks": sum(min(row.counts.ready, row.counts.desired) for row in services),
         "desired_tasks": sum(row.counts.desired for row in services),
-        "cpu_used": _total(one.usage.cpu_cores for one in measured),
-        "cpu_total": _total(one.cpu_count for one in measured),
-        "memory_used": _total(one.usage.memory_bytes for one in measured),
-        "memory_total": _total(one.memory_total_bytes for one in measured),
+        "cpu_used": _total(node.usage.cpu_cores for node in measured),
+        "cpu_total": _total(node.cpu_count for node in measured),
+        "memory_used": _total(node.usage.memory_bytes for node in measured),
+        "memory_total": _total(node.memory_total_bytes for node in measured),
         "events": events,
         "event_rows": event_rows(view, _latest_per_object(events.value.events if events.value else ())),
     }

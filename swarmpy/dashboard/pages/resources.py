@@ -49,16 +49,16 @@ def _users(mirror: ClusterMirror, references: Callable[[ServiceSpec], Iterable[s
 
 
 def _config_names(spec: ServiceSpec) -> Iterator[str]:
-    return (one.source for one in spec.task.container.configs)
+    return (config.source for config in spec.task.container.configs)
 
 
 def _secret_names(spec: ServiceSpec) -> Iterator[str]:
-    yield from (one.source for one in spec.task.container.secrets)
+    yield from (secret.source for secret in spec.task.container.secrets)
     yield from (name for route in spec.routes for name in route.secret_names)
 
 
 def _volume_names(spec: ServiceSpec) -> Iterator[str]:
-    return (one.source for one in spec.task.container.mounts if one.type is MountType.VOLUME and one.source)
+    return (mount.source for mount in spec.task.container.mounts if mount.type is MountType.VOLUME and mount.source)
 
 
 def volume_users(mirror: ClusterMirror) -> dict[str, list[Service]]:
@@ -67,19 +67,19 @@ def volume_users(mirror: ClusterMirror) -> dict[str, list[Service]]:
 
 
 def network_list(view: PageContext) -> Page:
-    rows = [one for one in by_name(view.mirror.networks.values()) if view.matches(one.name, one.subnet)]
-    users = _users(view.mirror, lambda spec: (one.target for one in spec.task.networks))
+    rows = [network for network in by_name(view.mirror.networks.values()) if view.matches(network.name, network.subnet)]
+    users = _users(view.mirror, lambda spec: (network.target for network in spec.task.networks))
     return Page("networks.html", "Networks", {"shown": view.paginate(rows), "users": users})
 
 
 def config_list(view: PageContext) -> Page:
-    rows = [one for one in by_name(view.mirror.configs.values()) if view.matches(one.name)]
+    rows = [config for config in by_name(view.mirror.configs.values()) if view.matches(config.name)]
     values = {"noun": "config", "shown": view.paginate(rows), "users": _users(view.mirror, _config_names)}
     return Page("payloads.html", "Configs", values)
 
 
 def secret_list(view: PageContext) -> Page:
-    rows = [one for one in by_name(view.mirror.secrets.values()) if view.matches(one.name)]
+    rows = [secret for secret in by_name(view.mirror.secrets.values()) if view.matches(secret.name)]
     users = _users(view.mirror, _secret_names)
     return Page("payloads.html", "Secrets", {"noun": "secret", "shown": view.paginate(rows), "users": users})
 
@@ -107,7 +107,7 @@ def volume_list(view: PageContext) -> Page:
     if view.parameter("node") and nodes:
         node = find(mirror.nodes, "node", view.parameter("node"))
         volumes = view.query(("volumes", node.id), lambda client: client.on_node(node.id).volumes.list())
-        shown = view.paginate([one for one in volumes.value or () if view.matches(one.name)])
+        shown = view.paginate([volume for volume in volumes.value or () if view.matches(volume.name)])
         return Page(
             "volumes.html",
             "Volumes",
@@ -115,7 +115,7 @@ def volume_list(view: PageContext) -> Page:
         )
     names = view.paginate([name for name in sorted(users, key=sort_key) if view.matches(name)])
     locations = {
-        name: {task.node_id for one in users[name] for task in mirror.tasks_of(one.id) if task.occupies_node}
+        name: {task.node_id for service in users[name] for task in mirror.tasks_of(service.id) if task.occupies_node}
         for name in names.rows
     }
     values = {"nodes": nodes, "node": None, "shown": names, "users": users, "locations": locations}
@@ -127,7 +127,8 @@ def _transfers(view: PageContext) -> list[tuple[VolumeTransfer, Badge]]:
     found = view.query("transfers", lambda client: client.transfers.list()).value if view.may("admin") else None
     latest = [transfer for transfer in reversed(found or []) if view.matches(transfer.name)][:MAX_TRANSFERS_SHOWN]
     return [
-        (one, Badge(_TRANSFER_COLORS.get(one.status_text, BadgeColor.BUSY), one.status_text.title())) for one in latest
+        (transfer, Badge(_TRANSFER_COLORS.get(transfer.status_text, BadgeColor.BUSY), transfer.status_text.title()))
+        for transfer in latest
     ]
 
 
@@ -154,7 +155,9 @@ def route_listing(view: PageContext) -> CachedQueryResult[RouteListing]:
 def route_list(view: PageContext) -> Page:
     listing = route_listing(view)
     routes = listing.value.routes if listing.value else ()
-    shown = view.paginate([one for one in routes if view.matches(one.spec.address, one.service_name, *one.spec.hosts)])
+    shown = view.paginate(
+        [route for route in routes if view.matches(route.spec.address, route.service_name, *route.spec.hosts)]
+    )
     stats = view.query("route stats", _fetch_route_stats).value or {}
     values = {
         "listing": listing,

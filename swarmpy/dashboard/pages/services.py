@@ -69,16 +69,19 @@ def service_rows(view: PageContext, services: Iterable[Service]) -> list[Service
     mirror = view.mirror
     rows = [
         ServiceRow(
-            one, service_badge(mirror, one, view.now), mirror.counts(one), count_restarts(mirror.tasks_of(one.id))
+            service,
+            service_badge(mirror, service, view.now),
+            mirror.counts(service),
+            count_restarts(mirror.tasks_of(service.id)),
         )
-        for one in by_name(services)
+        for service in by_name(services)
     ]
     return sorted(rows, key=lambda row: not row.badge.is_problem)
 
 
 def service_usage(view: PageContext) -> dict[str, Usage]:
     async def fetch(client: Client) -> dict[str, Usage]:
-        return {one.id: one.usage for one in await client.stats.services()}
+        return {stats.id: stats.usage for stats in await client.stats.services()}
 
     return view.query("service stats", fetch).value or {}
 
@@ -87,9 +90,10 @@ def _filtered_rows(view: PageContext, *, jobs: bool) -> list[ServiceRow]:
     return service_rows(
         view,
         (
-            one
-            for one in view.mirror.services.values()
-            if one.spec.mode.kind.is_job == jobs and view.matches(one.name, one.stack, one.spec.task.container.image)
+            service
+            for service in view.mirror.services.values()
+            if service.spec.mode.kind.is_job == jobs
+            and view.matches(service.name, service.stack, service.spec.task.container.image)
         ),
     )
 
@@ -108,7 +112,7 @@ def job_list(view: PageContext) -> Page:
 
 def stack_list(view: PageContext) -> Page:
     members: defaultdict[str, list[ServiceRow]] = defaultdict(list)
-    for row in service_rows(view, (one for one in view.mirror.services.values() if one.stack)):
+    for row in service_rows(view, (service for service in view.mirror.services.values() if service.stack)):
         members[row.service.stack].append(row)
     stacks = [
         StackRow(name, stack_badge(row.badge for row in members[name]), members[name])
@@ -120,7 +124,7 @@ def stack_list(view: PageContext) -> Page:
 
 def stack_detail(view: PageContext, name: str) -> Page:
     mirror = view.mirror
-    rows = service_rows(view, (one for one in mirror.services.values() if one.stack == name))
+    rows = service_rows(view, (service for service in mirror.services.values() if service.stack == name))
     if not rows:
         raise PageNotFoundError(f"There is no stack “{name}”")
     tables: dict[str, Any] = {"networks": mirror.networks, "configs": mirror.configs, "secrets": mirror.secrets}
@@ -131,7 +135,7 @@ def stack_detail(view: PageContext, name: str) -> Page:
         "issues": view.issues_of(*(row.service.id for row in rows)),
         **_deploy_values(view, name, [row.service for row in rows]),
         "resources": {
-            section: by_name(one for one in table.values() if one.spec.labels.get(STACK_LABEL) == name)
+            section: by_name(item for item in table.values() if item.spec.labels.get(STACK_LABEL) == name)
             for section, table in tables.items()
         },
     }
@@ -141,15 +145,15 @@ def stack_detail(view: PageContext, name: str) -> Page:
 def _deploy_values(view: PageContext, stack: str, services: list[Service]) -> dict[str, Any]:
     """Return a stack's URLs, its deploys, and the commit of its last successful deploy or else of its last change."""
     deploys = view.query(("deploys", stack), lambda client: client.deploys.list(stack), follows_store=True)
-    listing = route_listing(view).value if any(one.spec.routes for one in services) else None
-    live = next((one for one in deploys.value or () if one.result is DeployResult.SUCCEEDED), None)
-    origin = max(services, key=lambda one: one.spec_revision).origin
+    listing = route_listing(view).value if any(service.spec.routes for service in services) else None
+    live = next((deploy for deploy in deploys.value or () if deploy.result is DeployResult.SUCCEEDED), None)
+    origin = max(services, key=lambda service: service.spec_revision).origin
     return {
         "urls": site_urls(services, listing.settings if listing else EdgeSpec(), view.mirror.nodes.values()),
         "live": live,
         "source": live.source if live else origin and origin.source,
         "deploys": deploys,
-        "deploy_rows": [(one, deploy_badge(one.result)) for one in deploys.value or ()],
+        "deploy_rows": [(deploy, deploy_badge(deploy.result)) for deploy in deploys.value or ()],
     }
 
 
@@ -195,7 +199,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
 def _addresses(view: PageContext, service: Service) -> dict[str, str]:
     """Return the URLs of a service's routes and published ports, by label. A wildcard route has an empty one."""
     listing = route_listing(view).value if service.spec.routes else None
-    routes = {one.address: route_url(one, listing.settings) if listing else "" for one in service.spec.routes}
+    routes = {route.address: route_url(route, listing.settings) if listing else "" for route in service.spec.routes}
     ports = port_urls(service, view.mirror.nodes.values())
     return routes | {url.removeprefix("http://"): url for url in ports}
 
@@ -210,7 +214,7 @@ def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]
                 "shown": view.paginate(rows if view.parameter("show") == "all" else current),
                 "current_count": len(current),
                 "total_count": len(rows),
-                "task_usage": {one.id: one.usage for one in stats.value or ()},
+                "task_usage": {task.id: task.usage for task in stats.value or ()},
             }
         case "metrics":
             history = view.query(("history", service.id), lambda client: client.stats.history(service=service.id))
@@ -228,11 +232,13 @@ def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]
             verdicts = view.query(
                 ("explain", service.id), lambda client: client.services.explain(service.id), follows_store=True
             )
-            ordered = sorted(verdicts.value or (), key=lambda one: (not one.is_next, bool(one.obstacles)))
+            ordered = sorted(verdicts.value or (), key=lambda verdict: (not verdict.is_next, bool(verdict.obstacles)))
             return {"verdicts": verdicts, "shown": view.paginate(ordered)}
         case "history":
             versions = service_versions(view, service)
-            compared = next((one for one in versions.value or () if str(one.number) == view.parameter("version")), None)
+            compared = next(
+                (version for version in versions.value or () if str(version.number) == view.parameter("version")), None
+            )
             differences = spec_changes(compared.spec, service.spec) if compared else []
             return {"versions": versions, "compared": compared, "differences": differences}
     return {}

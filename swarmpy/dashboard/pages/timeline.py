@@ -65,7 +65,7 @@ def timeline_values(view: PageContext, service: Service) -> dict[str, Any]:
     """Merge the sources. Events are lost when a manager restarts, so what the store has is read from there too."""
     history, versions = recent_events(view), service_versions(view, service)
     all_events, gap = history.value or ([], None)
-    events = [one for one in all_events if one.attributes.get("service.id", one.id) == service.id]
+    events = [event for event in all_events if event.attributes.get("service.id", event.id) == service.id]
     kept = versions.value or ()
     steps, others = _group_by_version(event_rows(view, events), kept)
     entries = [
@@ -89,7 +89,7 @@ def _group_by_version(
     steps: dict[int, list[EventRow]] = {version.number: [] for version in versions}
     others = []
     for row in sorted(rows, key=lambda row: row.event.at):
-        version = next((one for one in versions if one.created_at <= row.event.at), None)
+        version = next((version for version in versions if version.created_at <= row.event.at), None)
         if version is not None and _topic(row) in _DEPLOY_ACTIONS:
             steps[version.number].append(row)
         else:

@@ -104,7 +104,7 @@ def serve(session: Session, url: str, root_digest: str, user_port: int, managers
     if not (host and port.isdigit() and node):
         raise precondition("this command runs only as a task: use `swarmpy dashboard publish`")
     origin = _parse_origin(url)
-    hosts = ",".join(str(Address(one, user_port)) for one in dict.fromkeys((node, *managers)))
+    hosts = ",".join(str(Address(host, user_port)) for host in dict.fromkeys((node, *managers)))
 
     def connect(token: str) -> Client:
         # The client trusts the root that its token names, which a visitor must not choose.

@@ -48,15 +48,15 @@ def list_objects(kind: ConfigOrSecretType) -> Handler:
     async def handle(call: ApiCall) -> web.Response:
         filters = call.filters(("id", "label", "name", "names"))
         found = [
-            one
-            for one in await kind.calls(call.client).list()
-            if queries.matches_prefix(one.id, filters["id"])
-            and queries.matches_prefix(one.name, filters["name"])
-            and (not filters["names"] or one.name in filters["names"])
-            and matches_labels(one.spec.labels, filters["label"])
+            item
+            for item in await kind.calls(call.client).list()
+            if queries.matches_prefix(item.id, filters["id"])
+            and queries.matches_prefix(item.name, filters["name"])
+            and (not filters["names"] or item.name in filters["names"])
+            and matches_labels(item.spec.labels, filters["label"])
         ]
         return json_response(
-            [kind.document(one) for one in (await _fetch_with_data(call, found) if kind is CONFIG else found)]
+            [kind.document(item) for item in (await _fetch_with_data(call, found) if kind is CONFIG else found)]
         )
 
     return handle
@@ -69,10 +69,10 @@ async def _fetch_with_data(call: ApiCall, configs: Iterable[Config]) -> list[Con
     """
     semaphore = asyncio.Semaphore(MAX_CONCURRENT_FETCHES)
 
-    async def get(one: Config) -> Config | SwarmError:
+    async def get(config: Config) -> Config | SwarmError:
         async with semaphore:
             try:
-                return await call.client.configs.get(one.id)
+                return await call.client.configs.get(config.id)
             except SwarmError as error:
                 return error
 
@@ -80,7 +80,7 @@ async def _fetch_with_data(call: ApiCall, configs: Iterable[Config]) -> list[Con
     for failure in found:
         if isinstance(failure, SwarmError) and failure.code is not Code.NOT_FOUND:
             raise failure
-    return [one for one in found if isinstance(one, Config)]
+    return [config for config in found if isinstance(config, Config)]
 
 
 def inspect(kind: ConfigOrSecretType) -> Handler:
@@ -106,11 +106,11 @@ def update(kind: ConfigOrSecretType) -> Handler:
     """
 
     async def handle(call: ApiCall) -> web.Response:
-        one, body, version = await _get_object(call, kind), await call.body(), call.object_version(kind.word)
-        if body.get_str("Name", one.name) != one.name:
+        item, body, version = await _get_object(call, kind), await call.body(), call.object_version(kind.word)
+        if body.get_str("Name", item.name) != item.name:
             raise ApiError(400, "rpc error: code = InvalidArgument desc = only updates to Labels are allowed")
-        spec = kind.spec(name=one.name, labels=body.get_string_map("Labels"), data=decode_data(body))
-        await kind.calls(call.client).update(one.id, spec, version=version, labels_only=True)
+        spec = kind.spec(name=item.name, labels=body.get_string_map("Labels"), data=decode_data(body))
+        await kind.calls(call.client).update(item.id, spec, version=version, labels_only=True)
         return empty_response(200)
 
     return handle

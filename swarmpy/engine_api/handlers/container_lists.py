@@ -30,9 +30,10 @@ async def list_containers(call: ApiCall) -> web.Response:
     created_at = {ref: _creation_time(found, ref) for ref in (*filters["before"], *filters["since"])}
     is_filtered, now = any(filters.values()), call.engine.now()
     rows = [
-        call.engine.summaries.get(one, now)
-        for one in found
-        if call.is_visible(container_labels(one)) and (not is_filtered or matches_container(one, filters, created_at))
+        call.engine.summaries.get(container, now)
+        for container in found
+        if call.is_visible(container_labels(container))
+        and (not is_filtered or matches_container(container, filters, created_at))
     ]
     return json_response(await add_requested_sizes(call, rows[:limit] if limit > 0 else rows))
 
@@ -52,7 +53,7 @@ def with_sizes(rows: list[dict[str, Any]], images: Iterable[LocalImage]) -> list
 
 def _creation_time(found: Sequence[Container], ref: str) -> float:
     """Return the creation time of the container that a `before` or `since` filter names."""
-    for one in found:
-        if ref == one.name or container_ids.to_docker_id(one.id).startswith(ref):
-            return one.created_at
+    for container in found:
+        if ref == container.name or container_ids.to_docker_id(container.id).startswith(ref):
+            return container.created_at
     raise ApiError(404, f"No such container: {ref}")

@@ -78,8 +78,8 @@ async def _attach(
         raw: whether to send output unframed, as for a TTY.
     """
     ref = await call.path_container()
-    one = await call.client.containers.get(ref)
-    tty = one.config.task.container.tty
+    container = await call.client.containers.get(ref)
+    tty = container.config.task.container.tty
     stream = call.query_bool("stream")
     keys = parse_detach_keys(
         call.query("detachKeys") or DEFAULT_DETACH_KEYS
@@ -183,12 +183,12 @@ async def resize(call: ApiCall) -> web.Response:
 async def logs(call: ApiCall) -> web.StreamResponse:
     query = LogQuery.parse(call)
     ref = await call.path_container()
-    one = await call.client.containers.get(ref)
-    if not has_local_copy(one.config.task.log_driver):
+    container = await call.client.containers.get(ref)
+    if not has_local_copy(container.config.task.log_driver):
         # log collectors stop retrying on this
         raise ApiError(501, "configured logging driver does not support reading")
-    tty = one.config.task.container.tty
-    details = f"{_details(one)} ".encode() if query.details else b""
+    tty = container.config.task.container.tty
+    details = f"{_details(container)} ".encode() if query.details else b""
     found = call.client.containers.logs(ref, follow=query.follow, tail=query.tail, since=query.since, until=query.until)
     async with call.stream(content_type(call.version, tty=tty)) as response, contextlib.aclosing(found) as batches:
         async for lines in batches:
@@ -199,24 +199,26 @@ async def logs(call: ApiCall) -> web.StreamResponse:
         return response
 
 
-def _details(one: Container) -> str:
+def _details(container: Container) -> str:
     """Return the labels and environment variables selected by the container's log options, as `key=value,...`."""
-    spec = one.config.task.container
-    variables = dict(pair.partition("=")[::2] for pair in (*one.inherited.env, *spec.env))
-    chosen = select_attributes(one.config.task.log_driver.options, container_labels(one), variables)
+    spec = container.config.task.container
+    variables = dict(pair.partition("=")[::2] for pair in (*container.inherited.env, *spec.env))
+    chosen = select_attributes(container.config.task.log_driver.options, container_labels(container), variables)
     return ",".join(f"{key}={value}" for key, value in chosen.items())
 
 
 async def stats(call: ApiCall) -> web.StreamResponse:
     ref = await call.path_container()
-    one = await call.client.containers.get(ref)
+    container = await call.client.containers.get(ref)
     stream = call.query_bool("stream", default=True)
     cpus = os.cpu_count() or 1
 
     def encode_stats(now: StatsSample | None, before: StatsSample | None) -> bytes:
-        return json_line({**stats_document(one.name, now, before, cpus), "id": container_ids.to_docker_id(one.id)})
+        return json_line(
+            {**stats_document(container.name, now, before, cpus), "id": container_ids.to_docker_id(container.id)}
+        )
 
-    if not (stream or one.state.pid):  # a stopped container has no samples
+    if not (stream or container.state.pid):  # a stopped container has no samples
         return web.Response(body=encode_stats(None, None), headers={"Content-Type": JSON})
     before: StatsSample | None = None
     found = call.client.containers.stats((ref,), interval_s=1.0)

@@ -56,21 +56,21 @@ _NO_ID_ALIAS_API_VERSION: Final = (1, 45)
 async def inspect(call: ApiCall) -> web.Response:
     ref = call.path_param("id")
     # `docker exec` inspects its container first. A task's ID gives 404, so that `docker inspect` shows the task.
-    one, task = await locate_container(call, size=call.query_bool("size"), by_task_id=False)
+    container, task = await locate_container(call, size=call.query_bool("size"), by_task_id=False)
     node = call.client if task is None else call.client.on_node(task.task.node_id)
-    if container_ids.refers_to_task(ref, one):
+    if container_ids.refers_to_task(ref, container):
         raise ApiError(404, f"No such container: {ref}")
-    has_volumes = any(mount.type is MountType.VOLUME for mount in one.mounts)
+    has_volumes = any(mount.type is MountType.VOLUME for mount in container.mounts)
     volumes = await _visible_volumes(node.volumes) if has_volumes else ()
     mountpoints = {volume.name: volume.mountpoint for volume in volumes}
-    document = to_docker_container(container_document(with_drivers(one, volumes), mountpoints), one)
-    if task is None and not one.config.task.container.hostname and network_mode(one) == HOST:
+    document = to_docker_container(container_document(with_drivers(container, volumes), mountpoints), container)
+    if task is None and not container.config.task.container.hostname and network_mode(container) == HOST:
         document["Config"]["Hostname"] = socket.gethostname()
     if call.version < _NO_ID_ALIAS_API_VERSION:
         for endpoint in document["NetworkSettings"]["Networks"].values():
             if endpoint["DNSNames"]:
-                endpoint["Aliases"] = list(dict.fromkeys((*endpoint["Aliases"], default_task_hostname(one.id))))
-    document["ExecIDs"] = call.engine.execs.running_ids(one.id) or None
+                endpoint["Aliases"] = list(dict.fromkeys((*endpoint["Aliases"], default_task_hostname(container.id))))
+    document["ExecIDs"] = call.engine.execs.running_ids(container.id) or None
     return json_response(document if task else (await add_requested_sizes(call, [document]))[0])
 
 
@@ -196,12 +196,12 @@ def _create_bind_source(directory: str) -> None:
 async def _name_conflict_message(call: ApiCall, error: SwarmError) -> str:
     """Return Docker's name conflict message, from which clients parse the ID of the existing container."""
     name = call.query("name").removeprefix("/")
-    for one in await call.client.containers.list(every=True):
-        if one.name == name:
+    for container in await call.client.containers.list(every=True):
+        if container.name == name:
             return (
                 f'Conflict. The container name "/{name}" is already in use by container '
-                f'"{container_ids.to_docker_id(one.id)}". You have to remove (or rename) that container to be able to '
-                "reuse that name."
+                f'"{container_ids.to_docker_id(container.id)}". You have to remove (or rename) that container to be '
+                "able to reuse that name."
             )
     return error.message
 
@@ -271,11 +271,11 @@ async def rename(call: ApiCall) -> web.Response:
 
 async def update(call: ApiCall) -> web.Response:
     body = await call.body()
-    one = await call.client.containers.get(await call.path_container())
+    container = await call.client.containers.get(await call.path_container())
     policy = body.get_object("RestartPolicy")
     rule = parse_restart_policy(policy) if policy.get_str("Name") else None
-    changed = with_limits(one.config, body)
-    await call.client.containers.update(one.id, rule, config=changed if changed != one.config else None)
+    changed = with_limits(container.config, body)
+    await call.client.containers.update(container.id, rule, config=changed if changed != container.config else None)
     return json_response(
         {"Warnings": list(limit_warnings(body, await asyncio.to_thread(cgroup_support.unsupported_limits)))}
     )
@@ -283,11 +283,11 @@ async def update(call: ApiCall) -> web.Response:
 
 async def remove(call: ApiCall) -> web.Response:
     ref = await call.path_container()
-    one = await call.client.containers.get(ref)
-    if one.state.status in ACTIVE_STATUSES and not call.query_bool("force"):
+    container = await call.client.containers.get(ref)
+    if container.state.status in ACTIVE_STATUSES and not call.query_bool("force"):
         raise ApiError(
             409,
-            f'cannot remove container "/{one.name}": container is {enum_name(one.state.status)}: stop the '
+            f'cannot remove container "/{container.name}": container is {enum_name(container.state.status)}: stop the '
             "container before "
             "removing or force remove",
         )
@@ -301,14 +301,14 @@ async def prune(call: ApiCall) -> web.Response:
     for error in errors:
         if error.code is not Code.FAILED_PRECONDITION:
             raise error
-    deleted = [container_ids.to_docker_id(one.id) for one in removed]
-    reclaimed = sum(one.written_bytes or 0 for one in removed)
+    deleted = [container_ids.to_docker_id(container.id) for container in removed]
+    reclaimed = sum(container.written_bytes or 0 for container in removed)
     return json_response({"ContainersDeleted": deleted, "SpaceReclaimed": reclaimed})
 
 
 async def changes(call: ApiCall) -> web.Response:
     found = await call.client.containers.diff(await call.path_container())
-    return json_response([{"Path": one.path, "Kind": _CHANGE_KINDS[one.kind]} for one in found])
+    return json_response([{"Path": change.path, "Kind": _CHANGE_KINDS[change.kind]} for change in found])
 
 
 async def commit(call: ApiCall) -> web.Response:

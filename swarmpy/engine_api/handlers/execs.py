@@ -31,11 +31,11 @@ _CLOCK_SKEW_S = 60.0
 
 async def create(call: ApiCall) -> web.Response:
     body = await call.body()
-    one, task = await locate_container(call)
-    if not one.state.pid:
-        raise ApiError(409, f"container {container_ids.to_docker_id(one.id)} is not running")
-    if one.state.status is ContainerStatus.PAUSED:
-        raise ApiError(409, f"container {one.name} is paused, unpause the container before exec")
+    container, task = await locate_container(call)
+    if not container.state.pid:
+        raise ApiError(409, f"container {container_ids.to_docker_id(container.id)} is not running")
+    if container.state.status is ContainerStatus.PAUSED:
+        raise ApiError(409, f"container {container.name} is paused, unpause the container before exec")
     command = body.get_strings("Cmd")
     if not command:
         raise ApiError(400, "No exec command specified")
@@ -46,7 +46,7 @@ async def create(call: ApiCall) -> web.Response:
     if privileged and call.project is not None:
         raise ApiError(403, "privileged commands are not allowed on this socket: its profile is project")
     instance = ExecInstance(
-        one.id,
+        container.id,
         command,
         env=body.get_strings("Env"),
         workdir=workdir,
@@ -56,7 +56,7 @@ async def create(call: ApiCall) -> web.Response:
         stdout=body.get_bool("AttachStdout"),
         stderr=body.get_bool("AttachStderr"),
         privileged=privileged,
-        container_labels={} if task else one.config.task.container.labels,  # no project owns a remote one
+        container_labels={} if task else container.config.task.container.labels,  # no project owns a remote one
         detach_keys=body.get_str("DetachKeys"),
         size=parse_console_size(body),
         task=task,
@@ -67,64 +67,68 @@ async def create(call: ApiCall) -> web.Response:
 async def start(call: ApiCall) -> web.StreamResponse:
     """Start an exec. Whether it has a TTY was fixed at creation; `Tty` here only selects unframed output."""
     body = await call.body()
-    one = call.engine.execs.get(call.path_param("id"), call.is_visible)
-    if one.started:
-        raise ApiError(409, f"exec {one.id} has already been started")
+    instance = call.engine.execs.get(call.path_param("id"), call.is_visible)
+    if instance.started:
+        raise ApiError(409, f"exec {instance.id} has already been started")
     tty = body.get_bool("Tty")
-    one.size = parse_console_size(body) or one.size
+    instance.size = parse_console_size(body) or instance.size
     if body.get_bool("Detach"):
-        await call.engine.run_in_background(_run_detached(call, one))
+        await call.engine.run_in_background(_run_detached(call, instance))
         return empty_response(200)
     started_at = call.engine.now()
     try:
-        async with await _open_session(call, one) as session:
-            return await _serve_attached(call, one, session, raw=tty)
+        async with await _open_session(call, instance) as session:
+            return await _serve_attached(call, instance, session, raw=tty)
     finally:
-        one.session = None
-        if one.running:  # its client has detached or disconnected
-            await call.engine.run_in_background(_record_exit(_containers(call, one), one, started_at))
+        instance.session = None
+        if instance.running:  # its client has detached or disconnected
+            await call.engine.run_in_background(_record_exit(_containers(call, instance), instance, started_at))
 
 
-def _containers(call: ApiCall, one: ExecInstance) -> Containers:
-    return call.client.containers if one.task is None else call.client.on_node(one.task.task.node_id).containers
+def _containers(call: ApiCall, instance: ExecInstance) -> Containers:
+    return (
+        call.client.containers if instance.task is None else call.client.on_node(instance.task.task.node_id).containers
+    )
 
 
-async def _open_session(call: ApiCall, one: ExecInstance) -> ContainerSession:
+async def _open_session(call: ApiCall, instance: ExecInstance) -> ContainerSession:
     """Start an exec's command. On this node it outlives its client, as in Docker; on another node
     it then gets SIGHUP.
     """
     options: dict[str, Any] = {
-        "env": one.env,
-        "workdir": one.workdir,
-        "user": one.user,
-        "tty": one.tty,
-        "stdin": one.stdin,
-        "size": one.size,
-        "exec_id": one.id,
-        "privileged": one.privileged,
+        "env": instance.env,
+        "workdir": instance.workdir,
+        "user": instance.user,
+        "tty": instance.tty,
+        "stdin": instance.stdin,
+        "size": instance.size,
+        "exec_id": instance.id,
+        "privileged": instance.privileged,
     }
-    if one.task is None:
-        return await call.client.containers.exec(one.container_id, one.command, lend_pipes=True, **options)
-    return await call.client.on_node(one.task.task.node_id).task_access.exec(one.task, one.command, **options)
+    if instance.task is None:
+        return await call.client.containers.exec(instance.container_id, instance.command, lend_pipes=True, **options)
+    return await call.client.on_node(instance.task.task.node_id).task_access.exec(
+        instance.task, instance.command, **options
+    )
 
 
 async def _serve_attached(
-    call: ApiCall, one: ExecInstance, session: ContainerSession, *, raw: bool
+    call: ApiCall, instance: ExecInstance, session: ContainerSession, *, raw: bool
 ) -> web.StreamResponse:
-    events = _filter_attached_streams(session.events(), one)
+    events = _filter_attached_streams(session.events(), instance)
     first = await _first_event(events)
-    one.started = True
+    instance.started = True
     if isinstance(first, Ended):
-        one.exit_code = _exit_code(first)
+        instance.exit_code = _exit_code(first)
     elif isinstance(first, Ready):
-        one.session, one.pid = session, first.pid
+        instance.session, instance.pid = session, first.pid
     connection = await HijackedConnection.open(call.request, content_type(call.version, tty=raw))
     if isinstance(first, Ended):
         text = f"{start_error_message(first.error, first.reason)}\r\n".encode()
         await connection.write(text if raw else frame(STDERR, text))
         return await connection.close()
-    if one.task is None:
-        keys = parse_detach_keys(one.detach_keys or DEFAULT_DETACH_KEYS) if one.tty else b""
+    if instance.task is None:
+        keys = parse_detach_keys(instance.detach_keys or DEFAULT_DETACH_KEYS) if instance.tty else b""
         ended = await relay_streams(connection, session, events, raw=raw, keys=keys)
     else:
         async with asyncio.TaskGroup() as group:
@@ -132,7 +136,7 @@ async def _serve_attached(
             ended = await relay_streams(connection, session, events, raw=raw, keys=b"")
             detector.cancel()
     # Set the exit code before closing the connection: the CLI inspects it right afterwards.
-    one.session, one.exit_code = None, None if ended is None else _exit_code(ended)
+    instance.session, instance.exit_code = None, None if ended is None else _exit_code(ended)
     return await connection.close()
 
 
@@ -140,26 +144,26 @@ def _exit_code(ended: Ended) -> int | None:
     return _START_FAILED_EXIT_CODE if ended.exit_code is None and ended.error else ended.exit_code
 
 
-async def _record_exit(containers: Containers, one: ExecInstance, started_at: float) -> AsyncGenerator[None]:
+async def _record_exit(containers: Containers, instance: ExecInstance, started_at: float) -> AsyncGenerator[None]:
     """Record the exit of a command that no session is attached to. If its node is lost, it counts as failed."""
     yield
     exit_code = _START_FAILED_EXIT_CODE
     try:
         async with aclosing(containers.events(since=started_at - _CLOCK_SKEW_S)) as events:
             async for event in events:
-                if event.action == "exec_die" and event.attributes.get("execID") == one.id:
+                if event.action == "exec_die" and event.attributes.get("execID") == instance.id:
                     exit_code = int(event.attributes["exitCode"])
                     return
     finally:
-        one.exit_code = exit_code
+        instance.exit_code = exit_code
 
 
 async def _filter_attached_streams(
-    events: AsyncIterator[SessionEvent], one: ExecInstance
+    events: AsyncIterator[SessionEvent], instance: ExecInstance
 ) -> AsyncGenerator[SessionEvent]:
     """Yield the session's events, dropping output of streams that the exec is not attached to."""
     async for event in events:
-        if not isinstance(event, Output) or (one.stderr if event.stderr else one.stdout):
+        if not isinstance(event, Output) or (instance.stderr if event.stderr else instance.stdout):
             yield event
 
 
@@ -176,66 +180,66 @@ async def _first_event(events: AsyncGenerator[SessionEvent]) -> SessionEvent | N
         return Ended(error=error.message)
 
 
-async def _run_detached(call: ApiCall, one: ExecInstance) -> AsyncGenerator[None]:
+async def _run_detached(call: ApiCall, instance: ExecInstance) -> AsyncGenerator[None]:
     """Run a detached exec; yield once it has started."""
-    opening = await _containers(call, one).exec(
-        one.container_id,
-        one.command,
-        env=one.env,
-        workdir=one.workdir,
-        user=one.user,
-        tty=one.tty,
-        size=one.size,
-        exec_id=one.id,
-        privileged=one.privileged,
+    opening = await _containers(call, instance).exec(
+        instance.container_id,
+        instance.command,
+        env=instance.env,
+        workdir=instance.workdir,
+        user=instance.user,
+        tty=instance.tty,
+        size=instance.size,
+        exec_id=instance.id,
+        privileged=instance.privileged,
     )
     try:
         async with opening as session:
             async for event in session.events():
                 match event:
                     case Ready(pid=pid):
-                        one.started, one.pid = True, pid
+                        instance.started, instance.pid = True, pid
                         yield
                     case Ended():
-                        one.exit_code = _START_FAILED_EXIT_CODE if event.exit_code is None else event.exit_code
-                        if not one.started:
+                        instance.exit_code = _START_FAILED_EXIT_CODE if event.exit_code is None else event.exit_code
+                        if not instance.started:
                             raise ApiError(400, start_error_message(event.error, event.reason))
     finally:
-        if one.running:  # its node was lost
-            one.exit_code = _START_FAILED_EXIT_CODE
+        if instance.running:  # its node was lost
+            instance.exit_code = _START_FAILED_EXIT_CODE
 
 
 async def resize(call: ApiCall) -> web.Response:
-    one = call.engine.execs.get(call.path_param("id"), call.is_visible)
+    instance = call.engine.execs.get(call.path_param("id"), call.is_visible)
     size = validate_terminal_size(call.query_int("w"), call.query_int("h"))
-    if one.exit_code is not None:
-        raise ApiError(409, f"exec {one.id} has already exited")
-    one.size = size
-    if one.session is not None:
-        await one.session.resize(*one.size)
+    if instance.exit_code is not None:
+        raise ApiError(409, f"exec {instance.id} has already exited")
+    instance.size = size
+    if instance.session is not None:
+        await instance.session.resize(*instance.size)
     return empty_response(200)
 
 
 async def inspect(call: ApiCall) -> web.Response:
-    one = call.engine.execs.get(call.path_param("id"), call.is_visible)
+    instance = call.engine.execs.get(call.path_param("id"), call.is_visible)
     return json_response(
         {
-            "ID": one.id,
-            "Running": one.running,
-            "ExitCode": one.exit_code,
+            "ID": instance.id,
+            "Running": instance.running,
+            "ExitCode": instance.exit_code,
             "ProcessConfig": {
-                "tty": one.tty,
-                "entrypoint": one.command[0],
-                "arguments": list(one.command[1:]),
-                "privileged": one.privileged,
-                "user": one.user,
+                "tty": instance.tty,
+                "entrypoint": instance.command[0],
+                "arguments": list(instance.command[1:]),
+                "privileged": instance.privileged,
+                "user": instance.user,
             },
-            "OpenStdin": one.stdin,
-            "OpenStderr": one.stderr,
-            "OpenStdout": one.stdout,
-            "CanRemove": one.exit_code is not None,
-            "ContainerID": container_ids.to_docker_id(one.container_id),
-            "DetachKeys": one.detach_keys,
-            "Pid": one.pid if one.running else 0,
+            "OpenStdin": instance.stdin,
+            "OpenStderr": instance.stderr,
+            "OpenStdout": instance.stdout,
+            "CanRemove": instance.exit_code is not None,
+            "ContainerID": container_ids.to_docker_id(instance.container_id),
+            "DetachKeys": instance.detach_keys,
+            "Pid": instance.pid if instance.running else 0,
         }
     )

@@ -56,13 +56,13 @@ async def list_images(call: ApiCall) -> web.Response:
     manifests = call.query_bool("manifests")
     _, shared = await shared_sizes(call, found) if call.query_bool("shared-size") else (0, {})
     rows = [
-        image_summary(one, shared.get(one.id, -1)) | ({"Manifests": manifest_summaries(one)} if manifests else {})
-        for one in (_with_matching_names(image, references) for image in found)
-        if not one.problem
-        and one.created_at < until
-        and matches_labels(one.labels, filters["label"])
-        and (dangling is None or dangling is not bool(one.tags))
-        and (one.names or not references)
+        image_summary(shown, shared.get(shown.id, -1)) | ({"Manifests": manifest_summaries(shown)} if manifests else {})
+        for shown in (_with_matching_names(image, references) for image in found)
+        if not shown.problem
+        and shown.created_at < until
+        and matches_labels(shown.labels, filters["label"])
+        and (dangling is None or dangling is not bool(shown.tags))
+        and (shown.names or not references)
     ]
     return json_response(rows)
 
@@ -78,9 +78,9 @@ def _with_matching_names(image: LocalImage, patterns: Sequence[str]) -> LocalIma
 async def shared_sizes(call: ApiCall, images: Iterable[LocalImage]) -> tuple[int, dict[str, int]]:
     """Return total and shared image sizes as `shared_bytes` does, skipping images that were removed meanwhile."""
     details = []
-    for one in images:
+    for image in images:
         try:
-            details.append(await call.client.images.get(one.id))
+            details.append(await call.client.images.get(image.id))
         except SwarmError as error:
             if error.code is not Code.NOT_FOUND:
                 raise
@@ -209,16 +209,16 @@ async def search(call: ApiCall) -> web.Response:
     return json_response(
         [
             {
-                "star_count": one.stars,
-                "is_official": one.official,
-                "name": one.name,
-                "is_automated": one.automated,
-                "description": one.description,
+                "star_count": result.stars,
+                "is_official": result.official,
+                "name": result.name,
+                "is_automated": result.automated,
+                "description": result.description,
             }
-            for one in await call.client.images.search(term, limit)
-            if one.stars >= stars
-            and all(queries.parse_bool(text) is one.official for text in filters["is-official"])
-            and all(queries.parse_bool(text) is one.automated for text in filters["is-automated"])
+            for result in await call.client.images.search(term, limit)
+            if result.stars >= stars
+            and all(queries.parse_bool(text) is result.official for text in filters["is-official"])
+            and all(queries.parse_bool(text) is result.automated for text in filters["is-automated"])
         ]
     )
 

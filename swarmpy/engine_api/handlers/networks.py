@@ -58,26 +58,26 @@ async def list_networks(call: ApiCall) -> web.Response:
     dangling = set() if requested is None else await dangling_networks(call.client, known)
     return json_response(
         [
-            _document(one)
-            for one in known
-            if queries.matches_prefix(one.id, filters["id"])
-            and matches_name(one.name, filters["name"])
-            and (not filters["driver"] or one.driver in filters["driver"])
-            and (not filters["scope"] or one.scope in filters["scope"])
-            and (not filters["type"] or one.is_predefined in {kinds.get(value) for value in filters["type"]})
-            and (requested is None or (one.id in dangling) is requested)
-            and matches_labels(one.spec.labels, filters["label"])
-            and (one.is_predefined or call.is_visible(one.spec.labels))
+            _document(view)
+            for view in known
+            if queries.matches_prefix(view.id, filters["id"])
+            and matches_name(view.name, filters["name"])
+            and (not filters["driver"] or view.driver in filters["driver"])
+            and (not filters["scope"] or view.scope in filters["scope"])
+            and (not filters["type"] or view.is_predefined in {kinds.get(value) for value in filters["type"]})
+            and (requested is None or (view.id in dangling) is requested)
+            and matches_labels(view.spec.labels, filters["label"])
+            and (view.is_predefined or call.is_visible(view.spec.labels))
         ]
     )
 
 
-def _document(one: NetworkView) -> dict[str, Any]:
+def _document(view: NetworkView) -> dict[str, Any]:
     """Return a network's document. As in Docker, a local network with an explicit subnet shows only an explicit
     gateway.
     """
-    document = with_ignored_settings(network_document(one), one.spec)
-    if one.is_own and one.spec.subnet and not one.spec.gateway:
+    document = with_ignored_settings(network_document(view), view.spec)
+    if view.is_own and view.spec.subnet and not view.spec.gateway:
         for row in document["IPAM"]["Config"]:
             row.pop("Gateway", None)
     return document
@@ -91,27 +91,27 @@ async def resolve_network(call: ApiCall, ref: str) -> NetworkView:
     """Find a network by ID or name. Networks of other projects are not found."""
     scope = call.query("scope")
     known = [
-        one
-        for one in await known_networks(call.client)
+        view
+        for view in await known_networks(call.client)
         if scope in ("", "local", "swarm")  # no network has the third scope, `global`
-        and not (scope == "swarm" and one.is_own)
-        and not (scope == "local" and one.scope != scope)
-        and (one.is_predefined or call.is_visible(one.spec.labels))
+        and not (scope == "swarm" and view.is_own)
+        and not (scope == "local" and view.scope != scope)
+        and (view.is_predefined or call.is_visible(view.spec.labels))
     ]
     return find_network(known, ref)
 
 
 async def inspect(call: ApiCall) -> web.Response:
-    one = await with_addresses(call.client, await _path_network(call))
-    document = _document(one)
+    view = await with_addresses(call.client, await _path_network(call))
+    document = _document(view)
     document["Containers"] = {
         container_ids.to_docker_id(container.id): _endpoint(container, attachment)
         for container in await containers_here(call.client)
         for attachment in container.networks
-        if attachment.id == one.id and call.is_visible(container.config.task.container.labels)
+        if attachment.id == view.id and call.is_visible(container.config.task.container.labels)
     }
-    if call.query_bool("verbose") and one.scope == "swarm" and call.project is None:
-        document |= await _members(call, one.id)
+    if call.query_bool("verbose") and view.scope == "swarm" and call.project is None:
+        document |= await _members(call, view.id)
     return json_response(document)
 
 
@@ -123,7 +123,7 @@ async def _members(call: ApiCall, network_id: str) -> dict[str, Any]:
         if error.code is not Code.FAILED_PRECONDITION:
             raise
         return {}
-    services = [one.service for one in listed if network_id in (on.target for on in one.service.spec.task.networks)]
+    services = [row.service for row in listed if network_id in (on.target for on in row.service.spec.task.networks)]
     ids = tuple(service.id for service in services)
     tasks = await call.client.tasks.list(TaskFilter(service_ids=ids)) if ids else []
     return members_document(network_id, services, tasks, await call.client.nodes.list())
@@ -159,11 +159,11 @@ async def create(call: ApiCall) -> web.Response:
 
 
 async def remove(call: ApiCall) -> web.Response:
-    one = await _path_network(call)
-    if one.name in PREDEFINED:
-        raise ApiError(403, f"{one.name} is a pre-defined network and cannot be removed")
+    view = await _path_network(call)
+    if view.name in PREDEFINED:
+        raise ApiError(403, f"{view.name} is a pre-defined network and cannot be removed")
     try:
-        await remove_network(call.client, one)
+        await remove_network(call.client, view)
     except SwarmError as error:
         if error.code is Code.FAILED_PRECONDITION:
             status = 403 if error.about == "container" else 400
@@ -173,17 +173,17 @@ async def remove(call: ApiCall) -> web.Response:
 
 
 async def connect(call: ApiCall) -> web.Response:
-    one, body = await _path_network(call), await call.body()
+    view, body = await _path_network(call), await call.body()
     endpoint = body.get_object("EndpointConfig")
-    for warning in attachment_warnings(one.name, endpoint):  # the response has no field for warnings
+    for warning in attachment_warnings(view.name, endpoint):  # the response has no field for warnings
         _log.warning("endpoint_setting_ignored", container=body.get_str("Container"), reason=warning)
-    requested = parse_endpoint_settings(one.id, endpoint, is_old=call.version < ENDPOINT_MAC_API_VERSION)
-    if one.id == BRIDGE and requested.address:  # container updaters retry without the address on this message
+    requested = parse_endpoint_settings(view.id, endpoint, is_old=call.version < ENDPOINT_MAC_API_VERSION)
+    if view.id == BRIDGE and requested.address:  # container updaters retry without the address on this message
         raise ApiError(400, "user specified IP address is supported on user defined networks only")
     container = await call.resolve_container(body.get_str("Container"))
-    if await _is_none_network_noop(call, container, one):
+    if await _is_none_network_noop(call, container, view):
         return empty_response(200)
-    with _translate_already_attached(body.get_str("Container"), one):
+    with _translate_already_attached(body.get_str("Container"), view):
         connected = await call.client.containers.connect(
             container,
             requested.target,
@@ -192,30 +192,30 @@ async def connect(call: ApiCall) -> web.Response:
             links=requested.links,
             mac_address=requested.mac_address,
         )
-    if (given := request_with_endpoint(connected, one.name, endpoint)) != connected.config.given:
+    if (given := request_with_endpoint(connected, view.name, endpoint)) != connected.config.given:
         await call.client.containers.update(container, config=replace(connected.config, given=given))
     return empty_response(200)
 
 
-async def _is_none_network_noop(call: ApiCall, container: str, one: NetworkView) -> bool:
+async def _is_none_network_noop(call: ApiCall, container: str, view: NetworkView) -> bool:
     """Return whether this connects or disconnects `none` for a container that has only `none`, which is a no-op."""
-    return one.id == NONE and network_names(await call.client.containers.get(container)) == [NONE]
+    return view.id == NONE and network_names(await call.client.containers.get(container)) == [NONE]
 
 
-def _translate_already_attached(container: str, one: NetworkView) -> AbstractContextManager[None]:
+def _translate_already_attached(container: str, view: NetworkView) -> AbstractContextManager[None]:
     """Report a duplicate attachment with the status and message that Docker uses for the network's scope."""
-    if one.scope == "swarm":
-        return replace_error(Code.ALREADY_EXISTS, 409, f"{container} is already attached to network {one.name}")
+    if view.scope == "swarm":
+        return replace_error(Code.ALREADY_EXISTS, 409, f"{container} is already attached to network {view.name}")
     return replace_error(
-        Code.ALREADY_EXISTS, 403, f"endpoint with name {container} already exists in network {one.name}"
+        Code.ALREADY_EXISTS, 403, f"endpoint with name {container} already exists in network {view.name}"
     )
 
 
 async def disconnect(call: ApiCall) -> web.Response:
-    one, body = await _path_network(call), await call.body()
+    view, body = await _path_network(call), await call.body()
     container = await call.resolve_container(body.get_str("Container"))
-    if not await _is_none_network_noop(call, container, one):
-        await call.client.containers.disconnect(container, one.id)
+    if not await _is_none_network_noop(call, container, view):
+        await call.client.containers.disconnect(container, view.id)
     return empty_response(200)
 
 
@@ -223,19 +223,19 @@ async def prune(call: ApiCall) -> web.Response:
     """Remove unused networks, skipping any that are in use or already gone."""
     requested = call.prune_filters(call.filters(PRUNE_FILTERS))
     removed = []
-    for one in await known_networks(call.client):
+    for view in await known_networks(call.client):
         if (
-            one.network is None
-            or one.spec.config_only
-            or not call.is_visible(one.spec.labels)
-            or not requested.takes(one.spec.labels, one.network.created_at)
+            view.network is None
+            or view.spec.config_only
+            or not call.is_visible(view.spec.labels)
+            or not requested.takes(view.spec.labels, view.network.created_at)
         ):
             continue
         try:
-            await remove_network(call.client, one)
+            await remove_network(call.client, view)
         except SwarmError as error:
             if error.code not in (Code.FAILED_PRECONDITION, Code.NOT_FOUND):
                 raise
         else:
-            removed.append(one.name)
+            removed.append(view.name)
     return json_response({"NetworksDeleted": removed})

@@ -65,7 +65,7 @@ async def inspect(call: ApiCall) -> web.Response:
 async def update(call: ApiCall) -> web.Response:
     node, body, version = await _path_node(call), await call.body(), call.object_version("node")
     roles = {enum_name(role): role for role in NodeRole}
-    availabilities = {enum_name(one): one for one in Availability}
+    availabilities = {enum_name(availability): availability for availability in Availability}
     role, availability = body.get_str("Role"), body.get_str("Availability")
     if role not in roles or availability not in availabilities:
         raise invalid("Role must be worker or manager, and Availability must be active, pause or drain")

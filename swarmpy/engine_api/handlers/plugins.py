@@ -27,9 +27,9 @@ async def list_plugins(call: ApiCall) -> web.Response:
 
 async def inspect(call: ApiCall) -> web.Response:
     name = call.path_param("name")
-    for one in await _plugins(call):
-        if name.removesuffix(":latest") == one["Name"].removesuffix(":latest") or one["Id"].startswith(name):
-            return json_response(one)
+    for plugin in await _plugins(call):
+        if name.removesuffix(":latest") == plugin["Name"].removesuffix(":latest") or plugin["Id"].startswith(name):
+            return json_response(plugin)
     raise ApiError(404, f'plugin "{name}" not found')
 
 

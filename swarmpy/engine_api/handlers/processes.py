@@ -26,8 +26,8 @@ async def top(call: ApiCall) -> web.Response:
     ps_args = call.query("ps_args")
     # Restricted sockets get only the default columns, because some ps options reveal environment variables.
     if ps_args in _DEFAULT_PS_ARGS or call.profile is not SocketAccessProfile.FULL:
-        return json_response({"Titles": TITLES, "Processes": [format_process_row(one) for one in processes]})
-    pids = [str(one.pid) for one in processes]
+        return json_response({"Titles": TITLES, "Processes": [format_process_row(process) for process in processes]})
+    pids = [str(process.pid) for process in processes]
     titles, *rows = await _ps(ps_args, pids)
     if _PID not in titles:
         raise ApiError(400, f"the output of ps {ps_args} has no PID column: add it to the arguments")

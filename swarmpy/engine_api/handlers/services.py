@@ -59,15 +59,15 @@ async def list_services(call: ApiCall) -> web.Response:
     filters = call.filters(FILTERS)
     rows, subnets = [], await _subnets(call)
     known = call.engine.documents
-    for one in await call.client.services.list():
-        service = one.service
+    for listed in await call.client.services.list():
+        service = listed.service
         if (
             queries.matches_prefix(service.id, filters["id"])
             and queries.matches_prefix(service.name, filters["name"])
             and matches_labels(service.spec.labels, filters["label"])
             and (not filters["mode"] or enum_name(service.spec.mode.kind) in filters["mode"])
         ):
-            status = _status(one.status) if call.query_bool("status") else {}
+            status = _status(listed.status) if call.query_bool("status") else {}
             rows.append({**known.get(service, subnets, _document), **status})
     return json_response(rows)
 
@@ -174,7 +174,7 @@ async def _refuse_reference_texts(call: ApiCall, spec: ServiceSpec, before: Serv
     """
     stack, earlier = spec.labels.get(STACK_LABEL), before.task.container
     texts = reference_texts(entry for entry in spec.task.container.env if entry not in earlier.env)
-    known = {one.name for one in await call.client.secrets.list()} if stack and texts else set()
+    known = {secret.name for secret in await call.client.secrets.list()} if stack and texts else set()
     for variable, name in texts.items():
         if variable in secret_variables(earlier) or known & {name, f"{stack}_{name}"}:
             target = variable_reference(name, variable).target

@@ -32,7 +32,7 @@ async def inspect(call: ApiCall) -> web.Response:
 
 async def init(call: ApiCall) -> web.Response:
     body = await call.body()
-    availabilities = {enum_name(one): one for one in Availability}
+    availabilities = {enum_name(availability): availability for availability in Availability}
     info = await call.client.node.info()
     if body.get_bool("ForceNewCluster") and info.cluster_id:  # without an existing cluster this is a normal init
         return json_response(await _force_new_cluster(call, body, info))

@@ -104,24 +104,24 @@ async def disk_usage(call: ApiCall) -> web.Response:
 
 
 async def _image_usage(call: ApiCall) -> dict[str, Any]:
-    images = [one for one in await call.client.images.list() if not one.problem]
+    images = [image for image in await call.client.images.list() if not image.problem]
     size_bytes, shared = await shared_sizes(call, images)
-    return {"LayersSize": size_bytes, "Images": [image_summary(one, shared.get(one.id, 0)) for one in images]}
+    return {"LayersSize": size_bytes, "Images": [image_summary(image, shared.get(image.id, 0)) for image in images]}
 
 
 async def _container_usage(call: ApiCall) -> dict[str, Any]:
     now, found = call.engine.now(), await call.client.containers.list(every=True, sizes=True)
-    rows = [to_docker_container(container_summary(one, now), one) for one in found]
+    rows = [to_docker_container(container_summary(container, now), container) for container in found]
     return {"Containers": with_sizes(rows, await call.client.images.list())}
 
 
 async def _volume_usage(call: ApiCall) -> dict[str, Any]:
     found = await call.client.volumes.list(sizes=True)
-    sizes = [-1 if one.size_bytes is None else one.size_bytes for one in found]  # -1: not known
+    sizes = [-1 if volume.size_bytes is None else volume.size_bytes for volume in found]  # -1: not known
     return {
         "Volumes": [
-            {**volume_document(one), "UsageData": {"Size": size, "RefCount": len(one.used_by)}}
-            for one, size in zip(found, sizes, strict=True)
+            {**volume_document(volume), "UsageData": {"Size": size, "RefCount": len(volume.used_by)}}
+            for volume, size in zip(found, sizes, strict=True)
         ]
     }
 

@@ -30,7 +30,7 @@ FILTERS: Final = ("_up-to-date", "desired-state", "id", "label", "name", "node",
 async def list_tasks(call: ApiCall) -> web.Response:
     filters = call.filters(FILTERS)
     queries.check_filter_values("desired-state", filters["desired-state"], map(enum_name, TaskState))
-    services = _filter_services([one.service for one in await call.client.services.list()], filters)
+    services = _filter_services([service.service for service in await call.client.services.list()], filters)
     nodes = {node.id: node.name for node in await call.client.nodes.list()} if filters["node"] else {}
     node_ids = queries.resolve_refs(filters["node"], nodes, "node")
     if not services:
@@ -79,7 +79,9 @@ def _with_zero_based_slot(task: Task) -> Task:
 def _filter_services(services: Iterable[Service], filters: queries.Filters) -> dict[str, Service]:
     """Return the services that match the `service` and `label` filters, by ID."""
     known = {service.id: service for service in services}
-    named = queries.resolve_refs(filters["service"], {one.id: one.name for one in known.values()}, "service")
+    named = queries.resolve_refs(
+        filters["service"], {network.id: network.name for network in known.values()}, "service"
+    )
     return {
         service_id: service
         for service_id, service in known.items()

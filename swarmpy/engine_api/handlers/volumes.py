@@ -17,7 +17,11 @@ async def list_volumes(call: ApiCall) -> web.Response:
     filters = call.filters(VOLUME_FILTERS)
     queries.parse_bool_filter("dangling", filters["dangling"])  # for Docker's error, even if there is no volume
     volumes = await call.client.volumes.list()
-    found = [volume_document(one) for one in volumes if call.is_visible(one.labels) and matches_volume(one, filters)]
+    found = [
+        volume_document(volume)
+        for volume in volumes
+        if call.is_visible(volume.labels) and matches_volume(volume, filters)
+    ]
     return json_response({"Volumes": found, "Warnings": []})
 
 
@@ -66,7 +70,7 @@ async def create(call: ApiCall) -> web.Response:
 
 async def remove(call: ApiCall) -> web.Response:
     try:
-        one = await _path_volume(call)
+        volume = await _path_volume(call)
     except ApiError:
         if call.query_bool("force"):
             return empty_response()
@@ -76,9 +80,9 @@ async def remove(call: ApiCall) -> web.Response:
             raise
         await call.client.volumes.remove(call.path_param("name"), force=True)  # its plugin is down: forget it
         return empty_response()
-    if one.used_by:
-        users = ", ".join(map(container_ids.to_docker_id, one.used_by))
-        raise ApiError(409, f"remove {one.name}: volume is in use - [{users}]")
+    if volume.used_by:
+        users = ", ".join(map(container_ids.to_docker_id, volume.used_by))
+        raise ApiError(409, f"remove {volume.name}: volume is in use - [{users}]")
     await call.client.volumes.remove(call.path_param("name"), force=call.query_bool("force"))
     return empty_response()
 

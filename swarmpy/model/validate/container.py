@@ -245,7 +245,7 @@ def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
         taken[target] = reference.source
     # In this order a directory is followed directly by everything below it.
     above = None
-    for target in sorted(taken, key=lambda one: one.split("/")):
+    for target in sorted(taken, key=lambda path: path.split("/")):
         if above is not None and target.startswith(above.rstrip("/") + "/"):
             yield Problem(path, f"{taken[target]} cannot be at {target}: {above} is a file, {taken[above]}")
         else:
@@ -253,10 +253,10 @@ def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
 
 
 def _check_archives(path: str, container: ContainerSpec, mounts: set[str]) -> Iterator[Problem]:
-    if any(one.archive_part for one in container.configs):
+    if any(config.archive_part for config in container.configs):
         yield Problem(f"{path}.configs", "a config cannot be a part of an archive: use a secret")
     for target, parts in archives(container).items():
-        if [one.archive_part for one in parts] != list(range(1, len(parts) + 1)):
+        if [part.archive_part for part in parts] != list(range(1, len(parts) + 1)):
             yield Problem(path, f"the uploaded files at {target} are incomplete: deploy the stack again")
         if target in mounts or target == "/":
             yield Problem(path, f"uploaded files and a mount cannot both be at {target}: choose another target")

@@ -98,7 +98,7 @@ async def conda_files(part: Part, path: Path) -> Files:
     package, files, placeholders = await PackageArchive.from_path(path), {}, {}
     async for entry in package.stream("info"):
         if entry.name == "info/paths.json":
-            placeholders = {one["_path"]: one for one in json.loads(await entry.read())["paths"]}
+            placeholders = {row["_path"]: row for row in json.loads(await entry.read())["paths"]}
         elif entry.is_file and entry.name.startswith("info/licenses/"):
             name = entry.name.removeprefix("info/licenses/")
             files[f"licenses/{part.name}-{part.version}/{name}"] = File(await entry.read())
@@ -149,7 +149,9 @@ def wheel_files(part: Part, path: Path) -> Files:
                 licenses[rest.removeprefix("licenses/")] = file
             elif top.endswith(".dist-info") and rest == "METADATA":
                 metadata[rest] = file
-    return files | {f"licenses/{part.name}-{part.version}/{name}": one for name, one in (licenses or metadata).items()}
+    return files | {
+        f"licenses/{part.name}-{part.version}/{name}": content for name, content in (licenses or metadata).items()
+    }
 
 
 def needed_glibc(contents: Iterable[bytes]) -> str:

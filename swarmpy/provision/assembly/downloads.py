@@ -91,7 +91,9 @@ class Downloader:
     async def _run_pip(self, architecture: str, wheels: Sequence[Part], directory: Path) -> None:
         # With the hashes, pip chooses the pinned file among those that suit the server.
         requirements = directory / "requirements.txt"
-        requirements.write_text("".join(f"{one.name}=={one.version} --hash=sha256:{one.sha256}\n" for one in wheels))
+        requirements.write_text(
+            "".join(f"{wheel.name}=={wheel.version} --hash=sha256:{wheel.sha256}\n" for wheel in wheels)
+        )
         try:
             done = await run_process(
                 *(sys.executable, "-P", *pip_download_arguments(architecture), "--no-cache-dir"),

@@ -193,7 +193,9 @@ def _without_republished(earlier: list[YamlNode], later: list[YamlNode]) -> list
         kept = [
             port
             for port in ports
-            if not any(addresses_conflict(port.address, one) for one in taken.get((port.published, port.transport), ()))
+            if not any(
+                addresses_conflict(port.address, address) for address in taken.get((port.published, port.transport), ())
+            )
         ]
         found += [item] if len(kept) == len(ports) else [_single_port(item, port) for port in kept]
     return found

@@ -48,12 +48,12 @@ def with_absolute_paths(document: YamlNode, directory: Path, home: Path) -> Yaml
         "services": {
             "build": lambda node: _absolute_build(node, absolute),
             "extends": lambda node: _map_keys(node, files),
-            "env_file": lambda node: _map_items(node, lambda one: _map_string_or_key(one, "path", absolute)),
-            "label_file": lambda node: _map_items(node, lambda one: _map_string(one, absolute)),
+            "env_file": lambda node: _map_items(node, lambda item: _map_string_or_key(item, "path", absolute)),
+            "label_file": lambda node: _map_items(node, lambda item: _map_string(item, absolute)),
             "security_opt": lambda node: _map_items(
-                node, lambda one: _map_string(one, lambda text: _absolute_profile(text, absolute))
+                node, lambda item: _map_string(item, lambda text: _absolute_profile(text, absolute))
             ),
-            "volumes": lambda node: _map_items(node, lambda one: _absolute_volume(one, absolute)),
+            "volumes": lambda node: _map_items(node, lambda item: _absolute_volume(item, absolute)),
         },
         "secrets": {**files, COMMAND_DIRECTORY_KEY: files["file"]},
         "configs": files,
@@ -114,7 +114,7 @@ def _map_string(node: YamlNode, transform: PathTransform) -> YamlNode:
 
 def _map_string_or_key(node: YamlNode, key: str, transform: PathTransform) -> YamlNode:
     return (
-        _map_keys(node, {key: lambda one: _map_string(one, transform)})
+        _map_keys(node, {key: lambda item: _map_string(item, transform)})
         if isinstance(node.value, dict)
         else _map_string(node, transform)
     )
@@ -130,8 +130,8 @@ def _absolute_build(node: YamlNode, absolute: PathTransform) -> YamlNode:
 
     def in_values(pairs: YamlNode) -> YamlNode:
         if isinstance(pairs.value, dict):
-            return _map_keys(pairs, dict.fromkeys(pairs.value, lambda one: _map_string(one, location)))
-        return _map_items(pairs, lambda one: _map_string(one, in_pair))
+            return _map_keys(pairs, dict.fromkeys(pairs.value, lambda item: _map_string(item, location)))
+        return _map_items(pairs, lambda item: _map_string(item, in_pair))
 
     return _map_keys(
         _map_string_or_key(node, "context", location), {"additional_contexts": in_values, "ssh": in_values}
@@ -141,7 +141,7 @@ def _absolute_build(node: YamlNode, absolute: PathTransform) -> YamlNode:
 def _absolute_volume(node: YamlNode, absolute: PathTransform) -> YamlNode:
     if isinstance(node.value, dict):
         is_bind = "type" in node.value and node.value["type"].value == "bind"
-        return _map_keys(node, {"source": lambda one: _map_bind_source(one, absolute)}) if is_bind else node
+        return _map_keys(node, {"source": lambda item: _map_bind_source(item, absolute)}) if is_bind else node
     return _map_bind_source(node, lambda text: _absolute_source(text, absolute))
 
 

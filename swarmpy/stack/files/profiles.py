@@ -64,9 +64,9 @@ def _without_profiles(service: YamlNode, disabled: Collection[str]) -> YamlNode:
     if removed:
         node = keys["depends_on"]
         if isinstance(node.value, dict):
-            keys["depends_on"] = replace(node, value={k: one for k, one in node.value.items() if k not in removed})
+            keys["depends_on"] = replace(node, value={k: child for k, child in node.value.items() if k not in removed})
         elif isinstance(node.value, list):
-            keys["depends_on"] = replace(node, value=[one for one in node.value if str(one.value) not in removed])
+            keys["depends_on"] = replace(node, value=[child for child in node.value if str(child.value) not in removed])
     return replace(service, value=keys)
 
 

@@ -73,7 +73,7 @@ def explain_yaml_error(error: yaml.MarkedYAMLError, text: str) -> YamlSyntaxProb
     line = mark.line if mark else 0
     start_line = error.context_mark.line if error.context_mark else line
     problem = error.problem or error.context or ""
-    lines = [one[:_MAX_EXAMINED_CHARACTERS] for one in text.splitlines()]
+    lines = [text_line[:_MAX_EXAMINED_CHARACTERS] for text_line in text.splitlines()]
     for number in (line, line - 1):
         if not 0 <= number < len(lines):
             continue
@@ -157,7 +157,7 @@ def _explain_extra_colon(lines: list[str], line: int) -> str:
     here = lines[line] if line < len(lines) else ""
     if re.search(r":\s.*:(\s|$)", here):
         return f"a second colon: {QUOTE_HINT}"
-    before = next((one.strip() for one in reversed(lines[:line]) if one.strip()), "")
+    before = next((earlier.strip() for earlier in reversed(lines[:line]) if earlier.strip()), "")
     if re.match(r"[\w.-]+:\S", before):
         return f'the previous line has no space after its colon: "{before}"'
     return f"a key is indented below a scalar value: {_INDENT_HINT}"

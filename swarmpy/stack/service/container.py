@@ -277,7 +277,7 @@ def parse_gpu_requests(keys: dict[str, YamlNode], path: str, diagnostics: StackD
     each = diagnostics.read_each(keys, "gpus", path, _parse_gpu_request)
     for name in ("deploy", "resources", "reservations"):
         path, keys = f"{path}.{name}", keys[name].mapping if name in keys else {}
-    return [one for _, one in (*each, *diagnostics.read_each(keys, "devices", path, _parse_gpu_request))]
+    return [request for _, request in (*each, *diagnostics.read_each(keys, "devices", path, _parse_gpu_request))]
 
 
 def _parse_gpu_request_count(node: YamlNode) -> GpuRequest:

@@ -58,11 +58,13 @@ def with_secret_variables(
             diagnostics.warn(node, f"{path}.{key}", f"gives {variable} the text {text} from {origin}: {fix}")
     for variable, node in nodes.items():
         text = str(node.value)
-        if inner := [one for one in REFERENCE.findall(text) if one in declared and not REFERENCE.fullmatch(text)]:
+        if inner := [name for name in REFERENCE.findall(text) if name in declared and not REFERENCE.fullmatch(text)]:
             fix = "a reference must be the whole value, so put all of it into the secret"
             message = f"keeps {REFERENCE_PREFIX}{inner[0]} as text: {fix}"
             diagnostics.warn(node, f"{path}.environment.{variable}", message)
-    return replace(container, env=tuple(one for one in container.env if one not in replaced), secrets=tuple(secrets))
+    return replace(
+        container, env=tuple(entry for entry in container.env if entry not in replaced), secrets=tuple(secrets)
+    )
 
 
 def _environment(keys: Keys) -> Keys:

@@ -58,13 +58,13 @@ def mount_and_chroot(
     root = str(mount_point.resolve())
     for mount in mounts:
         _mount_like_containerd(mount, root, writable=writable)
-    sources = [Path(one.source or "/").resolve() for one in submounts]
+    sources = [Path(submount.source or "/").resolve() for submount in submounts]
     os.chdir("/")
     os.chroot(root)
     # The working directory is still the host's root: relative paths resolve on the host, absolute ones in the
     # container.
-    for one, source in zip(submounts, sources, strict=True):
-        _mount_submount(one, source.relative_to("/"))
+    for submount, source in zip(submounts, sources, strict=True):
+        _mount_submount(submount, source.relative_to("/"))
     os.chdir("/")
 
 

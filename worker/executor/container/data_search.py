@@ -118,7 +118,7 @@ def _classify(root: SearchRoot, parent: int, entry: os.DirEntry[str], directory:
     if name in DATABASE_MARKERS:
         return DataFile(root, directory, is_database=True)
     if name.endswith(JOURNAL_SUFFIXES):  # all of a database's writes so far may be in its journal
-        database = next(name.removesuffix(one) for one in JOURNAL_SUFFIXES if name.endswith(one))
+        database = next(name.removesuffix(suffix) for suffix in JOURNAL_SUFFIXES if name.endswith(suffix))
         if database.endswith(DATABASE_SUFFIXES) or _is_sqlite(parent, database):
             return DataFile(root, directory + database, is_database=True)
     if name.endswith(DATABASE_SUFFIXES) or (info.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and _is_sqlite(parent, name)):

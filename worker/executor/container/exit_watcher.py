@@ -94,7 +94,7 @@ class ContainerExitWatcher:
 
         For a restarted container, the list may have the old process, which may have exited.
         """
-        listed_pids = {task_id: one.started.pid for task_id, one in found.items()}
+        listed_pids = {task_id: container.started.pid for task_id, container in found.items()}
         missing = {task_id: pid for task_id, pid in self._recent_pids.items() if listed_pids.get(task_id) != pid}
         return {
             task_id: ExistingTaskProcess(StartedProcess(pid, self._start_time(pid))) for task_id, pid in missing.items()

@@ -19,7 +19,7 @@ async def create_mount_points(trees: Sequence[BindMountSpec], mounts: Sequence[B
         SwarmError: FAILED_PRECONDITION.
     """
     for tree in trees:
-        for mount in (one for one in mounts if one.target.startswith(f"{tree.target}/")):
+        for mount in (mount for mount in mounts if mount.target.startswith(f"{tree.target}/")):
             relative = mount.target.removeprefix(f"{tree.target}/")
             try:
                 is_directory = isinstance(mount, TmpfsMountSpec) or await run_in_dedicated_thread(

@@ -129,7 +129,7 @@ def _remap_docker_path(source: str, volumes: VolumeStore) -> str:
     if part != engine_paths.NODE_DOCKER_SOCKET:
         return str(local_path) if local_path == volumes.directory() or local_path.exists() else source
     configured = read_node_file(volumes.state_dir).docker_sockets or ()
-    is_configured = any(os.path.realpath(one.path) == os.path.realpath(source) for one in configured)
+    is_configured = any(os.path.realpath(allowed.path) == os.path.realpath(source) for allowed in configured)
     return str(local_path) if not is_configured and is_listening(str(local_path)) else source
 
 

@@ -182,15 +182,21 @@ class ContainerPreparer:
 
         This makes the runtimes agree: runc always uses the directory's mode, while crun uses the requested one.
         """
-        wanted = {one.target: one.mode for one in mounts if isinstance(one, TmpfsMountSpec) and is_on_root(one, mounts)}
+        wanted = {
+            mount.target: mount.mode
+            for mount in mounts
+            if isinstance(mount, TmpfsMountSpec) and is_on_root(mount, mounts)
+        }
         if not wanted:
             return mounts
         found = await self._rootfs.run_in_thread(
             self._rootfs.for_mounts(root, writable=True), lambda: sync_directory_modes(wanted)
         )
         return tuple(
-            replace(one, mode=found[one.target]) if isinstance(one, TmpfsMountSpec) and one.target in found else one
-            for one in mounts
+            replace(mount, mode=found[mount.target])
+            if isinstance(mount, TmpfsMountSpec) and mount.target in found
+            else mount
+            for mount in mounts
         )
 
     async def resolve_devices(self, container: ContainerSpec) -> tuple[Device, ...]:

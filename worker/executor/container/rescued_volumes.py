@@ -50,21 +50,21 @@ def choose_expired(rescues: Iterable[Rescue]) -> list[Rescue]:
     keeps the files of its longest-running task and of its latest task, whatever their size.
     """
     by_replica = defaultdict[str, list[Rescue]](list)
-    for rescue in sorted(rescues, key=lambda one: -one.lifetime_s):
+    for rescue in sorted(rescues, key=lambda rescue: -rescue.lifetime_s):
         by_replica[rescue.replica].append(rescue)
     expired, essential, extra = [], [], []
     for own in by_replica.values():
-        latest = max(own, key=lambda one: one.stopped_at)
-        kept = [one for one in own if one is own[0] or one is latest]
+        latest = max(own, key=lambda rescue: rescue.stopped_at)
+        kept = [rescue for rescue in own if rescue is own[0] or rescue is latest]
         essential += kept
         count, size_bytes = len(kept), 0
-        for rescue in (one for one in own[1:] if one is not latest):
+        for rescue in (rescue for rescue in own[1:] if rescue is not latest):
             if count < MAX_PER_REPLICA and size_bytes + rescue.size_bytes <= MAX_EXTRA_BYTES:
                 count, size_bytes = count + 1, size_bytes + rescue.size_bytes
                 extra.append(rescue)
             else:
                 expired.append(rescue)
-    ranked = [one for group in (essential, extra) for one in sorted(group, key=lambda one: -one.lifetime_s)]
+    ranked = [rescue for group in (essential, extra) for rescue in sorted(group, key=lambda kept: -kept.lifetime_s)]
     return expired + ranked[MAX_PER_NODE:]
 
 
@@ -91,10 +91,10 @@ def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile])
     """
     data_dir, base = volumes.data_dir(rescue.files.volume), rescue.files.directory
     size_bytes = 0
-    for one in found:
-        for path in with_journals(one):
-            source, relative = one.root.host_path(path), Path(posixpath.relpath(path, base))
-            if os.path.lexists(source) and _create_parents(data_dir, relative, source, one.root.source):
+    for file in found:
+        for path in with_journals(file):
+            source, relative = file.root.host_path(path), Path(posixpath.relpath(path, base))
+            if os.path.lexists(source) and _create_parents(data_dir, relative, source, file.root.source):
                 size_bytes += link_tree(source, data_dir / relative)
     sync_file_system(data_dir)
     record = msgspec.structs.replace(rescue, size_bytes=size_bytes)

@@ -56,10 +56,10 @@ class RootfsAccess:
             writable: allowed only while the container is not running.
         """
         rows = tuple(
-            RootfsSubmount(one.target, one.source, one.read_only, one.recursive)
-            if isinstance(one, BindMountSpec)
-            else RootfsSubmount(one.target)
-            for one in submounts
+            RootfsSubmount(submount.target, submount.source, submount.read_only, submount.recursive)
+            if isinstance(submount, BindMountSpec)
+            else RootfsSubmount(submount.target)
+            for submount in submounts
         )
         root = tuple(mounts if writable else map(_as_read_only, mounts))
         return partial(chroot.mount_and_chroot, self._mount_point, root, rows, writable=writable)
@@ -168,5 +168,5 @@ def _as_read_only(mount: Mount) -> Mount:
     if mount.type != "overlay" or "upperdir" not in options:
         return mount
     layers = f"lowerdir={options['upperdir']}:{options['lowerdir']}"
-    rest = (one for one in mount.options if not one.startswith(("upperdir=", "workdir=", "lowerdir=")))
+    rest = (option for option in mount.options if not option.startswith(("upperdir=", "workdir=", "lowerdir=")))
     return Mount(mount.type, mount.source, (*rest, layers))

@@ -79,11 +79,11 @@ class RunningTaskSearch:
 
     async def _search_next(self, started: Iterable[Assignment]) -> float:
         """Search the task that has been due the longest, if any, and return how long to pause."""
-        tasks = {one.id: one for one in started if one.keeps_files}
+        tasks = {container.id: container for container in started if container.keeps_files}
         now_s = self._clock.monotonic()
         self._due_s = {key: self._due_s.get(key, now_s + POLL_INTERVAL_S) for key in tasks}
         self.found = {key: files for key, files in self.found.items() if key in tasks}
-        task = min(tasks.values(), key=lambda one: self._due_s[one.id], default=None)
+        task = min(tasks.values(), key=lambda container: self._due_s[container.id], default=None)
         if task is None or self._due_s[task.id] > now_s:
             return POLL_INTERVAL_S
         self._due_s[task.id] = now_s + SEARCH_INTERVAL_S
@@ -123,7 +123,10 @@ class UnsavedFileTracker:
         """
         if self._rescues is None:
             return None
-        kept = {one.files.task_id: one.files for one in sorted(self._rescues, key=lambda one: -one.lifetime_s)}
+        kept = {
+            rescue.files.task_id: rescue.files
+            for rescue in sorted(self._rescues, key=lambda rescue: -rescue.lifetime_s)
+        }
         counts, ranked = Counter[str](), []
         for files in (self._running.found | kept).values():
             counts[files.service] += 1
@@ -152,8 +155,8 @@ class UnsavedFileTracker:
             self._is_outdated = False
             try:
                 rescues = await asyncio.to_thread(read_rescues, self._catalog.local)
-                expired = [one.files.volume for one in choose_expired(rescues)]
-                self._rescues = [one for one in rescues if one.files.volume not in expired]
+                expired = [rescue.files.volume for rescue in choose_expired(rescues)]
+                self._rescues = [rescue for rescue in rescues if rescue.files.volume not in expired]
                 for name in expired:
                     _log.warning("rescued_files_expired", volume=name)
                     await self._catalog.remove(name, gives_up_data=False)

@@ -79,12 +79,14 @@ class VolumeRefiller:
         if not is_hook_job(task.version.name):
             return task
         outdated = []
-        for volume in (one for one in await self._volumes(task, files) if one.is_refilled):
+        for volume in (volume for volume in await self._volumes(task, files) if volume.is_refilled):
             await self._list_image(volume, root)
             if (await self._compare(volume)).can_refill:
                 outdated.append(volume.mount)
         spec = task.version.task
-        container = replace(spec.container, mounts=tuple(one for one in spec.container.mounts if one not in outdated))
+        container = replace(
+            spec.container, mounts=tuple(mount for mount in spec.container.mounts if mount not in outdated)
+        )
         return replace(task, version=replace(task.version, task=replace(spec, container=container)))
 
     async def after_mounting(self, task: Assignment, files: ContainerFiles, root: _Root) -> None:
@@ -207,7 +209,9 @@ class VolumeRefiller:
     async def _volumes(self, task: Assignment, files: ContainerFiles) -> list[_PopulatedVolume]:
         """Return the existing volumes of a service task that its image populates, and that are on the node's disk."""
         mounts = () if task.local else backed_up_mounts(task.version.task)
-        populated = [one for one in mounts if one.options.get("nocopy") != "true" and "subpath" not in one.options]
+        populated = [
+            mount for mount in mounts if mount.options.get("nocopy") != "true" and "subpath" not in mount.options
+        ]
         found = [await asyncio.to_thread(self._find, task, files, mount) for mount in populated]
         return [volume for volume in found if volume is not None]
 
@@ -232,9 +236,9 @@ class VolumeRefiller:
 
 def _covered_files(volumes: Sequence[_PopulatedVolume], targets: Collection[str]) -> Iterator[str]:
     """Yield a warning for each mount that covers files which a replica has written to an image volume."""
-    for volume in (one for one in volumes if one.is_refilled):
+    for volume in (volume for volume in volumes if volume.is_refilled):
         top = normalize_path(volume.mount.target)
-        for target in (one for one in targets if one.startswith(f"{top}/")):
+        for target in (target for target in targets if target.startswith(f"{top}/")):
             if image_files.has_own_files(volume.files, target.removeprefix(f"{top}/")):
                 yield (
                     f"the mount at {target} covers files that the replica has written to volume {volume.name}: remove "

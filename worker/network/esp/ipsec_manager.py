@@ -143,7 +143,9 @@ class IpsecManager:
         port = port or self._port
         associations, policies = map(self._open().dump, map(messages.dump, messages.GET_ALL))
         return IpsecState(
-            frozenset(one for row in associations if (one := messages.read_association(row, own)) is not None),
+            frozenset(
+                association for row in associations if (association := messages.read_association(row, own)) is not None
+            ),
             frozenset(rule for row in policies if (rule := messages.read_policy(row, own, port)) is not None),
         )
 

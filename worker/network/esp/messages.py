@@ -85,21 +85,30 @@ def request(change: IpsecChange, own: IPv4Address, port: int) -> Request:
     return _drop_policy(what, own, port) if change.drop else set_policy(what, own, port)
 
 
-def new_association(one: IpsecSecurityAssociation) -> Request:
+def new_association(association: IpsecSecurityAssociation) -> Request:
     """Return the request that adds a security association.
 
     Replay protection is off, because a restarted sender reuses its keys but resets its sequence numbers.
     """
     anything = _SELECTOR.pack(_ANY.packed, _ANY.packed, *_ports(0), _IPV4, 0, 0, 0, 0, 0)
-    name = _id(one.receiver, one.spi)
-    body = _ASSOCIATION.pack(anything, name, one.sender.packed, _FOREVER, 0, OUR_REQID, _IPV4, _TRANSPORT, 0, 0)
+    name = _id(association.receiver, association.spi)
+    body = _ASSOCIATION.pack(anything, name, association.sender.packed, _FOREVER, 0, OUR_REQID, _IPV4, _TRANSPORT, 0, 0)
     attributes = (
-        attribute(_ATTRIBUTE_HASH, _HASH.pack(HASH.encode(), len(one.hash_key) * 8, HASH_BITS) + one.hash_key),
-        attribute(_ATTRIBUTE_CIPHER, _ALGORITHM.pack(CIPHER.encode(), len(one.cipher_key) * 8) + one.cipher_key),
+        attribute(
+            _ATTRIBUTE_HASH, _HASH.pack(HASH.encode(), len(association.hash_key) * 8, HASH_BITS) + association.hash_key
+        ),
+        attribute(
+            _ATTRIBUTE_CIPHER,
+            _ALGORITHM.pack(CIPHER.encode(), len(association.cipher_key) * 8) + association.cipher_key,
+        ),
         attribute(_ATTRIBUTE_FLAGS, struct.pack("=I", _COUNTER_MAY_WRAP)),
     )
     data = netlink_request(NEW_ASSOCIATION, NLM_F_CREATE, body, *attributes)
-    return Request(data, f"add the IPsec association from {one.sender} to {one.receiver}", frozenset({errno.EEXIST}))
+    return Request(
+        data,
+        f"add the IPsec association from {association.sender} to {association.receiver}",
+        frozenset({errno.EEXIST}),
+    )
 
 
 def set_policy(policy: IpsecPolicy, own: IPv4Address, port: int) -> Request:
@@ -164,9 +173,9 @@ def read_policy(message: bytes, own: IPv4Address, port: int) -> IpsecPolicy | No
     return IpsecPolicy(outbound, IPv4Address(destination), _swap_bytes(spi))
 
 
-def _drop_association(one: IpsecSecurityAssociation) -> Request:
-    body = _ASSOCIATION_ID.pack(one.receiver.packed, _swap_bytes(one.spi), _IPV4, _ESP)
-    purpose = f"delete the IPsec association from {one.sender} to {one.receiver}"
+def _drop_association(association: IpsecSecurityAssociation) -> Request:
+    body = _ASSOCIATION_ID.pack(association.receiver.packed, _swap_bytes(association.spi), _IPV4, _ESP)
+    purpose = f"delete the IPsec association from {association.sender} to {association.receiver}"
     return Request(netlink_request(DELETE_ASSOCIATION, 0, body), purpose, frozenset({errno.ESRCH}))
 
 

@@ -132,24 +132,30 @@ def plan_changes(current: IpsecState, desired: IpsecState) -> Iterator[IpsecChan
     The catch-all policies come first. An association is added before any policy uses it, and deleted only after none
     does.
     """
-    existing = {one.name: one for one in current.associations}
+    existing = {association.name: association for association in current.associations}
     policies = current.policies
     yield from (
         IpsecChange(guard) for guard in (BLOCK_OUTBOUND, REQUIRE_INBOUND_ESP) if guard in desired.policies - policies
     )
-    for one in _sort_associations(desired.associations):
-        there = existing.get(one.name)
-        if not one.matches(there):
+    for association in _sort_associations(desired.associations):
+        there = existing.get(association.name)
+        if not association.matches(there):
             if there is not None:  # same SPI, but a stale key from an earlier cluster state
                 yield IpsecChange(there, drop=True)
-            yield IpsecChange(one)
-    yield from (IpsecChange(one) for one in _sort_policies(desired.policies - policies - CATCH_ALL_POLICIES))
-    names = {one.name for one in desired.policies}
+            yield IpsecChange(association)
+    yield from (IpsecChange(policy) for policy in _sort_policies(desired.policies - policies - CATCH_ALL_POLICIES))
+    names = {policy.name for policy in desired.policies}
     yield from (
-        IpsecChange(one, drop=True) for one in _sort_policies(policies - CATCH_ALL_POLICIES) if one.name not in names
+        IpsecChange(policy, drop=True)
+        for policy in _sort_policies(policies - CATCH_ALL_POLICIES)
+        if policy.name not in names
     )
-    held = {one.name for one in desired.associations}
-    yield from (IpsecChange(one, drop=True) for one in _sort_associations(current.associations) if one.name not in held)
+    held = {association.name for association in desired.associations}
+    yield from (
+        IpsecChange(association, drop=True)
+        for association in _sort_associations(current.associations)
+        if association.name not in held
+    )
     yield from (
         IpsecChange(guard, drop=True)
         for guard in (REQUIRE_INBOUND_ESP, BLOCK_OUTBOUND)
@@ -158,8 +164,8 @@ def plan_changes(current: IpsecState, desired: IpsecState) -> Iterator[IpsecChan
 
 
 def _sort_associations(associations: Collection[IpsecSecurityAssociation]) -> list[IpsecSecurityAssociation]:
-    return sorted(associations, key=lambda one: (one.receiver, one.spi))
+    return sorted(associations, key=lambda association: (association.receiver, association.spi))
 
 
 def _sort_policies(policies: Collection[IpsecPolicy]) -> list[IpsecPolicy]:
-    return sorted(policies, key=lambda one: int(one.peer or 0))
+    return sorted(policies, key=lambda policy: int(policy.peer or 0))

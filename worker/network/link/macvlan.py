@@ -119,13 +119,13 @@ class MacvlanManager:
         MAC address could not use the same parent.
         """
         tracked = self._tracked.get(task_id, {})
-        left = [one for one in tracked if inner in ("", one)]
+        left = [name for name in tracked if inner in ("", name)]
         path = self._config.namespace(task_id)
         if left and namespace.is_pinned(path):
             with RtnetlinkSocket(path) as task:
-                found = [(index, one) for one in left if (index := task.find(one))]
-                task.run(*(messages.delete_link(index, one) for index, one in found))
-        parents = {tracked.pop(one).berth.parent for one in left}
+                found = [(index, name) for name in left if (index := task.find(name))]
+                task.run(*(messages.delete_link(index, name) for index, name in found))
+        parents = {tracked.pop(name).berth.parent for name in left}
         if not tracked:
             self._tracked.pop(task_id, None)
         if any(map(_VLAN.fullmatch, parents)):

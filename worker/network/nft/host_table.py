@@ -200,8 +200,8 @@ class HostNftTable:
         Raises:
             SwarmError: the kernel rejects the change.
         """
-        existing, one = self._members[INTERNAL_ONLY_SET], {interface(link)}
-        self._set_members(INTERNAL_ONLY_SET, existing | one if enclosed else existing - one)
+        existing, members = self._members[INTERNAL_ONLY_SET], {interface(link)}
+        self._set_members(INTERNAL_ONLY_SET, existing | members if enclosed else existing - members)
 
     def _set_members(self, name: str, keys: frozenset[bytes]) -> None:
         existing, members = self._members[name], {**self._members, name: keys}

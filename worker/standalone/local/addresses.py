@@ -70,7 +70,7 @@ def allocate_addresses(
             FAILED_PRECONDITION if the address is in use; RESOURCE_EXHAUSTED if no address is free.
     """
     others = tuple(others)
-    before = {one.row.id: one for one in record.networks if one.own}
+    before = {network.row.id: network for network in record.networks if network.own}
     found = {}
     for attachment in record.config.task.networks:
         previous = before.get(attachment.target)
@@ -105,7 +105,10 @@ def _allocate_address(
     starts: bool,
 ) -> str:
     assigned = [
-        (one.address, other) for other in others for one in other.networks if one.own and one.row.id == network.id
+        (attachment.address, other)
+        for other in others
+        for attachment in other.networks
+        if attachment.own and attachment.row.id == network.id
     ]
     in_use = {address: other for address, other in assigned if other.is_live or other.next_run_at}
     if attachment.address:

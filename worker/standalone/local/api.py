@@ -64,7 +64,7 @@ class NetworkApi:
 
     def attached_cluster_networks(self) -> tuple[NetworkRow, ...]:
         """Return the cluster networks that this node's containers are attached to, sorted by name."""
-        found = {one.row.id: one.row for task in self._tasks() for one in task.networks if not one.own}
+        found = {network.row.id: network.row for task in self._tasks() for network in task.networks if not network.own}
         return tuple(sorted(found.values(), key=lambda row: row.name))
 
     async def create(self, spec: NetworkSpec) -> Network:
@@ -133,7 +133,7 @@ class NetworkApi:
             record.name
             for record in self._manager.records.values()
             if record.is_live or record.next_run_at
-            if any(one.row.id == network.id for one in record.networks)
+            if any(attachment.row.id == network.id for attachment in record.networks)
         ]
         if users:
             message = f"network {network.name} has active endpoints: in use by containers {', '.join(sorted(users))}"

@@ -107,8 +107,12 @@ class LocalNetworks:
         The caller must save them in its record at once.
         """
         found = allocate_addresses(record, self.find, others, self._last_allocated, starts=starts)
-        previous = {one.address for one in record.networks}
-        self._last_allocated.update((one.row.id, one.address) for one in found.values() if one.address not in previous)
+        previous = {network.address for network in record.networks}
+        self._last_allocated.update(
+            (attachment.row.id, attachment.address)
+            for attachment in found.values()
+            if attachment.address not in previous
+        )
         return found
 
     def _path(self, network_id: str) -> Path:

@@ -66,7 +66,7 @@ def find_plugins(directories: Iterable[Path]) -> dict[str, PluginAddress]:
     found: dict[str, PluginAddress] = {}
     for directory in directories:
         for path in sorted(
-            _find_plugin_files(directory, _MAX_DEPTH), key=lambda one: (_SUFFIXES.index(one.suffix), one)
+            _find_plugin_files(directory, _MAX_DEPTH), key=lambda path: (_SUFFIXES.index(path.suffix), path)
         ):
             name = _driver_name(path.relative_to(directory))
             if name in found:

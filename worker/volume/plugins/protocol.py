@@ -113,7 +113,7 @@ class VolumePlugin:
 
     async def list(self) -> list[PluginVolume]:
         """Return all the plugin's volumes, using a short timeout and no retries."""
-        return [_parse_volume(one) for one in (await self._call("List", {}, **_QUICK_CALL)).get("volumes") or []]
+        return [_parse_volume(row) for row in (await self._call("List", {}, **_QUICK_CALL)).get("volumes") or []]
 
     async def is_global(self) -> bool:
         """Return whether the plugin's scope is global (cached). False if it does not implement Capabilities."""
