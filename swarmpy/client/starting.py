@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import os
 from collections.abc import Sequence
 from pathlib import Path
@@ -33,7 +34,11 @@ def is_swarmpyd(command_line: Sequence[str], state_dir: str, program: str) -> bo
         return program.startswith("python")
     if f"--state-dir={state_dir}" in command_line:
         return True
-    return "swarmpyd" in {word.rpartition("/")[2] for word in command_line[:2]}
+    if "swarmpyd" not in {word.rpartition("/")[2] for word in command_line[:2]}:
+        return False
+    words = [part for word in command_line for part in word.split("=", 1)]
+    named = dict(itertools.pairwise(words)).get("--state-dir", "")
+    return not named.startswith("/") or os.path.realpath(named) == os.path.realpath(state_dir)
 
 
 def _executable_name(pid: int) -> str:

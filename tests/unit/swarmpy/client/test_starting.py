@@ -13,6 +13,9 @@ SUPERVISOR = ["/v/bin/python", "-E", "-P", "-S", "/v/swarmpy/daemon/lean.py", "-
     ("command_line", "program", "is_one"),
     [
         (SUPERVISOR, "python3.11", True),
+        (["/v/bin/python", "/v/bin/swarmpyd", "--state-dir", "/n/"], "python3.11", True),
+        (["/v/bin/python", "/v/bin/swarmpyd", "--state-dir", "/other"], "python3.11", False),
+        (["/v/bin/python", "/v/bin/swarmpyd", "--state-dir=/other"], "python3.11", False),
         ([*SUPERVISOR[:-1], "--state-dir=/other"], "python3.11", False),
         (["/v/bin/python", "/v/bin/swarmpyd", "--addr", "127.0.0.1"], "python3.11", True),
         (["/v/bin/python", "/v/bin/swarmpy", "info"], "python3.11", False),
