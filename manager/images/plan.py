@@ -91,15 +91,13 @@ def known_layers(view: StoreView, image: SwarmImage) -> set[str]:
 def parts_of(view: StoreView, image: SwarmImage) -> list[SwarmImage]:
     """Return the stored partial uploads whose layers all belong to an image."""
     digests = {layer.digest for layer in image.layers}
-    parts = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_part)
-    return [part for part in parts if digests.issuperset(layer.digest for layer in part.layers)]
+    return [part for part in _parts(view, image.stack) if digests.issuperset(layer.digest for layer in part.layers)]
 
 
 def abandoned_parts(view: StoreView, image: SwarmImage) -> list[SwarmImage]:
     """Return the partial uploads left over from other versions of an image. They count against the quota."""
     own = parts_of(view, image)
-    parts = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_part)
-    return [part for part in parts if part.name == image.name and part not in own]
+    return [part for part in _parts(view, image.stack) if part.name == image.name and part not in own]
 
 
 def readable_digests(view: StoreView, image: SwarmImage, node_id: str) -> set[str] | None:
@@ -144,6 +142,10 @@ def blobs_to_keep(view: StoreView, node_id: str) -> Mapping[str, set[str]]:
         if node_id in _nodes_with_blobs(image):
             kept[image.stack].update(blob.digest for blob in image.blobs)
     return kept
+
+
+def _parts(view: StoreView, stack: str) -> list[SwarmImage]:
+    return [image for image in view.find(SWARM_IMAGES, "stack", stack) if image.is_part]
 
 
 def _nodes_with_blobs(image: SwarmImage) -> tuple[str, ...]:
