@@ -51,7 +51,7 @@ class Rig:
         return 1
 
     def edge_nodes(self, revision):
-        return [EdgeNodeStatus("n", "n", is_current=one, closed_ports=self.closed_ports) for one in self.applied]
+        return [EdgeNodeStatus("n", "n", is_current=flag, closed_ports=self.closed_ports) for flag in self.applied]
 
     def log_in(self, account_url):
         self.logins += 1
