@@ -63,8 +63,8 @@ def _steps(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> Iterat
         {claim.source for claim in claims if holder and claim.other_copy and claim.other_copy.node_id == holder.id}
     )
     if holder is not None and other is not None and other.is_newer:
-        adopt = remedies.adopt_volumes(view, held, holder, is_newer=True)
-        yield f"node {holder.name} has a later copy: have an admin run {adopt.quoted}", adopt
+        use_copy = remedies.use_copies(view, held, holder, is_newer=True)
+        yield f"node {holder.name} has a later copy: have an admin run {use_copy.quoted}", use_copy
         return
     if claims[0].state is DataState.MISSING:
         yield f"if a disk of node {claims[0].node_name} is not mounted, mount it, and the replica starts", None
@@ -74,7 +74,7 @@ def _steps(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> Iterat
     if (restore := restore_advice(view, volumes, now)) is not None:
         yield restore.fix, restore.remedies[0]
     if holder is not None:
-        adopt = remedies.adopt_volumes(view, held, holder, is_newer=False)
-        yield f"to use the other copy on node {holder.name}, which may be outdated, run {adopt.quoted}", adopt
+        use_copy = remedies.use_copies(view, held, holder, is_newer=False)
+        yield f"to use the other copy on node {holder.name}, which may be outdated, run {use_copy.quoted}", use_copy
     else:
         yield f"if you have a copy, have an admin run `swarmpy volume import {volumes[0]} FILE`", None

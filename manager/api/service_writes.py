@@ -42,7 +42,7 @@ from swarmpy.manager.policy.update_policy import rollback_target, storable_spec,
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.manager.volumes.image_volumes import adopt_legacy_volumes, keep_engine_data
+from swarmpy.manager.volumes.image_volumes import keep_engine_data, keep_legacy_volumes
 from swarmpy.model.helper_services import helped_name, is_helper
 from swarmpy.model.hook import HookState, is_hook_job
 from swarmpy.model.image_volumes import inherited_paths, with_image_volumes
@@ -252,7 +252,7 @@ def replace_spec(
         number = service.spec_version + 1
         pull_auth = auth or inherited_credentials(tx, service.id, spec)
         archive_version(tx, service)
-        changed = adopt_legacy_volumes(tx, changed, service.spec)
+        changed = keep_legacy_volumes(tx, changed, service.spec)
         changed = msgspec.structs.replace(changed, image_volumes=inherited_paths(spec, changed.image_volumes))
         if lasting_template(spec) != lasting_template(service.spec):  # skipped for a mere restart
             changed = keep_engine_data(tx, changed)

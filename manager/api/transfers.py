@@ -17,9 +17,9 @@ from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS, VOLU
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
-from swarmpy.manager.transfers.adoption import adopt
 from swarmpy.manager.transfers.claims import affected_users
 from swarmpy.manager.transfers.destinations import Destinations
+from swarmpy.manager.transfers.existing_copies import use_copy
 from swarmpy.manager.volumes.users import (
     active_transfer,
     current_claims,
@@ -36,7 +36,7 @@ from swarmpy.model.volume_copy import VolumeCopy
 from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.rpc.convert import fill
 
-MAX_ADOPTED_VOLUMES: Final = 20
+MAX_VOLUMES_PER_REQUEST: Final = 20
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
@@ -105,8 +105,8 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
         return await self._start(request, build)
 
     async def AdoptVolumes(self, request: pb.AdoptVolumesRequest, context: Any) -> pb.AdoptVolumesResponse:
-        if not 0 < len(request.names) <= MAX_ADOPTED_VOLUMES:
-            raise invalid(f"name between 1 and {MAX_ADOPTED_VOLUMES} volumes")
+        if not 0 < len(request.names) <= MAX_VOLUMES_PER_REQUEST:
+            raise invalid(f"name between 1 and {MAX_VOLUMES_PER_REQUEST} volumes")
 
         def change(tx: Transaction) -> list[str]:
             node, replicas = find_node(tx, request.node), set[str]()
@@ -116,7 +116,7 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
                     raise precondition(f"node {node.name} is down: bring it back, or choose another node")
                 if (copy := self._reported_copy(node.id, name)) is None:
                     raise not_found(f"node {node.name} has no local volume {name}: see `swarmpy volume ls --node`")
-                replicas.update(adopt(tx, name, node, copy))
+                replicas.update(use_copy(tx, name, node, copy))
             return sorted(replicas)
 
         return pb.AdoptVolumesResponse(

@@ -123,7 +123,7 @@ def check_replicas_stay_whole(view: StoreView, transfer: VolumeTransfer) -> None
         raise precondition(f"volume {volume} would have to go to node {transfer.node_name} as well: {fix}")
 
 
-def adopt(tx: Transaction, found: Sequence[LostData]) -> None:
+def return_to_data(tx: Transaction, found: Sequence[LostData]) -> None:
     """Send replicas to the rejoined hosts that have their data. Their tasks on the lost nodes are given up."""
     for lost in found:
         node = tx.get(NODES, lost.node_id)

@@ -135,7 +135,7 @@ class WorkerSession:
     def acknowledge_heartbeat(self, period_s: float) -> None:
         """Acknowledge a heartbeat.
 
-        If `period_s` is longer than the session's heartbeat period, the worker adopts it.
+        If `period_s` is longer than the session's heartbeat period, the worker switches to it.
         """
         self.heartbeat_period_s = max(period_s, self.heartbeat_period_s)
         self._heartbeat_ack = pb.Heartbeat(period_s=self.heartbeat_period_s)

@@ -14,7 +14,7 @@ promotion that is `stable_version`, so an old task that crashes is restarted as 
     HOOK                7           none       the migration has succeeded
     CANARY              7           8          the canary is ready
     AWAITING_PROMOTION  7           8          five minutes have passed, and the verdict allows it
-    ROLLING             7, then 8   adopted    all slots run 8, which becomes the stable version
+    ROLLING             7, then 8   promoted   all slots run 8, which becomes the stable version
 
 An abort before ROLLING therefore replaces no task: it restores the spec and stops the canary. The hook's result, the
 verdict and the user's request each have their own field and writer; this module only reads them. A verdict that is

@@ -78,7 +78,7 @@ def restore_volumes(volumes: Iterable[str]) -> Remedy:
     return Remedy(("volume", "restore", *volumes), description, gives_up_data=True)
 
 
-def adopt_volumes(view: StoreView, volumes: Iterable[str], node: Node, *, is_newer: bool) -> Remedy:
+def use_copies(view: StoreView, volumes: Iterable[str], node: Node, *, is_newer: bool) -> Remedy:
     command = ("volume", "adopt", "--node", node_ref(view, node), *volumes)
     return Remedy(command, f"use the copy on node {node.name}", gives_up_data=not is_newer)
 

@@ -169,7 +169,7 @@ class RaftCore:
             election.reject_stale_term(member, message)
             return
         if message.kind in election.ELECTION_KINDS and not self._leader:
-            election.adopt_commit(member, message)
+            election.learn_commit(member, message)
             if isinstance(self._role, Candidate) and not member.may_stand:
                 self._become_follower(member.term, NO_MEMBER)
         if message.kind in election.VOTE_RESPONSE_KINDS:

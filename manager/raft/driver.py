@@ -260,7 +260,7 @@ class RaftThread:
                         await sink.write(chunk)
                     await sink.finish()
                 async with files.keep_open(self._files, self._node.snapshot_reader):
-                    await self._call(lambda node: node.adopt_snapshot(mark))
+                    await self._call(lambda node: node.activate_snapshot(mark))
             except LogFailedError as failure:
                 self._fail(failure)
                 raise

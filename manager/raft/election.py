@@ -63,8 +63,8 @@ def reject_stale_term(member: RaftMemberState, message: Message) -> None:
         member.ignore("stale term")
 
 
-def adopt_commit(member: RaftMemberState, message: Message) -> None:
-    """Adopt the commit index from a vote request or rejection, if the local log contains that entry.
+def learn_commit(member: RaftMemberState, message: Message) -> None:
+    """Take the commit index from a vote request or rejection, if the local log contains that entry.
 
     Without this, an election could deadlock: a candidate may need the vote of a member that was removed, or does not
     yet know that it is a voter. That member rejects the candidate because its own log is longer, but never campaigns

@@ -160,7 +160,7 @@ class Leader:
         self._leave_joint()
 
     def members_changed(self) -> RoleTransition | None:
-        """Adopt the new configuration, and step down if this member is no longer a voter (thesis, 4.2.2)."""
+        """Switch to the new configuration, and step down if this member is no longer a voter (thesis, 4.2.2)."""
         member = self._member
         if not member.is_voter:
             return RoleTransition.STEP_DOWN

@@ -393,13 +393,13 @@ class RaftNode:
         """Open the latest snapshot, or return None if there is none. It stays readable even if it is replaced."""
         return self._snapshots.reader()
 
-    def adopt_snapshot(self, mark: SnapshotMark) -> None:
+    def activate_snapshot(self, mark: SnapshotMark) -> None:
         """Make a finished snapshot current and compact the log.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if a newer snapshot arrived from the leader in the meantime.
         """
-        self._snapshots.adopt(mark, self._hard_state)
+        self._snapshots.activate(mark, self._hard_state)
 
     def close(self) -> None:
         self._storage.close()

@@ -47,15 +47,15 @@ class SnapshotManager:
         """Open the newest snapshot; None if there is none."""
         return self._storage.snapshot_reader()
 
-    def adopt(self, mark: SnapshotMark, hard_state: PersistentRaftState) -> None:
-        """Make a finished local snapshot current and compact the log; see `RaftNode.adopt_snapshot`."""
+    def activate(self, mark: SnapshotMark, hard_state: PersistentRaftState) -> None:
+        """Make a finished local snapshot current and compact the log; see `RaftNode.activate_snapshot`."""
         last = self._storage.mark.index
         if mark.index <= last:
             self.discard(mark)
             raise precondition(f"the snapshot at entry {mark.index} is obsolete: a newer one at {last} has arrived")
         config = self._config
         keep_from = self._core.log.tail_start(mark.index, config.keep_entries, config.keep_bytes)
-        self._storage.adopt_snapshot(mark, hard_state, keep_from=keep_from)
+        self._storage.activate_snapshot(mark, hard_state, keep_from=keep_from)
         self._core.log.compact(keep_from - 1)
         self._core.snapshot = mark
         self._history.compact(mark)

@@ -8,7 +8,7 @@ This is a safe default. The name travels with the data:
     a claim           the next claim     a transfer has made a new copy
     a claim           a backup           it is saved; a restore takes the name back
 
-A task without a stored name has the default one, which follows from its id. So an upgrade needs no write to adopt it.
+A task without a stored name has the default one, which follows from its id. So an upgrade needs no write to keep it.
 """
 
 from __future__ import annotations

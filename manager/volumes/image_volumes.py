@@ -91,7 +91,7 @@ def _stopped_misplaced_tasks(view: StoreView, before: ServiceVersion, version: S
                 yield replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason)
 
 
-def adopt_legacy_volumes(view: StoreView, service: Service, before: ServiceSpec) -> Service:
+def keep_legacy_volumes(view: StoreView, service: Service, before: ServiceSpec) -> Service:
     """Return a service that keeps, as image volumes, the data volumes of release 0.5.0 that its new spec lacks."""
     dropped = own_volumes(before).keys() - own_volumes(service.spec).keys() - uncovering_paths(service.spec.task)
     paths = sorted(path for path in dropped if not is_scratch(path))

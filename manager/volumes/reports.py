@@ -1,6 +1,6 @@
 """What the nodes' reports of their volumes mean for a volume claim. Pure.
 
-A claim adopts the first copy that its node reports, and from then on compares each report with that copy:
+A claim records the first copy that its node reports, and from then on compares each report with that copy:
 
     the node reports                                        the claim
     the same copy                                           is valid, and follows the copy's changes

@@ -173,7 +173,7 @@ class Node:
     # Lifecycle.
 
     def start(self) -> None:
-        """Start swarmpyd, which adopts any processes left by a killed one. Call `ready` to wait until it responds."""
+        """Start swarmpyd, which reattaches to what a killed swarmpyd left running. `ready` waits until it responds."""
         python = node_python() if self.sources == ROOT else [str(python_for(self.sources))]
         command = [*python, "-m", "swarmpy.daemon", "--state-dir", str(self.state_dir), "--addr", self.address]
         environ = {**self.environ, processes.MARK_VARIABLE: self._mark, "SWARMPY_HOSTNAME": self.name}

@@ -65,7 +65,7 @@ class FakeExecutor:
     async def reset(self, assignment: Assignment) -> None:
         """Do nothing; a simulated process leaves nothing behind."""
 
-    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+    async def name_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         return ()
 
     def stop_signal(self, assignment: Assignment) -> int:
@@ -85,7 +85,7 @@ class FakeExecutor:
     ) -> ProbeResult:
         return ProbeResult(True)
 
-    def adopt(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
+    def reattach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
         """Do nothing; simulated tasks do not outlive their worker."""
 
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:

@@ -1,6 +1,6 @@
 """gRPC over an existing connection, with either side as the client.
 
-grpc cannot adopt a connection, so it is given a private UNIX socket and the bytes are relayed between the two.
+grpc cannot use an open connection, so it is given a private UNIX socket and the bytes are relayed between the two.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""A supervised child process: start, adopt, restart with backoff, stop."""
+"""A supervised child process: start, reattach, restart with backoff, stop."""
 
 # pathlib would cost this process memory that it needs for nothing else.
 
@@ -83,7 +83,7 @@ class ChildProcess:
         self._on_exit = on_gone
         self._stderr = stderr
         self._niceness = niceness
-        self._forked: ForkedChild | None = None  # None for an adopted process
+        self._forked: ForkedChild | None = None  # None for a reattached process
         self._pidfd = -1
         self._start_time = 0
         self._since_s = 0.0
@@ -144,8 +144,8 @@ class ChildProcess:
         if is_changed and self.alive:
             self.restart()
 
-    def adopt(self, *, any_command: bool) -> bool:
-        """Adopt the process that a previous supervisor started; return whether it was still there.
+    def reattach(self, *, any_command: bool) -> bool:
+        """Reattach to the process that a previous supervisor started; return whether it was still there.
 
         Unless `any_command` is set, it is restarted if its command line has changed.
         """
@@ -160,7 +160,7 @@ class ChildProcess:
             return False
         self._should_run = True
         self._watch(pid, start_time, pidfd)
-        log_line(f"swarmpyd: adopted {self.name}, pid {pid}", "info")
+        log_line(f"swarmpyd: reattached to {self.name}, pid {pid}", "info")
         if not any_command and not self._is_own_command(argv):
             self.restart()
         return True
@@ -251,7 +251,7 @@ class ChildProcess:
             os.waitpid(self.pid, 0)
         self.last_status = status
         self._last_exit = self._describe_exit(status)
-        # The exit status of an adopted process is often unknown.
+        # The exit status of a reattached process is often unknown.
         is_failure = self.state != STOPPING and status not in (0, None)
         log_line(f"swarmpyd: {self.name}, pid {self.pid}: {self._last_exit}", "warning" if is_failure else "info")
         self._loop.remove(self._pidfd)

@@ -85,7 +85,7 @@ def prepare(
         check_driver(directory, settings.storage_driver)
     if runtime.argv:
         content = render_config(directory, run_path, settings.storage_driver, settings.storage_options)
-        # The checksum is in the file name, so a changed configuration changes argv and restarts an adopted containerd.
+        # The checksum is in the file name, so a changed configuration changes argv and restarts a running containerd.
         path = run_path(f"containerd-{binascii.crc32(content.encode()):08x}.toml")  # hashlib costs 4 MB
         try:
             os.makedirs(os.path.join(directory, "containerd"), mode=0o711, exist_ok=True)

@@ -75,7 +75,7 @@ class BoundSocketRegistry:
         """Close our copy; a port is free once the client's copies are closed too."""
         request.respond_ok(held=self._close(_parse_key(request)))
 
-    def adopt(self, request: Request) -> None:
+    def receive(self, request: Request) -> None:
         """Accept a socket from the data plane. This recovers the sockets that a crashed supervisor held."""
         key = _parse_key(request)
         sock = socket.socket(fileno=request.take_fd())

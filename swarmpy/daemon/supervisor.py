@@ -213,14 +213,14 @@ class Supervisor:
         return [*self._commands[name], *options]
 
     def start(self) -> None:
-        """Adopt what an earlier supervisor left running, and start the rest."""
+        """Reattach to what an earlier supervisor left running, and start the rest."""
         follows_stop = self._inherit_sockets()
         for name, child in self._children.items():
             wanted = self._should_run(name)
-            adopted = child.adopt(any_command=name == TASKHOST)
+            reattached = child.reattach(any_command=name == TASKHOST)
             if not wanted:
                 child.stop()
-            elif not adopted:
+            elif not reattached:
                 child.ensure_running()
             elif name == DATAPLANE and follows_stop:
                 child.restart()  # it only bridged the gap, and may be of another release
@@ -228,9 +228,9 @@ class Supervisor:
                 self._readiness.on_worker_ready()  # it reported readiness to the previous supervisor
 
         for child in self._haproxies:
-            child.adopt(any_command=False)
+            child.reattach(any_command=False)
         self._sync_haproxy()
-        self._wireguard.adopt(any_command=True)
+        self._wireguard.reattach(any_command=True)
         self._sync_wireguard()
         self._api.watch()
         for child in (*self._children.values(), *self._haproxies, self._wireguard):
@@ -317,7 +317,7 @@ class Supervisor:
             case "unbind":
                 self._sockets.unbind(request)
             case "give":
-                self._sockets.adopt(request)
+                self._sockets.receive(request)
             case "keep":
                 self._descriptors.store(request)
             case "kept":
@@ -488,7 +488,7 @@ class Supervisor:
             if tasks:
                 child.stop()
             else:
-                child.disable_restart()  # it keeps serving, and the next supervisor adopts it
+                child.disable_restart()  # it keeps serving, and the next supervisor reattaches to it
         if not tasks and len(self._sockets) + len(self._descriptors):
             self._left_running.add(DATAPLANE)  # the tasks need its DNS server
         for name, child in self._children.items():

@@ -24,7 +24,7 @@ class DataState(Enum):
 
 
 class OtherCopy(Model, frozen=True):
-    """A volume on another node with the same name as a claim's missing volume. A user could adopt it instead.
+    """A volume on another node with the same name as a claim's missing volume. A user could choose it instead.
 
     `is_newer`: it is known to have replaced the missing data, as after a move that a restored swarm has forgotten.
     """

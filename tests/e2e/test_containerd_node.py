@@ -1,4 +1,4 @@
-"""A node's private containerd: restarts, adoption, container survival and shutdown cleanup."""
+"""A node's private containerd: restarts, reattachment, container survival and shutdown cleanup."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ async def test_exit_while_containerd_is_down_is_reported_later(node: ContainerNo
         assert (await client.tasks.delete("one")).status == 128 + signal.SIGKILL
 
 
-async def test_restarted_swarmpyd_adopts_containerd_and_containers(node: ContainerNode) -> None:
+async def test_restarted_swarmpyd_reattaches_to_containerd_and_containers(node: ContainerNode) -> None:
     async with await node.client() as client:
         pid = await running(node, client)
         before = node.pid("containerd")

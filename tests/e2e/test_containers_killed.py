@@ -90,7 +90,7 @@ def is_alive(pid: int) -> bool:
     return stat is not None and not stat.zombie
 
 
-async def test_container_outlives_its_worker_and_is_adopted(rig: ContainerRig) -> None:
+async def test_container_outlives_its_worker_and_is_reattached(rig: ContainerRig) -> None:
     with WorkerProcess(rig) as first:
         first.send_line("put one")
         await first.read_until("one", "RUNNING")

@@ -108,7 +108,7 @@ def test_tasks_reconnect_when_the_parent_interface_returns(hosts: Hosts) -> None
         on_host(host, "ip", "link", "delete", "up0")
         host.run(machine.sync)
     with opened(host) as machine:  # another worker
-        machine.adopt([wiring])
+        machine.reattach([wiring])
         host.run(machine.sync)
         lay(host, "up0")
         other = on_lan("db", "10.83.1.66", subnet="10.83.1.0/24", parent="up0", gateway="")

@@ -60,7 +60,7 @@ async def test_tasks_survive_a_slow_restart_of_a_worker_and_of_the_only_manager(
             return worker.pids().get("dataplane", data_plane) != data_plane
 
         await until(has_new_data_plane, what="the data plane is replaced")
-        await stop_without_tasks(worker)  # once more, so that the next swarmpyd adopts the task host
+        await stop_without_tasks(worker)  # once more, so that the next swarmpyd reattaches to the task host
         worker.start()
         await worker.ready()
         await swarm.wait_for_node_state(worker.name, NodeState.READY)

@@ -82,7 +82,7 @@ async def test_a_killed_task_is_replaced(swarm: Swarm, service: str) -> None:
     assert len(await swarm.running(service, 3)) == 3
 
 
-async def test_a_killed_worker_process_adopts_its_tasks(swarm: Swarm, service: str) -> None:
+async def test_a_killed_worker_process_reattaches_to_its_tasks(swarm: Swarm, service: str) -> None:
     before = pids(await swarm.running(service, 3))
     for node in swarm.nodes:
         dead = node.kill("worker")
@@ -100,7 +100,7 @@ async def test_a_killed_worker_process_adopts_its_tasks(swarm: Swarm, service: s
     async def seen() -> bool:
         return victim.id not in pids(await swarm.live(service))
 
-    await swarm.until(seen, what="an adopted task's death is seen")
+    await swarm.until(seen, what="a reattached task's death is seen")
     await swarm.running(service, 3)
 
 

@@ -36,7 +36,7 @@ def worker_process(host: TaskHostProcess, manager: FakeDispatcher) -> ChildProce
     return ChildProcess("worker_child", str(host.directory), manager.address)
 
 
-async def test_tasks_of_a_killed_worker_keep_running_and_are_adopted() -> None:
+async def test_tasks_of_a_killed_worker_keep_running_and_are_reattached() -> None:
     async with TaskHostProcess() as host, FakeDispatcher() as manager:
         version = python(LISTEN, ports=(8000,))
         with worker_process(host, manager):

@@ -76,7 +76,7 @@ class SingleMember:
         for data in self.applied:
             writer.write(data)
         writer.finish()
-        self.node.adopt_snapshot(mark)
+        self.node.activate_snapshot(mark)
 
     def close(self) -> None:
         self.node.close()

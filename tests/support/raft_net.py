@@ -142,7 +142,7 @@ class NetMember:
         for data in self.applied:
             writer.write(data)
         writer.finish()
-        self.node.adopt_snapshot(mark)
+        self.node.activate_snapshot(mark)
 
 
 class RaftNetwork:

@@ -49,7 +49,7 @@ def write_log(
             for chunk in Snapshot(state):
                 writer.write(chunk)
             writer.finish()
-            log.adopt_snapshot(mark, hard, keep_from=snapshot + 1)
+            log.activate_snapshot(mark, hard, keep_from=snapshot + 1)
     finally:
         log.close()
 

@@ -164,14 +164,14 @@ class StorageModel:
             return
         mark = self.now.mark_at(self.now.hard.commit)
         self._write(mark, self._storage.snapshot_writer(mark))
-        self._adopt(mark, keep=number % 4)
+        self._activate(mark, keep=number % 4)
 
-    def _adopt(self, mark: SnapshotMark, keep: int) -> None:
+    def _activate(self, mark: SnapshotMark, keep: int) -> None:
         keep_from = max(self.now.first, mark.index - keep + 1)
         marked = replace(self.now, mark=mark)
         compacted = replace(marked, first=keep_from)
         self._allow_states(marked, compacted)
-        self._storage.adopt_snapshot(mark, self.now.hard, keep_from=keep_from)
+        self._storage.activate_snapshot(mark, self.now.hard, keep_from=keep_from)
         self._set_expected(compacted)
         self._read_snapshot()
 
@@ -199,7 +199,7 @@ class StorageModel:
         (mark, writer), self._writer = self._writer, None
         self._write(mark, writer)
         if mark.index > self.now.mark.index:
-            self._adopt(mark, keep=number % 4)
+            self._activate(mark, keep=number % 4)
         else:
             self._storage.discard_snapshot(mark)
 

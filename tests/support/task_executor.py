@@ -82,7 +82,7 @@ class ScriptedExecutor:
     async def reset(self, assignment: Assignment) -> None:
         self._record_call("reset", assignment.id)
 
-    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+    async def name_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         self._record_call("name the volumes of", assignment.id)
         return ()
 
@@ -110,8 +110,8 @@ class ScriptedExecutor:
             raise result
         return result
 
-    def adopt(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
-        self._record_call("adopt", assignment.id)
+    def reattach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
+        self._record_call("reattach", assignment.id)
         self.ports.update(host_ports)
 
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:

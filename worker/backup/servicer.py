@@ -1,6 +1,6 @@
 """The NodeBackups gRPC service on node.sock. Its implementation is imported on first use.
 
-Each call lasts as long as its work, and cancelling the call stops the work. So nothing is left to adopt after a leader
+Each call lasts as long as its work, and cancelling the call stops the work. So nothing is left to resume after a leader
 change or a restart: the leader calls again, and restic does not upload again what it has already stored.
 """
 

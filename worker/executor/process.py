@@ -161,7 +161,7 @@ class ProcessExecutor:
         self._cgroups.create(assignment.id, assignment.version.task.limits)
         await self._connection.host.forget(assignment.id)
 
-    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+    async def name_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         return ()
 
     def stop_signal(self, assignment: Assignment) -> int:
@@ -294,7 +294,7 @@ class ProcessExecutor:
             **self._netns_fields(assignment),
         }
 
-    def adopt(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
+    def reattach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
         self._ports.mark_allocated(host_ports)
         self._reopen_log(assignment)
 

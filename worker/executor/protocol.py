@@ -119,7 +119,7 @@ class Executor(Protocol):
     async def reset(self, assignment: Assignment) -> None:
         """Clean up a task's exited process, so that `start` runs a new process. The task stays prepared."""
 
-    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+    async def name_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         """Rename a started task's anonymous volumes to its image volumes. Return the paths that still need a name."""
 
     def stop_signal(self, assignment: Assignment) -> int:
@@ -140,8 +140,8 @@ class Executor(Protocol):
             SwarmError: UNAVAILABLE means that the check could not be attempted; other errors count as a failed check.
         """
 
-    def adopt(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
-        """Adopt the ports and logs of a task that a previous worker prepared."""
+    def reattach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
+        """Reattach to the ports and logs of a task that a previous worker prepared."""
 
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
         """Release all resources of a stopped task except its logs and working directory."""

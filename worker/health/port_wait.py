@@ -37,7 +37,7 @@ class ListeningPortTracker:
         """
         Args:
             closed: the subset of `ports` that still has to be probed.
-            ready: whether the task was ready when this worker adopted it.
+            ready: whether the task was ready when this worker reattached to it.
         """
         self._tcp_ports = frozenset(port for port in ports if port.transport is Transport.TCP)
         self._started_s = now_s

@@ -71,8 +71,8 @@ class HealthCheckStateMachine:
         """
         Args:
             check: the check and its timing.
-            started_s: when the process started, or when this worker adopted it.
-            passed: whether an adopted task had already passed this check.
+            started_s: when the process started, or when this worker reattached to it.
+            passed: whether a reattached task had already passed this check.
         """
         self._check = check
         self._passed = passed

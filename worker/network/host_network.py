@@ -55,7 +55,7 @@ class HostNetwork:
         constraints: SubnetConstraints,
         mesh: MeshLayout | None = None,
     ) -> None:
-        """Open the netlink sockets, and create or adopt the gateway and the host table.
+        """Open the netlink sockets, and create or reuse the gateway and the host table.
 
         Args:
             rng: shuffles the order in which each task round-robins over a service's backends.
@@ -236,8 +236,8 @@ class HostNetwork:
             self._neighbours.pop(network_id, None)
         self.ipsec.forget(gone)
 
-    def adopt(self, wirings: Iterable[TaskNetworkConfig]) -> None:
-        """Adopt the networks and VIP tables of a previous worker's tasks, so that endpoint updates reach them."""
+    def reattach(self, wirings: Iterable[TaskNetworkConfig]) -> None:
+        """Reattach to the networks and VIP tables of a previous worker's tasks, so that endpoint updates reach them."""
         wirings = tuple(wirings)
         self._set_local_addresses(
             {wiring.task_id: tuple(IPv4Address(link.address) for link in wiring.local_links) for wiring in wirings}
@@ -248,15 +248,15 @@ class HostNetwork:
                 if self._has_namespace(wiring):
                     router = self._router(wiring)
                     lans = [_macvlan_config(link, router) for link in wiring.links if link.row.is_lan]
-                    self.links.lan.adopt(wiring.task_id, lans)
+                    self.links.lan.reattach(wiring.task_id, lans)
                     for link in wiring.links:
                         self._ensure_network(link)
                     self._tables.open_task(wiring)
             except SwarmError as error:
-                _log.error("task_network_adoption_failed", task=wiring.task_id, error=error.message)
+                _log.error("task_network_reattach_failed", task=wiring.task_id, error=error.message)
 
     def repair_links(self, wiring: TaskNetworkConfig) -> None:
-        """Recreate any missing links of a task adopted from a previous worker."""
+        """Recreate any missing links of a task that a previous worker started."""
         try:
             if self._has_namespace(wiring):
                 self.attach(wiring, None)

@@ -46,7 +46,7 @@ class NetworkThread:
         """Create the thread manager. Nothing is opened yet.
 
         Args:
-            make: opens the `HostNetwork` and adopts existing kernel state. Called on the thread.
+            make: opens the `HostNetwork` and reuses existing kernel state. Called on the thread.
             removals: subscribes a callback to deletions of nftables tables.
         """
         self._make = make

@@ -114,7 +114,7 @@ class NodeNetworks:
             peers: returns the addresses of managers and of this node, which the task subnet must avoid.
             gateways: returns the gateway address and subnet of each node-local network.
             parent_of: returns the macvlan parent interface set by a named node-local network configuration, or "".
-            mesh: the node's place in the mesh as saved on disk, which adopted tasks need before `set_mesh` is called.
+            mesh: the node's saved mesh settings, which reattached tasks need before `set_mesh` is called.
         """
         self._config = config
         self._clock, self._rng = clock, rng
@@ -236,7 +236,7 @@ class NodeNetworks:
             self._thread.reopen()
 
     async def _repair_links(self) -> None:
-        """Repair the links of tasks adopted from a previous worker, one task at a time.
+        """Repair the links of the tasks that a previous worker started, one task at a time.
 
         This is delayed so that the tables are synced first, because cluster-wide drains wait for that. It is not
         urgent: links outlive the worker, so only those that something else deleted are missing.
@@ -479,7 +479,7 @@ class NodeNetworks:
             return False  # not open; reopening triggers a full resync
 
     def _open(self) -> HostNetwork:
-        """Create the `HostNetwork` and adopt existing kernel state. Runs on the network thread."""
+        """Create the `HostNetwork` and reuse existing kernel state. Runs on the network thread."""
         # Imported lazily, so that a worker without networked tasks starts faster and uses less memory.
         from swarmpy.worker.network.host_network import HostNetwork
 
@@ -491,7 +491,7 @@ class NodeNetworks:
         machine.kernel_ports.respects_firewalls = self._respects_firewalls
         machine.set_gateways(frozenset(self._gateways()))
         machine.ipsec.set_keys(self.keys.ring)
-        machine.adopt([*self._records.rows.values()])
+        machine.reattach([*self._records.rows.values()])
         if self.publishing is None:
             machine.kernel_ports.remove()  # a killed worker may have left DNAT rules behind
         return machine

@@ -57,7 +57,7 @@ class TaskVipTableManager:
             self.close_task(task_id)
 
     def open_task(self, wiring: TaskNetworkConfig) -> None:
-        """Create a task's tables, or adopt the existing ones with their contents.
+        """Create a task's tables, or reuse the existing ones with their contents.
 
         A task on no network gets no VIP table, so that its namespace avoids conntrack unless it needs it.
 

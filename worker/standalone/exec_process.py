@@ -109,8 +109,8 @@ class ExecProcess:
             self._close()
             raise
 
-    async def adopt(self) -> None:
-        """Adopt a previous worker's exec and wait for it to exit.
+    async def reattach(self) -> None:
+        """Reattach to a previous worker's exec and wait for it to exit.
 
         It gets no more input, and its output is discarded.
         """

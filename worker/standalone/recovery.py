@@ -59,7 +59,7 @@ def _boot_marker(boot_id: str) -> str:
 
 
 async def recover_execs_and_pauses(api: ContainerApi) -> None:
-    """Adopt leftover execs and reconcile pauses, once the containers themselves have been recovered."""
+    """Reattach to leftover execs and reconcile pauses, once the containers themselves have been recovered."""
     # Take the snapshot before the first await, so that it excludes execs and pauses requested from this worker.
     before = dict(api.manager.records)
     containers = (*before, *api.runner.assignments)
@@ -67,7 +67,7 @@ async def recover_execs_and_pauses(api: ContainerApi) -> None:
     await api.manager.ready.wait()
     for container_id, exec_id in found:
         if exec_id.startswith(EXEC_ID_PREFIX):
-            api.manager.spawn(ExecProcess(api, container_id, exec_id).adopt())
+            api.manager.spawn(ExecProcess(api, container_id, exec_id).reattach())
     await _reconcile_pauses(api, before)
     api.pauses_recovered.set()
 

@@ -145,7 +145,7 @@ class HealthMonitor:
     ) -> asyncio.Task[None]:
         assert self.group is not None, "monitors run while the runner does"
         ports = tuple(dict.fromkeys(port.target_port for port in check.ports))
-        if not tracked.ready and not tracked.closed_ports:  # just started, or adopted from an earlier release
+        if not tracked.ready and not tracked.closed_ports:  # just started, or started by an earlier release
             tracked.closed_ports = ports
         wait = ListeningPortTracker(ports, tracked.closed_ports, self._clock.monotonic(), ready=tracked.ready)
         return self.group.create_task(self._watch_ports(tracked, executor, check, wait))

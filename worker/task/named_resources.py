@@ -42,10 +42,10 @@ class NamedResourceAllocator:
                 kind: self._pick(assignment, kind, reserved[kind]) for kind in self._names.keys() & reserved.keys()
             }
             assignment = msgspec.structs.replace(assignment, resources=found)
-        self.adopt(assignment)
+        self.record(assignment)
         return assignment
 
-    def adopt(self, assignment: Assignment) -> None:
+    def record(self, assignment: Assignment) -> None:
         """Record a task's existing allocation, which may come from a previous worker process."""
         if assignment.resources:
             self._allocations[assignment.id] = assignment

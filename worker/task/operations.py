@@ -111,12 +111,12 @@ class TaskOperations:
         """Return the task's executor, or None if this node does not support its runtime."""
         return self._executors.get(tracked.assignment.version.task.runtime)
 
-    def adopt(self, held: TrackedTask) -> None:
-        """Adopt a task that a previous worker process prepared."""
-        self.resources.adopt(held.assignment)
+    def reattach(self, held: TrackedTask) -> None:
+        """Reattach to a task that a previous worker process prepared."""
+        self.resources.record(held.assignment)
         executor = self.executor(held)
         if executor is not None:
-            executor.adopt(held.assignment, held.status.host_ports)
+            executor.reattach(held.assignment, held.status.host_ports)
 
     def publish(self, held: TrackedTask, *, save: bool = True, **changes: Any) -> None:
         """Update the task's status, report it if it changed, and save it to the journal.
@@ -152,7 +152,7 @@ class TaskOperations:
     def save(self, held: TrackedTask) -> None:
         """Write the task's journal record. From STARTING on, a write failure is logged and retried later.
 
-        The task host also tracks running processes, so a stale record is enough to adopt the task.
+        The task host also tracks running processes, so a stale record is enough to reattach to the task.
         """
         try:
             self._journal.save(held.to_record())
@@ -285,15 +285,15 @@ class TaskOperations:
         self.publish(tracked, save=False, image_volumes=error.paths)
         tracked.retry_at_s = self._clock.monotonic() + RETRY_TIMEOUT_S
 
-    async def adopt_image_volumes(self, tracked: TrackedTask) -> None:
+    async def name_image_volumes(self, tracked: TrackedTask) -> None:
         """Name the anonymous volumes of a running task, as after an upgrade, so that its data is kept."""
         executor = self.executor(tracked)
         for _ in range(_NAMING_ATTEMPTS):  # if all attempts fail, releasing the task tries once more
             try:
                 with error_boundary(f"name the volumes of task {tracked.id}"):
-                    paths = await executor.adopt_image_volumes(tracked.assignment) if executor is not None else ()
+                    paths = await executor.name_image_volumes(tracked.assignment) if executor is not None else ()
             except SwarmError as error:
-                _log.warning("image_volume_not_adopted", task=tracked.id, error=error.message)
+                _log.warning("image_volume_not_named", task=tracked.id, error=error.message)
                 await self._clock.sleep(RETRY_TIMEOUT_S / _NAMING_ATTEMPTS)
                 if tracked.status.state.is_stopped:
                     return

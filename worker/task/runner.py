@@ -236,7 +236,7 @@ class TaskRunner:
             else:
                 before, tracked.assignment = tracked.assignment, assignment
                 if not before.reports_image_volumes or before.version is not assignment.version:
-                    self._adopt_image_volumes(tracked)
+                    self._name_image_volumes(tracked)
                 is_accepted = assignment.accepts_data and not before.accepts_data
                 if is_accepted and self._starts is not None and self._group is not None:
                     self._group.create_task(self._starts.refresh(tracked))
@@ -248,9 +248,9 @@ class TaskRunner:
                 tracked.removed = True
                 self._on_desired_state_change(tracked)
 
-    def _adopt_image_volumes(self, tracked: TrackedTask) -> None:
+    def _name_image_volumes(self, tracked: TrackedTask) -> None:
         if tracked.assignment.reports_image_volumes and tracked.status.pid and self._group is not None:
-            self._group.create_task(self._operations.adopt_image_volumes(tracked))
+            self._group.create_task(self._operations.name_image_volumes(tracked))
 
     def drain(self, settled: int, busy: Iterable[str]) -> None:
         """Record the endpoints revision that all data planes have applied, and the tasks that still
@@ -308,7 +308,7 @@ class TaskRunner:
                 if not tracked.assignment.local:
                     self.reports.put(tracked.id, tracked.status)
             elif record.status.state >= TaskState.READY:
-                self._operations.adopt(tracked)
+                self._operations.reattach(tracked)
                 if tracked.pending_restart is not None:
                     self._operations.await_restart(tracked, tracked.pending_restart)
 
@@ -348,7 +348,7 @@ class TaskRunner:
                     state = max(tracked.status.state, TaskState.STARTING)
                     self._operations.publish(tracked, state=state, pid=found.started.pid)
                 self._watch(tracked)
-                self._adopt_image_volumes(tracked)  # the previous worker may not have renamed all volumes
+                self._name_image_volumes(tracked)  # the previous worker may not have renamed all volumes
         elif tracked.has_had_process:
             problem = "exit status lost: this node no longer has a record of its process"
             self._record_exit(tracked, TaskExitResult(None, self._clock.now(), problem=problem))

@@ -81,7 +81,7 @@ class TaskParentProcess:
         self._server: LineServer | None = None
 
     def start(self, records: Iterable[Record]) -> None:
-        """Adopt running tasks, look up the exit status of dead ones, and start listening."""
+        """Reattach to running tasks, look up the exit status of dead ones, and start listening."""
         state = replay(records)
         self._tasks = state.tasks
         groups: set[int] = set()

@@ -156,7 +156,7 @@ class RaftStorage:
         self._log.preallocate_segment()
 
     def snapshot_writer(self, mark: SnapshotMark) -> SnapshotWriter:
-        """Return a writer for a locally created snapshot. Call `adopt_snapshot` once it is finished."""
+        """Return a writer for a locally created snapshot. Call `activate_snapshot` once it is finished."""
         return SnapshotWriter(self._disk, self._snapshots, mark, self._sealer, serial=next(self._serials))
 
     def receive_snapshot(self, mark: SnapshotMark) -> SnapshotWriter:
@@ -189,7 +189,7 @@ class RaftStorage:
             return reader
         return None
 
-    def adopt_snapshot(self, mark: SnapshotMark, hard_state: PersistentRaftState, *, keep_from: int) -> None:
+    def activate_snapshot(self, mark: SnapshotMark, hard_state: PersistentRaftState, *, keep_from: int) -> None:
         """Make a finished local snapshot current, then delete older ones and the segments before entry `keep_from`.
 
         Raises:
@@ -236,7 +236,7 @@ class RaftStorage:
 
     def discard_snapshot(self, mark: SnapshotMark) -> None:
         """Remove an unneeded snapshot file: a received one, or a local one that was superseded
-        before it was adopted.
+        before it was activated.
         """
         received, path = self._find_received(mark), self._snapshots / snapshot_name(mark)
         if received is not None:

@@ -94,7 +94,7 @@ def test_host_is_the_gateway_but_does_not_route_between_networks(host: Host) -> 
             host.run(partial(machine.attach, at_home(name)[0], None))
     with host.run(open_machine) as machine:  # as the next worker does
         host.run(partial(machine.set_gateways, gateways))
-        host.run(partial(machine.adopt, [at_home(name)[0] for name in GATEWAYS]))
+        host.run(partial(machine.reattach, [at_home(name)[0] for name in GATEWAYS]))
         for name, gateway in GATEWAYS.items():
             assert can_reach(host.namespace, there[name], addresses[name]), name
             assert can_reach(there[name], host.namespace, gateway), name

@@ -51,7 +51,7 @@ def attach(links: NetworkLinkManager) -> None:
 
 def detach(links: NetworkLinkManager) -> None:
     links.leave_network("task", "web")
-    links.lan.adopt("task", [LAN])
+    links.lan.reattach("task", [LAN])
     links.lan.leave("task")
     links.remove_namespace("task")
     links.remove_network("web")

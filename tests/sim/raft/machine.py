@@ -160,7 +160,7 @@ class Machine:
         finally:
             if self._run.alive:
                 writer.abort()
-        await self._run.order(lambda: node.adopt_snapshot(mark))
+        await self._run.order(lambda: node.activate_snapshot(mark))
         self._run.note("snapshot", mark.index)
 
 

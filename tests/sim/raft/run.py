@@ -222,7 +222,7 @@ class Run:
         """Wrap the storage to record durable writes in the shadow, and to check every membership change."""
         node, checks, shadow = self.node, self.world.checks, self.world.checks.shadows[self.member_id]
         storage, snapshots = node._storage, node._snapshots
-        append, adopt, install = storage.append, storage.adopt_snapshot, storage.install_snapshot
+        append, activate, install = storage.append, storage.activate_snapshot, storage.install_snapshot
         note_members = snapshots.note_members
 
         def appended(entries: Sequence[Entry], hard_state: PersistentRaftState | None) -> None:
@@ -232,9 +232,9 @@ class Run:
                 checks.stored(self.member_id, entries, node._core.role, node._delivered)
             shadow.appended(entries, hard_state)
 
-        def adopted(mark: SnapshotMark, hard_state: PersistentRaftState, *, keep_from: int) -> None:
-            adopt(mark, hard_state, keep_from=keep_from)
-            shadow.adopted(mark)
+        def activated(mark: SnapshotMark, hard_state: PersistentRaftState, *, keep_from: int) -> None:
+            activate(mark, hard_state, keep_from=keep_from)
+            shadow.activated(mark)
 
         def installed(mark: SnapshotMark, hard_state: PersistentRaftState) -> None:
             install(mark, hard_state)
@@ -247,7 +247,7 @@ class Run:
 
         for owner, name, method in (
             (storage, "append", appended),
-            (storage, "adopt_snapshot", adopted),
+            (storage, "activate_snapshot", activated),
             (storage, "install_snapshot", installed),
             (snapshots, "note_members", noted),
         ):

@@ -51,7 +51,7 @@ class Shadow:
             if entry.kind is EntryKind.CONF_CHANGE:
                 self.changes.add(entry.index)
 
-    def adopted(self, mark: SnapshotMark) -> None:
+    def activated(self, mark: SnapshotMark) -> None:
         """Record a local snapshot. The entries that it covers may now be compacted."""
         self.mark = mark
         for index in [index for index in self.terms if index <= mark.index]:

@@ -71,7 +71,7 @@ class _LoadBalancerSubprocessServer:
     def _on_message(self, message: messages.ToChild) -> None:
         match message:
             case messages.Client():
-                self._adopt(message)
+                self._receive_client(message)
             case messages.Backends(service_id=service_id, ready=ready, endpoint=endpoint):
                 if ready is None:
                     self._balancer.remove_service(service_id)
@@ -84,13 +84,13 @@ class _LoadBalancerSubprocessServer:
             case messages.Stop(phase=phase):
                 self._stop_requested[phase].set()
 
-    def _adopt(self, client: messages.Client) -> None:
+    def _receive_client(self, client: messages.Client) -> None:
         descriptor = self._channel.take_descriptor()
         if descriptor is None:
             self._lost += 1
             return
         try:
-            self._balancer.adopt(Socket(client.family, socket.SOCK_STREAM, 0, descriptor), client.arrival)
+            self._balancer.serve_accepted(Socket(client.family, socket.SOCK_STREAM, 0, descriptor), client.arrival)
         except Exception:  # isolate failures per connection, as the reactor does
             log.exception("connection_handler_failed")
 

@@ -183,7 +183,7 @@ class LoadBalancer:
         """Offer each accepted connection to other processes from now on."""
         self._shared.hand_over = others
 
-    def adopt(self, sock: Socket, arrival: ConnectionRoute) -> None:
+    def serve_accepted(self, sock: Socket, arrival: ConnectionRoute) -> None:
         """Proxy a connection that another process accepted, and take ownership of its socket."""
         self._shared.reactor.has_copies = True
         pool = self._pool(arrival.service_id, arrival.target, Transport.TCP)

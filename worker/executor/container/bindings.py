@@ -35,7 +35,7 @@ class PortReservations:
         if any(network.is_exclusive_mode(attachment.target) for attachment in assignment.version.task.networks):
             return ()
         if held:
-            self.adopt(assignment, held)
+            self.restore(assignment, held)
             return held
         reserved: list[HostPort] = []
         try:
@@ -45,7 +45,7 @@ class PortReservations:
             raise
         return tuple(reserved)
 
-    def adopt(self, assignment: Assignment, ports: tuple[HostPort, ...]) -> None:
+    def restore(self, assignment: Assignment, ports: tuple[HostPort, ...]) -> None:
         """Reserve the ports that a previous worker gave to a running container."""
         for binding, port in zip(assignment.bindings, ports, strict=False):
             if binding.port:

@@ -292,10 +292,10 @@ class ContainerExecutor:
         self._signalled.discard(assignment.id)
         self._exit_watcher.erase(assignment.id)
 
-    async def adopt_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
+    async def name_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         async with self._teardown.task_lock(assignment.id):
             # Rename the volumes first, before a successor task creates empty volumes under the new names.
-            names = await self._image_volumes.adopt_running(assignment, self._files(assignment.id))
+            names = await self._image_volumes.rename_for_running_task(assignment, self._files(assignment.id))
             config, root = self.image_config(assignment.id), await self._images.mounts(assignment.id)
             await self._refiller.record_origins(assignment, names, self._files(assignment.id), root)
             return await self._image_volumes.unnamed_paths(assignment, config.volumes if config else (), root)
@@ -398,9 +398,9 @@ class ContainerExecutor:
         attachment = self._files(task_id).attachment()
         return Path(attachment.netns) if attachment is not None and attachment.netns else None
 
-    def adopt(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
+    def reattach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
         if assignment.local:
-            self._bindings.adopt(assignment, host_ports)
+            self._bindings.restore(assignment, host_ports)
         else:
             self._ports.mark_allocated(host_ports)
         self._aborted_starts.mark_suspect(assignment.id)  # the previous worker may have died during the start
@@ -424,7 +424,7 @@ class ContainerExecutor:
             await self._unsaved.rescue(assignment)
         if writable_archives(assignment.version.task.container):
             await run_tree_operation(self._files(assignment.id).sent.delete)
-        await self._image_volumes.adopt_stopped(assignment)
+        await self._image_volumes.rename_for_stopped_task(assignment)
         await self._relief.after_release(assignment, was_stopped=assignment.id in self._signalled)
         self._release_ports(assignment, host_ports)
         self._forget(assignment.id)

@@ -111,11 +111,11 @@ class ImageVolumes:
         found = next((marker.parent for marker in markers if marker.resolve() == marker), None)
         return find_unused_data(directory, str(found.relative_to(home))) if found else ""
 
-    async def adopt_running(self, task: Assignment, files: ContainerFiles) -> list[str]:
+    async def rename_for_running_task(self, task: Assignment, files: ContainerFiles) -> list[str]:
         """Rename the anonymous volumes that a task has started with, if its version now has image volumes there.
 
         An existing volume that has the new name is renamed and kept. If a successor task is using that volume, the
-        rename is left to `adopt_stopped`. Return the new names, including those from earlier calls.
+        rename is left to `rename_for_stopped_task`. Return the new names, including those from earlier calls.
         """
         # Create the volumes that the container has not mounted, since a replica can claim only an existing volume.
         for mount, name in self._unmounted(task, files):
@@ -135,7 +135,7 @@ class ImageVolumes:
             names.append(name)
         return names
 
-    async def adopt_stopped(self, task: Assignment) -> None:
+    async def rename_for_stopped_task(self, task: Assignment) -> None:
         """Rename a stopped task's anonymous volumes to its image volumes. A taken name is replaced by a fallback."""
         for mount, anonymous, name in self._renames(task):
             if await self._exists(anonymous):

@@ -79,8 +79,8 @@ class MacvlanManager:
         """The link group that marks the VLAN interfaces created by this node."""
         self._tracked: dict[str, dict[str, _TrackedMacvlan]] = {}  # by task and interface
 
-    def adopt(self, task_id: str, macvlans: Collection[MacvlanConfig]) -> None:
-        """Adopt a task's macvlans from a previous worker. `repair` recreates any that are missing."""
+    def reattach(self, task_id: str, macvlans: Collection[MacvlanConfig]) -> None:
+        """Reattach to the macvlans that a previous worker gave a task. `repair` recreates any that are missing."""
         self._tracked[task_id] = {macvlan.inner: _TrackedMacvlan(macvlan) for macvlan in macvlans}
 
     def join(self, task_id: str, macvlan: MacvlanConfig) -> None:

@@ -133,7 +133,7 @@ class EndpointSelector:
             statuses: by public key, the peers that it has.
         """
         actions = EndpointActions()
-        self._peers = {key: self._peers.get(key) or self._adopt(key, now_s, statuses) for key in candidates}
+        self._peers = {key: self._peers.get(key) or self._new_peer(key, now_s, statuses) for key in candidates}
         for key, peer in self._peers.items():
             if candidates[key] != peer.candidates:
                 if peer.candidates:  # the peer has moved, so its new address is the better guess
@@ -148,7 +148,7 @@ class EndpointSelector:
                 actions.probes.append(key)
         return actions
 
-    def _adopt(self, key: str, now_s: float, statuses: Mapping[str, PeerStatus]) -> _Peer:
+    def _new_peer(self, key: str, now_s: float, statuses: Mapping[str, PeerStatus]) -> _Peer:
         """Start following a peer. One that an earlier worker has configured keeps its session if it responds."""
         return _Peer((), self._saved.pop(key, ""), statuses.get(key, PeerStatus()), now_s + SILENCE_S)
 

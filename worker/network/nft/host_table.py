@@ -1,4 +1,4 @@
-"""Management of the host's nftables table. It is created or adopted once, then updated through set elements."""
+"""Management of the host's nftables table. It is created or reused once, then updated through set elements."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class HostNftTable:
         return frozenset(self._ports.values())
 
     def ensure(self) -> None:
-        """Create or adopt the table. Call this before any other method, and then periodically.
+        """Create or reuse the table. Call this before any other method, and then periodically.
 
         A table with a different layout or `links` is replaced atomically, keeping its published ports. Later calls
         rebuild the table if it was modified externally, for example by `nft flush ruleset`.

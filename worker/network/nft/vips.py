@@ -1,4 +1,4 @@
-"""Management of the VIP table in a task's network namespace: created or adopted once, then updated atomically."""
+"""Management of the VIP table in a task's network namespace: created or reused once, then updated atomically."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class VipTable:
         return set(self._vips.get(vip, ())).union(*(port.backends for port in self._ports.get(vip, ())))
 
     def ensure(self) -> None:
-        """Create or adopt the table. Call this before any other method, and then periodically.
+        """Create or reuse the table. Call this before any other method, and then periodically.
 
         A table with a different layout is replaced atomically, keeping its VIPs. Later calls rebuild the table if it
         was modified externally, for example by a privileged task.
@@ -104,7 +104,7 @@ class VipTable:
         except SwarmError as error:
             if error.code not in (Code.NOT_FOUND, Code.CORRUPT):
                 raise
-            log.warning("vip_table_adoption_failed", error=error.message)
+            log.warning("vip_table_reuse_failed", error=error.message)
             return None
 
     def sync(self, vips: Iterable[Vip]) -> WithdrawnBackends:

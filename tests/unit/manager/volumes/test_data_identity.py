@@ -14,7 +14,7 @@ from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.dispatcher.endpoints import service_endpoint
 from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.manager.transfers.adoption import adopt
+from swarmpy.manager.transfers.existing_copies import use_copy
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup import BackupPoint, BackupStatus
@@ -262,7 +262,7 @@ async def test_copy_made_by_hand_can_be_adopted(node):
         await swarm.report_copies(node, db=VolumeCopy(created_at=30.0))
         assert swarm.nodes() == []
         assert await swarm.store.update(
-            lambda tx: adopt(tx, "db", tx.get(NODES, node), VolumeCopy(created_at=30.0))
+            lambda tx: use_copy(tx, "db", tx.get(NODES, node), VolumeCopy(created_at=30.0))
         ) == ["db.1"]
         await swarm.settle()
         assert swarm.nodes() == [node]
@@ -273,9 +273,9 @@ async def test_adoption_takes_a_replica_only_from_a_node_that_is_down():
     async with stopped_database() as swarm:
         await swarm.deploy(database())
         with pytest.raises(SwarmError, match=r"db\.1 is using volume db on node a"):
-            await swarm.store.update(lambda tx: adopt(tx, "db", tx.get(NODES, "b"), VolumeCopy(created_at=30.0)))
+            await swarm.store.update(lambda tx: use_copy(tx, "db", tx.get(NODES, "b"), VolumeCopy(created_at=30.0)))
         await swarm.set_node("a", state=NodeState.DOWN)
-        await swarm.store.update(lambda tx: adopt(tx, "db", tx.get(NODES, "b"), VolumeCopy(created_at=30.0)))
+        await swarm.store.update(lambda tx: use_copy(tx, "db", tx.get(NODES, "b"), VolumeCopy(created_at=30.0)))
         await swarm.settle()
         assert [task.node_id for task in swarm.tasks("db") if task.is_wanted] == ["b"]
 
@@ -311,6 +311,6 @@ async def test_replica_on_a_removed_node_is_pointed_to_its_backup():
 async def test_new_copy_that_is_lost_before_its_first_task_is_missing():
     async with stopped_database() as swarm:
         await swarm.report_copies("b")
-        await swarm.store.update(lambda tx: adopt(tx, "db", tx.get(NODES, "b"), VolumeCopy(created_at=30.0)))
+        await swarm.store.update(lambda tx: use_copy(tx, "db", tx.get(NODES, "b"), VolumeCopy(created_at=30.0)))
         await swarm.deploy(database())
         assert "missing from node b" in swarm.newest().pending_reason

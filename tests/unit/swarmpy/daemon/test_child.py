@@ -116,7 +116,7 @@ def test_pid_file_is_kept_after_stop_to_reserve_disk_space(tmp_path: Path, bench
     bench.child.stop()
     bench.see_its_end()
     assert (bench.child.state, record.stat().st_ino) == (STOPPED, inode)
-    assert not bench.child.adopt(any_command=True)
+    assert not bench.child.reattach(any_command=True)
 
 
 def test_child_that_fails_to_start_is_retried_later(tmp_path: Path, benches: list[Bench]) -> None:

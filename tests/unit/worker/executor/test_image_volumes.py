@@ -39,8 +39,8 @@ def image_volumes(node, directory):
     return ImageVolumes(node.catalog, FakeRootfs(directory), node_facts, node.processes, lambda: node.tasks, layer)
 
 
-async def adopt(node, directory):
-    return await image_volumes(node, directory).adopt_running(upgraded_task(), ContainerFiles(directory))
+async def rename(node, directory):
+    return await image_volumes(node, directory).rename_for_running_task(upgraded_task(), ContainerFiles(directory))
 
 
 @pytest.mark.parametrize(("volume", "names"), [(ANONYMOUS, [NAME]), (NAME, [])])
@@ -48,13 +48,13 @@ async def test_a_restarted_worker_knows_which_volumes_the_running_image_populate
     node = VolumeNode(tmp_path)
     ContainerFiles(tmp_path).create_directory()
     node.volumes.ensure(volume)
-    assert [await adopt(node, tmp_path) for _ in range(2)] == [names, names]
+    assert [await rename(node, tmp_path) for _ in range(2)] == [names, names]
 
 
 async def test_a_volume_is_named_although_its_marker_cannot_be_written(tmp_path):
     node = VolumeNode(tmp_path)
     node.volumes.ensure(ANONYMOUS)
-    assert await adopt(node, tmp_path / "missing") == [NAME]
+    assert await rename(node, tmp_path / "missing") == [NAME]
 
 
 @pytest.mark.parametrize(("is_running", "names"), [(True, []), (False, [NAME])])
@@ -63,7 +63,7 @@ async def test_only_a_volume_that_is_not_in_use_gives_up_its_name(tmp_path, is_r
     node.volumes.ensure(ANONYMOUS)
     node.volumes.ensure(NAME)
     node.add_user("successor", NAME, is_running=is_running)
-    assert await adopt(node, tmp_path) == names
+    assert await rename(node, tmp_path) == names
     assert bool(node.volumes.find(ANONYMOUS)) == is_running
 
 
@@ -73,7 +73,7 @@ async def test_a_stopped_task_keeps_its_data_without_displacing_another_volume(t
     for name in origins.values():
         node.volumes.ensure(name)
         (node.volumes.data_dir(name) / "origin").write_text(name)
-    await image_volumes(node, tmp_path).adopt_stopped(upgraded_task())
+    await image_volumes(node, tmp_path).rename_for_stopped_task(upgraded_task())
     assert {name: (node.volumes.data_dir(name) / "origin").read_text() for name in origins} == origins
 
 

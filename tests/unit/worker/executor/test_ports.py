@@ -114,7 +114,7 @@ async def test_port_is_reusable_after_quarantine(pools: Pools) -> None:
     assert {p.port for p in again} == {p.port for p in picked}
 
 
-def test_ports_of_adopted_tasks_are_not_reallocated(pools: Pools) -> None:
+def test_ports_of_reattached_tasks_are_not_reallocated(pools: Pools) -> None:
     (port,) = pools(seed=5).allocate([WEB])
     pools.close()
     pool = pools(seed=5)

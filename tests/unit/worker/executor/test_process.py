@@ -34,7 +34,7 @@ class FakeHost:
         return self.rows
 
 
-async def test_start_in_progress_is_awaited_and_adopted() -> None:
+async def test_start_in_progress_is_awaited_and_reattached() -> None:
     known = FakeHost()
     host = cast("TaskHost", known)
     with pytest.raises(SwarmError, match="is still starting") as caught:

@@ -69,7 +69,7 @@ def test_consecutive_failures_mark_unhealthy_and_a_pass_resets() -> None:
     assert verdicts == [HealthCheckStatus.HEALTHY, HealthCheckStatus.UNHEALTHY, HealthCheckStatus.HEALTHY]
 
 
-def test_adopted_task_keeps_its_verdict_until_it_fails() -> None:
+def test_reattached_task_keeps_its_verdict_until_it_fails() -> None:
     machine = HealthCheckStateMachine(check(retries=1), 100.0, passed=True)
     assert (machine.verdict, machine.next_probe_s) == (HealthCheckStatus.HEALTHY, 130.0)
     machine.record(FAIL, 130.0)

@@ -77,7 +77,7 @@ class Machine:
     def set_gateways(self, gateways: Iterable[IPv4Interface]) -> None:
         self.done += [f"gateway {gateway}" for gateway in gateways]
 
-    def adopt(self, wirings: Iterable[TaskNetworkConfig]) -> None:
+    def reattach(self, wirings: Iterable[TaskNetworkConfig]) -> None:
         self.done += [f"tables of {wiring.task_id}" for wiring in wirings]
 
     def repair_links(self, wiring: TaskNetworkConfig) -> None:

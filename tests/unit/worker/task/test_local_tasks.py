@@ -88,5 +88,5 @@ async def test_release_does_not_free_a_port_reused_by_another_task() -> None:
     running = TaskStatus(state=TaskState.RUNNING, pid=9, host_ports=PORTS)
     former, present = record(ended.state, status=ended), record(running.state, status=running, assignment=local("b"))
     async with runner_harness(former, present, b=FOUND) as harness:
-        assert harness.executor.calls == ["adopt b", "release a"]
+        assert harness.executor.calls == ["reattach b", "release a"]
         assert harness.executor.ports == set(PORTS)

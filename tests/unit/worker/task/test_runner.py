@@ -274,16 +274,16 @@ async def test_exit_before_the_start_response_is_handled(harness: RunnerHarness)
     assert (harness.status().state, harness.status().exit_code) == (TaskState.FAILED, 3)
 
 
-async def test_running_task_is_adopted() -> None:
+async def test_running_task_is_reattached() -> None:
     async with runner_harness(record(TaskState.RUNNING), a=FOUND) as harness:
-        assert harness.executor.calls == ["adopt a"]
+        assert harness.executor.calls == ["reattach a"]
         assert (harness.status().state, harness.status().ready, harness.status().pid) == (TaskState.RUNNING, True, 9)
 
 
 async def test_naming_of_volumes_is_repeated_after_a_restart() -> None:
     reporting = msgspec.structs.replace(assignment(), reports_image_volumes=True)
     async with runner_harness(record(TaskState.RUNNING, assignment=reporting), a=FOUND) as harness:
-        assert harness.executor.calls == ["adopt a", "name the volumes of a"]
+        assert harness.executor.calls == ["reattach a", "name the volumes of a"]
 
 
 async def test_naming_of_volumes_is_repeated_after_an_error() -> None:
@@ -296,13 +296,13 @@ async def test_naming_of_volumes_is_repeated_after_an_error() -> None:
 
 async def test_nothing_happens_to_a_recovered_task_before_the_inventory() -> None:
     async with runner_harness(record(TaskState.READY), a=FOUND) as harness:
-        assert harness.executor.calls == ["adopt a"]
+        assert harness.executor.calls == ["reattach a"]
         assert harness.status().state is TaskState.RUNNING
 
 
 async def test_a_task_that_was_never_started_is_started_now() -> None:
     async with runner_harness(record(TaskState.READY)) as harness:
-        assert harness.executor.calls == ["adopt a", "start a"]
+        assert harness.executor.calls == ["reattach a", "start a"]
 
 
 async def test_exit_while_the_worker_was_down_is_reported() -> None:
@@ -411,7 +411,7 @@ async def test_process_that_was_still_starting_at_the_inventory_is_stopped() -> 
     async with runner_harness(record(TaskState.READY, assignment=held)) as harness:
         harness.executor.unreported.add("a")
         await harness.want(TaskState.SHUTDOWN)
-        assert harness.executor.calls == ["adopt a", "signal-15 a", "release a"]
+        assert harness.executor.calls == ["reattach a", "signal-15 a", "release a"]
 
 
 async def test_kept_container_is_not_an_orphan() -> None:

@@ -55,7 +55,7 @@ def written(sealer: StorageCipher | None) -> FakeDisk:
     writer.write(SECRET_WORDS)
     writer.write(b"")
     writer.finish()
-    store.adopt_snapshot(MARK, PersistentRaftState(1, 7, 2), keep_from=3)
+    store.activate_snapshot(MARK, PersistentRaftState(1, 7, 2), keep_from=3)
     store.append([entry(3)], PersistentRaftState(1, 7, 2))
     store.close()
     return disk

@@ -79,7 +79,7 @@ def test_log_of_a_joining_member_starts_empty() -> None:
 def test_received_snapshot_replaces_snapshot_log_and_segments() -> None:
     disk, store = follower()
     finish(store.snapshot_writer(OWN), b"own")
-    store.adopt_snapshot(OWN, PersistentRaftState(1, 7, 6), keep_from=1)
+    store.activate_snapshot(OWN, PersistentRaftState(1, 7, 6), keep_from=1)
     assert len(disk.files(WAL)) > 1
     finish(store.receive_snapshot(SENT), b"sent")
     store.install_snapshot(SENT, BEHIND_SENT)
@@ -98,7 +98,7 @@ def test_local_and_received_snapshot_writers_do_not_interfere() -> None:
     finish(second, b"second")
     store.discard_snapshot(SENT)
     finish(own, b"own")
-    store.adopt_snapshot(OWN, PersistentRaftState(1, 7, 6), keep_from=3)
+    store.activate_snapshot(OWN, PersistentRaftState(1, 7, 6), keep_from=3)
     assert content(store.snapshot_reader()) == b"half, own"
     store.install_snapshot(SENT, BEHIND_SENT)
     assert content(store.snapshot_reader()) == b"half, second"
@@ -114,7 +114,7 @@ def test_superseded_local_snapshot_is_rejected_and_removed() -> None:
     store.install_snapshot(SENT, BEHIND_SENT)
     finish(own, b"own")
     with pytest.raises(SwarmError, match="the snapshot at entry 4 is obsolete: the current one is at 50") as caught:
-        store.adopt_snapshot(OWN, BEHIND_SENT, keep_from=1)
+        store.activate_snapshot(OWN, BEHIND_SENT, keep_from=1)
     assert caught.value.code is Code.FAILED_PRECONDITION
     assert store.mark == SENT
     store.discard_snapshot(OWN)
@@ -126,12 +126,12 @@ def test_pending_local_snapshot_is_not_discarded() -> None:
     _, store = follower()
     finish(store.snapshot_writer(OWN), b"own")
     store.discard_snapshot(OWN)
-    store.adopt_snapshot(OWN, PersistentRaftState(1, 7, 6), keep_from=1)
+    store.activate_snapshot(OWN, PersistentRaftState(1, 7, 6), keep_from=1)
     assert content(store.snapshot_reader()) == b"own"
     store.close()
 
 
-def test_unadopted_received_snapshot_is_removed_on_restart() -> None:
+def test_inactive_received_snapshot_is_removed_on_restart() -> None:
     disk, store = follower()
     finish(store.receive_snapshot(SENT), b"sent")
     store.receive_snapshot(SENT).write(b"half")
@@ -163,7 +163,7 @@ def test_invalid_snapshot_install_changes_nothing(mark: SnapshotMark, what: str)
 def test_open_readers_continue_after_their_snapshot_is_replaced() -> None:
     disk, store = follower()
     finish(store.snapshot_writer(OWN), b"own")
-    store.adopt_snapshot(OWN, PersistentRaftState(1, 7, 6), keep_from=1)
+    store.activate_snapshot(OWN, PersistentRaftState(1, 7, 6), keep_from=1)
     first, second = store.snapshot_reader(), store.snapshot_reader()
     finish(store.receive_snapshot(SENT), b"sent")
     store.install_snapshot(SENT, BEHIND_SENT)

@@ -91,7 +91,7 @@ def test_full_disk_rejects_a_snapshot_and_io_error_is_fatal() -> None:
     writer.abort()
 
 
-def test_only_the_newest_adopted_snapshot_is_kept() -> None:
+def test_only_the_newest_activated_snapshot_is_kept() -> None:
     disk = new_disk()
     member = SingleMember(disk).start()
     for number in range(30):
@@ -165,6 +165,6 @@ def test_compaction_waits_for_the_mark() -> None:
     writer.finish()
     disk.fault = lambda what, path: errno.EIO if what == "datasync" and path.suffix == ".wal" else None
     with pytest.raises(LogFailedError):
-        opened.adopt_snapshot(SnapshotMark(1, 1, state.mark.conf), PersistentRaftState(1, 7, 1), keep_from=1)
+        opened.activate_snapshot(SnapshotMark(1, 1, state.mark.conf), PersistentRaftState(1, 7, 1), keep_from=1)
     opened.close()
     assert disk.files(WAL) == before

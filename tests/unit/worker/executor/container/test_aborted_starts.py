@@ -42,7 +42,7 @@ async def test_start_failure_during_a_possible_rollback_is_retried(harness: Exec
         harness.containerd.errors["create"] = [ODD]
         await harness.executor.start(one, ports)
     assert not final.value.retryable
-    harness.executor.adopt(one, ports)
+    harness.executor.reattach(one, ports)
     for call in ("create", "start"):
         harness.containerd.errors[call] = [ODD]
         with pytest.raises(SwarmError, match="earlier start") as passing:
@@ -55,7 +55,7 @@ async def test_start_failure_during_a_possible_rollback_is_retried(harness: Exec
     assert not final.value.retryable
 
 
-async def test_task_rolled_back_during_adoption_is_recreated(harness: ExecutorHarness) -> None:
+async def test_task_rolled_back_during_reattachment_is_recreated(harness: ExecutorHarness) -> None:
     one = task("one")
     ports = await harness.executor.prepare(one, ())
     harness.containerd.errors = {

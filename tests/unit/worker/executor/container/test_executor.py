@@ -98,7 +98,7 @@ async def test_log_driver_unavailable_at_startup_is_connected_later(harness: Exe
     harness.logs.close()
     (tmp_path / "journal").unlink()
     later = ExecutorHarness(tmp_path)
-    later.executor.adopt(one, ports)
+    later.executor.reattach(one, ports)
     log = later.logs.get("one")
     assert log is not None
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as journal:
@@ -365,13 +365,13 @@ async def test_target_ports_are_host_ports_on_the_host_network(harness: Executor
     )
 
 
-async def test_restarted_worker_adopts_ports_and_log(harness: ExecutorHarness, tmp_path: Path) -> None:
+async def test_restarted_worker_reattaches_to_ports_and_log(harness: ExecutorHarness, tmp_path: Path) -> None:
     one = task("one", ports=(80,))
     ports = await harness.executor.prepare(one, ())
     harness.logs.close()
     harness.ports.close()
     later = ExecutorHarness(tmp_path)
-    later.executor.adopt(one, ports)
+    later.executor.reattach(one, ports)
     assert later.ports.is_allocated(ports[0].port)
     assert later.logs.get("one") is not None
     assert later.executor.health_plan(one, ports).readiness is not None

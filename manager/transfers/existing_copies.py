@@ -15,7 +15,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.volume_copy import VolumeCopy
 
 
-def adopt(tx: Transaction, volume: str, node: Node, copy: VolumeCopy) -> list[str]:
+def use_copy(tx: Transaction, volume: str, node: Node, copy: VolumeCopy) -> list[str]:
     """Make a node's volume the data of the replicas that use its name, and return those replicas.
 
     Raises:
