@@ -14,8 +14,8 @@ from swarmpy.model.endpoints import PortHistory, SmokeTest
 from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.local_restart import LocalRestartPolicy
 from swarmpy.model.network import NetworkAddress, NetworkRow
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import ServiceVersion, version_id
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import TaskState
 from swarmpy.model.volume_copy import VolumeCopy

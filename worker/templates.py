@@ -47,7 +47,7 @@ def expand(text: str, assignment: Assignment, node: NodeInfoForTasks, functions:
         platform=node.platform,
         task_id=assignment.id,
         task_name=assignment.name,
-        place=assignment.task_slot,
+        slot_id=assignment.task_slot,
     )
     return placeholders.expand(text, known, assignment.version.labels, functions)
 

@@ -419,7 +419,7 @@ def _how_often(times: Sequence[float]) -> str:
 
 
 def _task_name(service: Service, task: Task) -> str:
-    return f"{service.name}.{task.place}"
+    return f"{service.name}.{task.slot_id}"
 
 
 def _quote(text: str) -> str:

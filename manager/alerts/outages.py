@@ -82,7 +82,7 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
         return node
     if eligible := only_eligible_nodes(view, service):
         return eligible[0]
-    earlier = [other for other in view.find(TASKS, "place", task.place_key) if other.node_id]
+    earlier = [other for other in view.find(TASKS, "slot", task.slot_key) if other.node_id]
     last = max(earlier, key=lambda other: other.created_at, default=None)
     left = view.get(NODES, last.node_id) if last is not None and last.desired_reason else None
     return left if left is not None and _is_away(left) else None  # no other node has the capacity

@@ -61,7 +61,7 @@ def find_awaited_repair(view: StoreView, service: Service, task: Task) -> tuple[
     for node in filter(None, (view.get(NODES, node_id) for node_id in node_ids)):
         is_suitable = task.pinned_to in ("", node.id) and _may_run(service, node) and node.state is not NodeState.DOWN
         if is_suitable and (faults := blocking_faults(node.description.program_faults, service.spec.task)):
-            cause = f"task {service.name}.{task.place} waits for node {node.name}, where {describe_faults(faults)}"
+            cause = f"task {service.name}.{task.slot_id} waits for node {node.name}, where {describe_faults(faults)}"
             return node, IssueAdvice(cause, f"have an admin repair it: {_advice(node, faults).fix}")
     return None
 

@@ -94,7 +94,7 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
     is_overdue = now - task.created_at >= STARTUP_GRACE_S
     if _is_in_crash_loop(task, now) or (is_overdue and (task.state.is_stopped or task.hold_until > now)):
         stopped = (task for task in reversed(history) if task.state.is_stopped and not task.desired_reason)
-        crashed = next((other for other in stopped if other.place == task.place), None)
+        crashed = next((other for other in stopped if other.slot_id == task.slot_id), None)
         if not task.state.is_stopped:
             crashed = task.previous_run or crashed
         return StuckSlot(task, crashed, task.attempts_since if task.attempts == task.restarts else 0.0)
@@ -114,7 +114,7 @@ def _unhealthy_predecessor(task: Task, history: Sequence[Task]) -> Task | None:
 
     A task that takes over a minute to fail resets the count of restarts, so that count does not show such a loop.
     """
-    earlier = [other for other in history if other.place == task.place and other.created_at < task.created_at][-2:]
+    earlier = [other for other in history if other.slot_id == task.slot_id and other.created_at < task.created_at][-2:]
     if not earlier or earlier[-1].state is not TaskState.FAILED or earlier[-1].spec_version != task.spec_version:
         return None
     last = earlier[-1]

@@ -86,7 +86,7 @@ def _by_task(
 ) -> Iterator[tuple[str, int]]:
     for task in view.find(TASKS, "node_id", node.id):
         if task.id in report.tasks and (service := view.get(SERVICES, task.service_id)) is not None:
-            yield f"{service.name}.{task.place}", int(amount(report.tasks[task.id]) or 0)
+            yield f"{service.name}.{task.slot_id}", int(amount(report.tasks[task.id]) or 0)
 
 
 def _largest(heading: str, amounts: Iterable[tuple[str, int]], show: Callable[[int], str]) -> str:

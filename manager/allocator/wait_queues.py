@@ -78,7 +78,7 @@ class _QueueKey(NamedTuple):
 def task_request(service: Service | None, task: Task) -> AddressRequest:
     """Return a task's request, as that of a new slot. `service` is None if it was removed."""
     stack, name = (service.stack, service.name) if service is not None else ("", "")
-    user = AddressUser(stack, name, task.place_key)
+    user = AddressUser(stack, name, task.slot_key)
     return AddressRequest(task.id, AddressWaiterKind.TASK, user, task.service_version_id)
 
 
@@ -92,7 +92,7 @@ def container_request(container: ContainerAttachment) -> AddressRequest:
 
 def is_replacement(view: StoreView, task: Task) -> bool:
     """Return whether an earlier task of the same slot has had a node."""
-    return task.restarts > 0 or any(other.node_id for other in view.find(TASKS, "place", task.place_key))
+    return task.restarts > 0 or any(other.node_id for other in view.find(TASKS, "slot", task.slot_key))
 
 
 class UnplacedTasks:

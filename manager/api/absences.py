@@ -64,7 +64,7 @@ def check_no_only_copy_may_run(view: StoreView, node: Node) -> None:
     for task in unconfirmed_tasks(view, node):
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
         raise precondition(
-            f"node {node.name} may still run {version.name if version else task.service_id}.{task.place}, of which "
+            f"node {node.name} may still run {version.name if version else task.service_id}.{task.slot_id}, of which "
             "there must be at most one: make sure that the machine is off and run "
             f"{remedies.confirm_off(view, node).quoted} first, or use --force"
         )

@@ -224,7 +224,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         view, action = self._store.view(), task_action(before, after)
         returned_at = self._returned_at.get(after.node_id, 0.0)
         if returned_at > after.created_at and (service := view.get(SERVICES, after.service_id)) is not None:
-            slot_tasks = view.find(TASKS, "place", after.place_key)
+            slot_tasks = view.find(TASKS, "slot", after.slot_key)
             action = overlap_action(service, before, after, slot_tasks, returned_at) or action
         if action is None:
             return ()

@@ -125,5 +125,7 @@ class TaskTracker:
         if task.node_id and task.id not in self.tasks:
             service = self._store.view().get(SERVICES, task.service_id)
             name = service.name if service else self._service_names.get(task.service_id, "")
-            self.tasks[task.id] = LoggedTask(task.id, task.service_id, name, slot=str(task.place), node_id=task.node_id)
+            self.tasks[task.id] = LoggedTask(
+                task.id, task.service_id, name, slot=str(task.slot_id), node_id=task.node_id
+            )
             self._new.append(self.tasks[task.id])

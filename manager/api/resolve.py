@@ -78,7 +78,7 @@ def _find_task(view: StoreView, ref: str) -> Task:
         if exact is not None:
             return exact
         services = view.find(SERVICES, "name", service_name)
-        tasks = [task for service in services for task in view.find(TASKS, "place", f"{service.id}/{rest}")]
+        tasks = [task for service in services for task in view.find(TASKS, "slot", f"{service.id}/{rest}")]
         if tasks:
             return max(tasks, key=lambda t: (t.created_at, t.id))
     return _find(view, TASKS, ref, [])

@@ -117,9 +117,11 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
     if not (claimed := {claim.slot for claim in claims_by(view, "service", name)}):
         return {}
     slots = {task.slot for task in view.find(TASKS, "service_id", service.id) if task.desired_state < TaskState.REMOVE}
-    places = (place for slot in slots or claimed for place in locate(view, name, slot).values())
+    locations = (location for slot in slots or claimed for location in locate(view, name, slot).values())
     # A replica whose volume is now on a file server has a void claim. Use that claim, not an older local one.
-    claims = filter(None, (place.history[0] if slots and place.history[0].is_void else place.own for place in places))
+    claims = filter(
+        None, (location.history[0] if slots and location.history[0].is_void else location.own for location in locations)
+    )
     newest = {(claim.slot if slots else 0, claim.source): claim for claim in reversed(newest_first(claims))}
     by_slot = sorted(newest.values(), key=lambda claim: (claim.slot, claim.source))
     return {claim: mount for claim in by_slot if (mount := claimed_mount(view, claim))}

@@ -316,7 +316,7 @@ def _job(view: StoreView, work: BackupWork, group: list[Covered]) -> Job:
         return Job(work, tuple(group), obstacle=obstacle)
     if work is BackupWork.TRIAL or group[0].policy.mode is not BackupMode.DUMP:
         return Job(work, tuple(group))
-    for task in view.find(TASKS, "place", f"{service.id}/{claim.slot}"):
+    for task in view.find(TASKS, "slot", f"{service.id}/{claim.slot}"):
         if task.state is TaskState.RUNNING and task.is_wanted and task.node_id == node.id:
             return Job(work, tuple(group), task_id=task.id)
     obstacle = f"{service.name}.{claim.slot} has no running task for the dump: see `swarmpy service ps {service.name}`"

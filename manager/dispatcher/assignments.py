@@ -252,7 +252,7 @@ class AssignmentTracker:
         if service is not None and (restart := local_restart_policy(service, task)) is not None:
             assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, to_proto(restart)))
         if version is not None and version.ports:
-            slot_tasks = view.find(TASKS, "place", task.place_key)
+            slot_tasks = view.find(TASKS, "slot", task.slot_key)
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}
             history = port_history(task, slot_tasks, aliases)
             if service is not None:

@@ -451,7 +451,7 @@ class Dispatcher:
         """Resend the assignment of a task's replacement, so that it also waits for a port that the task just began to
         serve.
         """
-        for task in self.view.find(TASKS, "place", predecessor.place_key):
+        for task in self.view.find(TASKS, "slot", predecessor.slot_key):
             if task.is_wanted and not task.ready and task.node_id in self._sessions:
                 self._rate_limiter.mark_dirty(self._sessions[task.node_id], task.id, is_urgent=True)
 

@@ -35,7 +35,7 @@ def is_urgent(task: Task, view: StoreView) -> bool:
     """
     if task.desired_state is TaskState.REMOVE:
         return False
-    return task.desired_state is TaskState.SHUTDOWN or view.count(TASKS, "place", task.place_key) > 1
+    return task.desired_state is TaskState.SHUTDOWN or view.count(TASKS, "slot", task.slot_key) > 1
 
 
 class AssignmentRateLimiter:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarmpy.model.place import SlotId
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
 
 
@@ -16,7 +16,7 @@ class StartTask:
     one, so that a slot's tasks are strictly ordered.
     """
 
-    place: SlotId
+    slot_id: SlotId
     spec_version: int
     desired: TaskState = TaskState.RUNNING
     hold_until: float = 0.0
@@ -55,6 +55,6 @@ class SlotActions:
     `holders` has the ids of the slot's tasks that were meant to run when the actions were chosen.
     """
 
-    place: SlotId
+    slot_id: SlotId
     holders: frozenset[str]
     actions: tuple[Action, ...]

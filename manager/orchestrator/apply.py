@@ -25,10 +25,10 @@ from swarmpy.model import features
 from swarmpy.model.history import MAX_VERSIONS
 from swarmpy.model.image_volumes import add_image_volumes
 from swarmpy.model.job import Run
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.service import Service, UpdateStatus, version_id
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import NodeState, RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.template import target_ports
@@ -136,10 +136,10 @@ def _next_batch(groups: Iterable[SlotActions], capacity: int) -> list[SlotAction
     slots: set[SlotId] = set()
     for group in groups:
         capacity -= len(group.actions)
-        if batch and (capacity < 0 or (group.place in slots and _starts_task(group))):
+        if batch and (capacity < 0 or (group.slot_id in slots and _starts_task(group))):
             break
         batch.append(group)
-        slots.add(group.place)
+        slots.add(group.slot_id)
     return batch
 
 
@@ -201,7 +201,7 @@ def _is_still_valid(tx: Transaction, service_id: str, group: SlotActions) -> boo
 
     They must not start a task if the slot has gained another task that is meant to run since they were chosen.
     """
-    existing = tasks_in_slot(tx, service_id, group.place) if _starts_task(group) else ()
+    existing = tasks_in_slot(tx, service_id, group.slot_id) if _starts_task(group) else ()
     return not existing or all(task.id in group.holders for task in existing if task.is_wanted)
 
 
@@ -240,9 +240,9 @@ class _TaskCreator:
             id=self._new_id(),
             service_id=service.id,
             spec_version=number,
-            slot=action.place.slot,
-            pinned_to=action.place.node_id,
-            iteration=action.place.iteration,
+            slot=action.slot_id.slot,
+            pinned_to=action.slot_id.node_id,
+            iteration=action.slot_id.iteration,
             # Never earlier than the update that caused it, even if this manager's clock is behind: failures are
             # attributed to an update by creation time.
             created_at=max(self._now, service.updated_at, action.after + _CREATION_STEP_S),
@@ -261,7 +261,7 @@ def _with_history(tx: Transaction, task: Task) -> Task:
     """Return a new task with the restart count and the failure times of its predecessor in the same version."""
     earlier = (
         other
-        for other in tx.find(TASKS, "place", task.place_key)
+        for other in tx.find(TASKS, "slot", task.slot_key)
         if (other.spec_version, other.iteration) == (task.spec_version, task.iteration)
         and other.desired_state is not TaskState.REMOVE
     )

@@ -16,10 +16,10 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.baseline import loopback_problem
 from swarmpy.manager.policy.update_policy import format_deadline, progress_deadline_s
 from swarmpy.model.failures import all_runs
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import canary_count
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import VerdictState
@@ -51,35 +51,35 @@ class CanarySlots:
         """Return the number of canaries."""
         return len(self._ready) + len(self._unready)
 
-    def put(self, context: ServiceContext, place: SlotId, canaries: Sequence[Task] | None) -> float:
+    def put(self, context: ServiceContext, slot_id: SlotId, canaries: Sequence[Task] | None) -> float:
         """Record a slot's canary tasks, or forget the slot if None. Return the time at which its deadline expires."""
-        before = self._unready.pop(place, None)
-        self._crashed.pop(place, None)
+        before = self._unready.pop(slot_id, None)
+        self._crashed.pop(slot_id, None)
         for slots in (self._all, self._vacant, self._ready):
-            slots.discard(place)
+            slots.discard(slot_id)
         if canaries is None:
             return math.inf
-        self._all.add(place)
+        self._all.add(slot_id)
         if not has_canary(canaries):
-            if not place.node_id or context.fits_placement(place.node_id):
-                self._vacant.add(place)
+            if not slot_id.node_id or context.fits_placement(slot_id.node_id):
+                self._vacant.add(slot_id)
             return math.inf
         task = canaries[-1]
         finding = judge_symptom(context, task)
         context.symptoms.record(finding.symptoms)
         if (crashed := _first_crash(context.service, canaries)) is not None or finding.state is VerdictState.BAD:
-            self._crashed[place] = crashed or task
+            self._crashed[slot_id] = crashed or task
         if context.awaits_repair(task):
-            self._unready[place] = _Unready(task, math.inf)
+            self._unready[slot_id] = _Unready(task, math.inf)
         elif not context.proof.is_working(task) or context.is_on_down_node(task):
             is_just_prepared = before is not None and before.grace_s and task.state >= TaskState.READY
             since = context.now if before is None or (is_just_prepared and not task.restarts) else before.since
             since = context.now if since == math.inf else since
-            self._unready[place] = _Unready(task, since, prepare_grace_s(context.service, task))
+            self._unready[slot_id] = _Unready(task, since, prepare_grace_s(context.service, task))
         elif context.now < (trusted_at := context.trusted_at(task)):
-            self._unready[place] = _Unready(task, trusted_at)
+            self._unready[slot_id] = _Unready(task, trusted_at)
         else:
-            self._ready.add(place)
+            self._ready.add(slot_id)
         return finding.due_at
 
     def resize(self, service: Service) -> tuple[list[SlotId], list[SlotId]]:
@@ -89,9 +89,9 @@ class CanarySlots:
             return nsmallest(missing, self._vacant), []
         return [], nlargest(-missing, (*self._ready, *self._unready))
 
-    def mark_started(self, place: SlotId, now: float) -> None:
-        self._vacant.discard(place)
-        self._unready[place] = _Unready(None, now)
+    def mark_started(self, slot_id: SlotId, now: float) -> None:
+        self._vacant.discard(slot_id)
+        self._unready[slot_id] = _Unready(None, now)
 
     @property
     def are_ready(self) -> bool:

@@ -67,7 +67,7 @@ def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float) -> S
     """Fail each job run whose unfinished tasks are all stuck. Retries are unlimited by default, so
     it might never end.
     """
-    latest = {task.place: task for task in sorted(tasks, key=creation_order)}
+    latest = {task.slot_id: task for task in sorted(tasks, key=creation_order)}
     unfinished: defaultdict[int, list[Task]] = defaultdict(list)
     for task in latest.values():
         if task.desired_state <= TaskState.RUNNING and task.state is not TaskState.COMPLETE:
@@ -77,7 +77,7 @@ def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float) -> S
         left, outdated = unfinished[run.iteration], run.spec_version != service.spec_version
         if not run.is_active or not left or not all(_is_stuck(task, outdated=outdated) for task in left):
             return run
-        message = f"task {left[0].place} had not succeeded when the next run was due"
+        message = f"task {left[0].slot_id} had not succeeded when the next run was due"
         return msgspec.structs.replace(run, state=RunState.FAILED, ended_at=now_s, message=message)
 
     return msgspec.structs.replace(service, runs=tuple(map(fail_if_stuck, service.runs)))

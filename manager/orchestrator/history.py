@@ -11,9 +11,9 @@ from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.absence import awaits_confirmation
 from swarmpy.model.node import Node
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import stable_version
 from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 
@@ -28,10 +28,10 @@ def creation_order(task: Task) -> tuple[float, str]:
     return (task.created_at, task.id)
 
 
-def tasks_in_slot(view: StoreView, service_id: str, place: SlotId) -> list[Task]:
+def tasks_in_slot(view: StoreView, service_id: str, slot_id: SlotId) -> list[Task]:
     """Return the current and former tasks of a slot, oldest first."""
-    tasks = view.find(TASKS, "place", f"{service_id}/{place}")
-    return sorted([task for task in tasks if task.iteration == place.iteration], key=creation_order) if tasks else []
+    tasks = view.find(TASKS, "slot", f"{service_id}/{slot_id}")
+    return sorted([task for task in tasks if task.iteration == slot_id.iteration], key=creation_order) if tasks else []
 
 
 def is_gone(task: Task, get_node: NodeLookup) -> bool:

@@ -43,7 +43,6 @@ from swarmpy.model.failures import all_runs
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.job import Run
 from swarmpy.model.members import describe_wait
-from swarmpy.model.place import SlotId
 from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.release_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
 from swarmpy.model.release_status import ReleaseAction
@@ -51,6 +50,7 @@ from swarmpy.model.restart import exited_on_its_own, plan_restart, ready_duratio
 from swarmpy.model.retries import describe_given_up, has_given_up, is_retried
 from swarmpy.model.run_once import has_finished_a_batch, may_run_once, must_keep_running, restart_policy
 from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import RECOVERY_WAIT_S, Symptom, VerdictState, VersionVerdict
@@ -129,9 +129,9 @@ def needs_findings(context: ServiceContext, *, is_suspect: bool) -> bool:
 def judge_slots(context: ServiceContext, slots: Mapping[SlotId, Sequence[Task]]) -> Iterator[tuple[SlotId, Finding]]:
     """Yield each slot that should have a task with its finding, given the tasks of each slot oldest first."""
     judge = _job_keeps_failing if context.service.spec.mode.kind.is_job else judge_slot
-    for place, desired in desired_states(context, slots).items():
+    for slot_id, desired in desired_states(context, slots).items():
         if desired.want is DesiredSlotState.HELD:
-            yield place, judge(context, split_slot(context.service, slots.get(place, ())).main)
+            yield slot_id, judge(context, split_slot(context.service, slots.get(slot_id, ())).main)
 
 
 def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -> VersionVerdict | None:
@@ -159,8 +159,8 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
 
 def unstored_verdict(context: ServiceContext) -> VersionVerdict:
     """Compute a service's verdict on demand, for a swarm whose feature level is too low to store it."""
-    tasks = sorted(context.tasks(), key=lambda task: (task.place, creation_order(task)))
-    slots = {place: list(group) for place, group in groupby(tasks, key=lambda task: task.place)}
+    tasks = sorted(context.tasks(), key=lambda task: (task.slot_id, creation_order(task)))
+    slots = {slot_id: list(group) for slot_id, group in groupby(tasks, key=lambda task: task.slot_id)}
     findings = judge_slots(context, slots) if needs_findings(context, is_suspect=False) else ()
     verdict = judge_version(context, [finding for _, finding in findings])
     assert verdict is not None, "findings lead to a verdict"
@@ -227,7 +227,7 @@ def _job_keeps_failing(context: ServiceContext, tasks: Sequence[Task]) -> Findin
     if run is None or last is None or last.restarts < MIN_LOOP_RESTARTS or last.has_program_fault:
         return _PENDING
     if last.state in (TaskState.FAILED, TaskState.REJECTED):
-        text = f"task {last.place} keeps failing: {last.exit_reason}"
+        text = f"task {last.slot_id} keeps failing: {last.exit_reason}"
         bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, text, advice=_advice(service))
         return _once_steady(context, bad, run.started_at, RECOVERY_WAIT_S)
     stored, recovers_at = service.current_verdict, _started_at(last) + DEFAULT_UPTIME_S
@@ -251,7 +251,7 @@ def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
     for finding in filter(None, (rule(context, slot) for rule in RULES)):
         due_at, symptoms = min(due_at, finding.due_at), (*symptoms, *finding.symptoms)
         if finding.state is VerdictState.BAD and (task := finding.task) is not None:
-            parts = (f"task {task.place}: {finding.text}", failure_hint(context, task, ()))
+            parts = (f"task {task.slot_id}: {finding.text}", failure_hint(context, task, ()))
             return finding._replace(text="; ".join(filter(None, parts)), advice=_advice(context.service))
         if finding.state is not VerdictState.PENDING or finding.is_excused:
             return finding._replace(symptoms=symptoms)
@@ -274,7 +274,7 @@ def _is_not_restarted(context: ServiceContext, slot: JudgedSlot) -> Finding | No
     service, head = context.service, slot.head
     if not has_given_up(head, service.spec.restart) or is_retried(head, service):
         return None
-    text = describe_given_up(service, head.place, head.error or head.desired_reason or head.message)
+    text = describe_given_up(service, head.slot_id, head.error or head.desired_reason or head.message)
     return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, text, advice=_advice(service))
 
 
@@ -322,7 +322,7 @@ def _has_no_listener(context: ServiceContext, slot: JudgedSlot) -> Finding | Non
     task, is_elsewhere = slot.head, slot.head.status_reason == Reason.LISTENS_ELSEWHERE
     if task.state is not TaskState.RUNNING or not _lacks_listener(context, task):
         return None
-    text = f"task {task.place} {task.describe_unserved_ports()}"
+    text = f"task {task.slot_id} {task.describe_unserved_ports()}"
     bad = Finding(VerdictState.BAD, Reason.LISTENS_ELSEWHERE if is_elsewhere else Reason.PORT_CLOSED, text)
     limit_s = context.service.spec.release.deadline_s or (STEADY_S if is_elsewhere else DEFAULT_DEADLINE_S)
     return _once_symptom_lasts(context, bad, task, limit_s)
@@ -355,7 +355,7 @@ def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     symptom = context.symptoms.find(head, Reason.NONE if is_preparing else Reason.NOT_READY_IN_TIME, context.now)
     if context.now < symptom.since + limit_s:
         return Finding(VerdictState.PENDING, due_at=symptom.since + limit_s, symptoms=(symptom,))
-    text = ": ".join(filter(None, (f"task {head.place} was not ready within {human_duration(limit_s)}", problem)))
+    text = ": ".join(filter(None, (f"task {head.slot_id} was not ready within {human_duration(limit_s)}", problem)))
     advice = f"see `swarmpy service ps {shlex.quote(service.name)}`"
     return Finding(VerdictState.BAD, Reason.NOT_READY_IN_TIME, text, advice=advice)
 

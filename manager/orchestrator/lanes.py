@@ -14,11 +14,11 @@ from typing import NamedTuple
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_canary, is_retired
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
@@ -35,13 +35,13 @@ class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than 
     canaries: Sequence[Task] = ()
     retired: Sequence[Task] = ()
 
-    def to_actions(self, place: SlotId, plan: SlotPlan) -> SlotActions:
+    def to_actions(self, slot_id: SlotId, plan: SlotPlan) -> SlotActions:
         """Return a plan for any of the lanes as one atomic group of actions on the whole slot."""
         if self.main is self.all:
-            return plan.to_actions(place, self.all)
+            return plan.to_actions(slot_id, self.all)
         after = self.all[-1].created_at
         actions = [replace(action, after=after) if isinstance(action, StartTask) else action for action in plan.actions]
-        return SlotPlan(actions).to_actions(place, self.all)
+        return SlotPlan(actions).to_actions(slot_id, self.all)
 
 
 def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:

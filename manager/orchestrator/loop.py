@@ -35,8 +35,8 @@ from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model import features
 from swarmpy.model.members import has_members
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import MemberWait, Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import VerdictState, VersionVerdict
@@ -166,7 +166,7 @@ class Orchestrator:
         groups: list[SlotActions] = []
         async for result in _iter_yielding(results):
             groups += result.groups
-            self._queue.set_waiting((service_id, result.place), result.waits, result.wake_at)
+            self._queue.set_waiting((service_id, result.slot_id), result.waits, result.wake_at)
         step = NO_STEP if progress is None else self._next_step(context, progress, members)
         await self._record_member_wait(service, members, step.wake_at)
         groups += [group async for group in _iter_yielding(step.groups)]
@@ -215,10 +215,12 @@ class Orchestrator:
     async def _judge_slots(self, context: ServiceContext) -> list[Finding]:
         """Judge each slot of a service, and record its symptoms."""
         findings = []
-        async for place, finding in _iter_yielding(judge_slots(context, await self._tasks_by_slot(context.service.id))):
+        async for slot_id, finding in _iter_yielding(
+            judge_slots(context, await self._tasks_by_slot(context.service.id))
+        ):
             context.symptoms.record(finding.symptoms)
             if finding.state is VerdictState.GOOD or finding.is_excused:
-                context.symptoms.clear(place)
+                context.symptoms.clear(slot_id)
             findings.append(finding)
         return findings
 
@@ -255,7 +257,7 @@ class Orchestrator:
         tasks = self._store.view().find(TASKS, "service_id", service_id)
         gone = DesiredSlot(DesiredSlotState.GONE, "its service was removed")
         return ServiceChangePlan(
-            None, tuple(group for task in tasks for group in vacate_slot(task.place, [task], gone))
+            None, tuple(group for task in tasks for group in vacate_slot(task.slot_id, [task], gone))
         )
 
     def _next_step(
@@ -308,7 +310,7 @@ class Orchestrator:
         tasks = list(self._store.view().find(TASKS, "service_id", service_id))
         for start in range(0, len(tasks), _YIELD_EVERY * 10):
             for task in tasks[start : start + _YIELD_EVERY * 10]:
-                slots[task.place].append(task)
+                slots[task.slot_id].append(task)
             await asyncio.sleep(0)
         for slot_tasks in slots.values():
             if len(slot_tasks) > 1:

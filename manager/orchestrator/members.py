@@ -17,8 +17,8 @@ from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, Servi
 from swarmpy.manager.orchestrator.slot import SlotPlan
 from swarmpy.manager.policy.update_policy import active_policy
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import MemberWait
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 

@@ -12,8 +12,8 @@ from swarmpy.manager.orchestrator.modes import Slots, desired_states
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_first_task, plan_slot
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import DesiredSlot, DesiredSlotState
@@ -27,7 +27,7 @@ class SlotReconcileResult:
     reconciled at the wall-clock time `wake_at`.
     """
 
-    place: SlotId
+    slot_id: SlotId
     groups: tuple[SlotActions, ...] = ()
     waits: bool = False
     wake_at: float | None = None

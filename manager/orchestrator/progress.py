@@ -21,9 +21,9 @@ from swarmpy.manager.orchestrator.slot import SlotPlan, has_result, is_free, pla
 from swarmpy.manager.orchestrator.stages import plan_release, plan_start
 from swarmpy.manager.orchestrator.updater import UpdatePlan, switch_slot
 from swarmpy.model.job import Run
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import desired_node_ids
@@ -57,7 +57,7 @@ NO_STEP: Final = ServiceReconcileStep()
 class ServiceProgressTracker(Protocol):
     """Collects the state of each slot and decides the service's next step."""
 
-    def record(self, context: ServiceContext, place: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
+    def record(self, context: ServiceContext, slot_id: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
         """Record a slot and its plan; `plan` is None if the slot should have no task."""
 
     def next_step(
@@ -82,16 +82,16 @@ class UpdateProgressTracker:
         self._canaries = CanarySlots()
         self._held: set[SlotId] = set()
 
-    def record(self, context: ServiceContext, place: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
+    def record(self, context: ServiceContext, slot_id: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
         if plan is None:
-            self._held.discard(place)
-            self._canaries.put(context, place, None)
-            self.rollout.put(place, None, context.now)
+            self._held.discard(slot_id)
+            self._canaries.put(context, slot_id, None)
+            self.rollout.put(slot_id, None, context.now)
             return
-        self._held.add(place)
+        self._held.add(slot_id)
         lanes = split_slot(context.service, tasks)
         if context.stage.is_gated:
-            _wake(plan, self._canaries.put(context, place, plan.preview(lanes.canaries)))
+            _wake(plan, self._canaries.put(context, slot_id, plan.preview(lanes.canaries)))
             return
         status = slot_update_status(context, plan.preview(lanes.main))
         if status is not None:
@@ -99,7 +99,7 @@ class UpdateProgressTracker:
             _wake(plan, status.due_at)
         if plan.starts_task and (context.monitors_new_slots if status is None else _is_unproven(status, lanes.main)):
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
-        self.rollout.put(place, status, context.now)
+        self.rollout.put(slot_id, status, context.now)
 
     def next_step(
         self, context: ServiceContext, get_tasks: SlotTasksLookup, members: MemberGuard | None = None
@@ -174,11 +174,11 @@ class JobProgressTracker:
     def __init__(self) -> None:
         self.counts = JobSlotCounts()
 
-    def record(self, context: ServiceContext, place: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
+    def record(self, context: ServiceContext, slot_id: SlotId, tasks: Sequence[Task], plan: SlotPlan | None) -> None:
         if plan is not None:
-            self.counts.put(place, *job_stage(context, tasks, plan))
+            self.counts.put(slot_id, *job_stage(context, tasks, plan))
         else:
-            self.counts.put(place, _closed_slot_stage(context, context.service.run(place.iteration), tasks))
+            self.counts.put(slot_id, _closed_slot_stage(context, context.service.run(slot_id.iteration), tasks))
 
     def next_step(
         self, context: ServiceContext, get_tasks: SlotTasksLookup, members: MemberGuard | None = None

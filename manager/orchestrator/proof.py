@@ -26,11 +26,11 @@ from swarmpy.manager.policy.served_ports import required_ports, served_by_task
 from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
 from swarmpy.model.deploys import first_monitor_s
 from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_update_open
 from swarmpy.model.restart import exited_on_its_own, ready_duration_s
 from swarmpy.model.run_once import has_finished_a_batch
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import UpdateConfig
 from swarmpy.model.states import FailureAction, TaskState
 from swarmpy.model.task import Task
@@ -111,7 +111,7 @@ class VersionProof:
         """Return the task whose exit has caused this one to be started, if the history still has it."""
         if (previous := task.previous_run) is not None:
             return previous
-        earlier = reversed(self._slot_tasks(task.place)) if task.restarts else ()
+        earlier = reversed(self._slot_tasks(task.slot_id)) if task.restarts else ()
         same = (
             other for other in earlier if other.created_at < task.created_at and other.spec_version == task.spec_version
         )
@@ -171,7 +171,7 @@ class VersionProof:
 
         The task that proved the version in another slot may only look ready, because its node has just been lost.
         """
-        new = (task for task in self._slot_tasks(old.place) if self.is_working(task) and not self._is_old(task))
+        new = (task for task in self._slot_tasks(old.slot_id) if self.is_working(task) and not self._is_old(task))
         retries = (task for task in new if (last := self.last_exit(task)) and last.state is TaskState.FAILED)
         return max([self.proven_at, *map(self.proves_at, retries)])
 
@@ -237,7 +237,7 @@ class VersionProof:
                 self._is_previous(task),
                 not self._is_leaving(task),
                 -task.spec_version,
-                task.place,
+                task.slot_id,
             ),
             default=None,
         )
@@ -246,7 +246,7 @@ class VersionProof:
     def _has_candidate_outside(self, old: Task) -> bool:
         """Return whether another slot has a new task that can prove the version while `old` runs, or has failed to."""
         tasks = chain(self._tasks(), self._lost_tasks())
-        others = (task for task in tasks if task.place != old.place and not self._is_old(task))
+        others = (task for task in tasks if task.slot_id != old.slot_id and not self._is_old(task))
         return any(
             not task.pending_reason if task.is_wanted else task.state in _FAILURES and not task.desired_reason
             for task in others

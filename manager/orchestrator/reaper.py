@@ -19,8 +19,8 @@ from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import Node
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 
@@ -65,7 +65,7 @@ class TaskReaper:
         for start in range(0, len(tasks), _YIELD_EVERY * 10):
             for task in tasks[start : start + _YIELD_EVERY * 10]:
                 if not task.is_wanted:
-                    self._slots.add((task.service_id, task.place))
+                    self._slots.add((task.service_id, task.slot_id))
             await asyncio.sleep(0)
 
     def _handle_commits(self, commits: Iterable[Commit]) -> None:
@@ -87,9 +87,9 @@ class TaskReaper:
                 self._queue_version_cleanup(before)
         elif task.state.is_stopped or task.desired_state is TaskState.REMOVE:
             if before is None or (before.state, before.desired_state) != (task.state, task.desired_state):
-                self._slots.add((task.service_id, task.place))  # this task may now be deletable
-        elif before is None and self._store.view().count(TASKS, "place", task.place_key) > 1:
-            self._slots.add((task.service_id, task.place))  # a new task may push the oldest out of the history
+                self._slots.add((task.service_id, task.slot_id))  # this task may now be deletable
+        elif before is None and self._store.view().count(TASKS, "slot", task.slot_key) > 1:
+            self._slots.add((task.service_id, task.slot_id))  # a new task may push the oldest out of the history
 
     def _queue_version_cleanup(self, task: Task) -> None:
         """Queue a version cleanup if the deleted task belonged to an old version or to a removed service."""
@@ -105,13 +105,13 @@ class TaskReaper:
             # Task history kept for an update can be deleted when the update ends.
             for task in self._store.view().find(TASKS, "service_id", service.id):
                 if task.state.is_stopped:
-                    self._slots.add((task.service_id, task.place))
+                    self._slots.add((task.service_id, task.slot_id))
 
     def _node_changed(self, change: RowChange[Node]) -> None:
         if change.after is None or change.after.state is NodeState.DOWN:
             for task in self._store.view().find(TASKS, "node_id", change.id):
                 if not task.is_wanted:
-                    self._slots.add((task.service_id, task.place))
+                    self._slots.add((task.service_id, task.slot_id))
 
     async def _reap_slots(self, watch: Watch) -> None:
         keys, self._slots = sorted(self._slots), set()
@@ -125,9 +125,9 @@ class TaskReaper:
                 self._handle_commits(watch.drain())
                 to_delete = []
 
-    def _expired_in_slot(self, service_id: str, place: SlotId) -> list[Task]:
+    def _expired_in_slot(self, service_id: str, slot_id: SlotId) -> list[Task]:
         view = self._store.view()
-        tasks = tasks_in_slot(view, service_id, place)
+        tasks = tasks_in_slot(view, service_id, slot_id)
         service = view.get(SERVICES, service_id)
 
         def get_node(node_id: str) -> Node | None:

@@ -11,7 +11,7 @@ from collections.abc import Set
 from typing import Final
 
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase, SlotUpdateStatus
-from swarmpy.model.place import SlotId
+from swarmpy.model.slot_id import SlotId
 
 _SETTLED: Final = frozenset({SlotUpdatePhase.DONE, SlotUpdatePhase.FAILED})
 
@@ -36,52 +36,52 @@ class RollingUpdateSlots:
     def slots(self, phase: SlotUpdatePhase) -> Set[SlotId]:
         return self._slots[phase]
 
-    def status(self, place: SlotId) -> SlotUpdateStatus:
-        return self._statuses[place]
+    def status(self, slot_id: SlotId) -> SlotUpdateStatus:
+        return self._statuses[slot_id]
 
     @property
     def total(self) -> int:
         """The number of slots that take part in the update."""
         return len(self._statuses) - len(self._slots[SlotUpdatePhase.STEADY])
 
-    def since(self, place: SlotId) -> float:
+    def since(self, slot_id: SlotId) -> float:
         """Return when a slot entered its phase, but no earlier than when this leader began tracking the update.
 
         Earlier time may have been an outage, during which no progress was possible. Nor does time count that the slot
         has spent waiting for a node, for its repair or for another member.
         """
-        return max(self._statuses[place].since, self._started_at, self._waited_until.get(place, 0.0))
+        return max(self._statuses[slot_id].since, self._started_at, self._waited_until.get(slot_id, 0.0))
 
     def monitored_until(self, monitor_s: float) -> float:
         """Return when all settled slots will have been monitored, and the first of them has proved the version."""
-        starts = (min(at, self._working_since.get(place, at)) for place, at in self.settled_at.items())
-        proofs = (self._statuses[place].proves_at for place in self._slots[SlotUpdatePhase.DONE])
+        starts = (min(at, self._working_since.get(slot_id, at)) for slot_id, at in self.settled_at.items())
+        proofs = (self._statuses[slot_id].proves_at for slot_id in self._slots[SlotUpdatePhase.DONE])
         return max(max(starts, default=-math.inf) + monitor_s, min(proofs, default=0.0))
 
-    def mark_waiting(self, place: SlotId, now: float) -> None:
+    def mark_waiting(self, slot_id: SlotId, now: float) -> None:
         """Record that a slot could make no progress until now."""
-        self._waited_until[place] = now
+        self._waited_until[slot_id] = now
 
-    def put(self, place: SlotId, status: SlotUpdateStatus | None, now: float) -> None:
+    def put(self, slot_id: SlotId, status: SlotUpdateStatus | None, now: float) -> None:
         """Record a slot's current phase; None removes the slot."""
         self._started_at = min(self._started_at, now)
-        before = self._statuses.pop(place, None)
+        before = self._statuses.pop(slot_id, None)
         if before is not None:
-            self._slots[before.phase].discard(place)
+            self._slots[before.phase].discard(slot_id)
             if before.phase is SlotUpdatePhase.WAITING or before.since == math.inf:
-                self.mark_waiting(place, now)
+                self.mark_waiting(slot_id, now)
         if status is None or not status.proves_at:
-            self._working_since.pop(place, None)
+            self._working_since.pop(slot_id, None)
         else:
-            self._working_since.setdefault(place, now)
+            self._working_since.setdefault(slot_id, now)
         if status is None:
-            self._waited_until.pop(place, None)
-            self.settled_at.pop(place, None)
+            self._waited_until.pop(slot_id, None)
+            self.settled_at.pop(slot_id, None)
             return
-        self._statuses[place] = status
-        self._slots[status.phase].add(place)
+        self._statuses[slot_id] = status
+        self._slots[status.phase].add(slot_id)
         if status.phase not in _SETTLED:
-            self.settled_at.pop(place, None)
-        elif place not in self.settled_at:
+            self.settled_at.pop(slot_id, None)
+        elif slot_id not in self.settled_at:
             seen_before = before is not None
-            self.settled_at[place] = now if seen_before else min(now, status.since or now)
+            self.settled_at[slot_id] = now if seen_before else min(now, status.since or now)

@@ -16,7 +16,7 @@ from swarmpy.manager.orchestrator.lanes import split_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, has_result
 from swarmpy.model.job import Run
-from swarmpy.model.place import SlotId
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState
 from swarmpy.model.task import Task
 
@@ -44,16 +44,18 @@ class JobSlotCounts:
         self._counts: Counter[tuple[int, JobSlotStage]] = Counter()
         self._reasons: dict[int, str] = {}
 
-    def put(self, place: SlotId, stage: JobSlotStage | None, reason: str = "") -> None:
+    def put(self, slot_id: SlotId, stage: JobSlotStage | None, reason: str = "") -> None:
         """Record a slot's current stage; None removes a slot that has neither pending work nor an outcome."""
-        before = self._stages.pop(place, None)
+        before = self._stages.pop(slot_id, None)
         if before is not None:
-            self._counts[place.iteration, before] -= 1
+            self._counts[slot_id.iteration, before] -= 1
         if stage is not None:
-            self._stages[place] = stage
-            self._counts[place.iteration, stage] += 1
+            self._stages[slot_id] = stage
+            self._counts[slot_id.iteration, stage] += 1
         if stage is JobSlotStage.FAILED:
-            self._reasons.setdefault(place.iteration, f"task {place}: {reason}" if reason else f"task {place} failed")
+            self._reasons.setdefault(
+                slot_id.iteration, f"task {slot_id}: {reason}" if reason else f"task {slot_id} failed"
+            )
 
     def count(self, iteration: int, *stages: JobSlotStage) -> int:
         return sum(self._counts[iteration, stage] for stage in stages)
@@ -71,9 +73,9 @@ class JobSlotCounts:
             for (_, stage), count in self._counts.items()
         )
 
-    def missing(self, places: Iterable[SlotId]) -> list[SlotId]:
+    def missing(self, slot_ids: Iterable[SlotId]) -> list[SlotId]:
         """Return the given slots that have not been started."""
-        return [place for place in places if place not in self._stages]
+        return [slot_id for slot_id in slot_ids if slot_id not in self._stages]
 
     def next_slots(self, run: Run, total: int, max_concurrent: int) -> list[SlotId]:
         """Return the slots to start now, in order, keeping at most `max_concurrent` active."""

@@ -23,11 +23,11 @@ from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volume
 from swarmpy.model.absence import UNAFFECTED, Ruling, SlotData, TaskFate, rule_on_task
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.node import Node
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_canary, is_retired, is_update_open, release_stage, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.required_capabilities import blocking_faults
 from swarmpy.model.service import Service, ServiceVersion, version_id
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Placement, TaskSpec
 from swarmpy.model.states import Availability, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
@@ -70,7 +70,7 @@ class ServiceContext:
         stays: Callable[[ServiceVersion], bool] = has_affinity,
         tasks: Callable[[], Iterable[Task]] = tuple,
         served_ports: Callable[[], Set[TargetPort]] = frozenset,
-        slot_tasks: Callable[[SlotId], Sequence[Task]] = lambda place: (),
+        slot_tasks: Callable[[SlotId], Sequence[Task]] = lambda slot_id: (),
         peers: Callable[[], Iterable[tuple[Service, Collection[Task]]]] = tuple,
         symptoms: SymptomLog | None = None,
         is_silent: Callable[[str], bool] = lambda node_id: False,
@@ -257,7 +257,7 @@ class ServiceContext:
                 self._data[task.id] = SlotData.ABANDONED
             elif affinity.binding and affinity.binding[0].node_id == task.node_id:
                 self._data[task.id] = SlotData.REQUIRED
-                self.slots_awaiting_data.add(task.place)
+                self.slots_awaiting_data.add(task.slot_id)
             else:
                 self._data[task.id] = SlotData.NONE
         return self._data[task.id]
@@ -268,14 +268,14 @@ class ServiceContext:
         # A slot that is being updated follows the update's rules, and must count against the update's parallelism.
         is_being_updated = self.is_outdated(task) and not self.is_paused
         return (
-            (task.place == self._first_slot_to_replace and self._is_replica(task))
+            (task.slot_id == self._first_slot_to_replace and self._is_replica(task))
             or (is_unproven and is_update_open(self.service))  # the update would reach its deadline first
             or self._are_requests_failing
             or (self._has_replacement(task) and not is_being_updated)
         )
 
     def _has_replacement(self, task: Task) -> bool:
-        later = (other for other in self._slot_tasks(task.place) if other.created_at > task.created_at)
+        later = (other for other in self._slot_tasks(task.slot_id) if other.created_at > task.created_at)
         is_replica = self._is_replica(task)
         return any(
             other.desired_state <= TaskState.RUNNING and self._is_replica(other) is is_replica for other in later
@@ -295,7 +295,7 @@ class ServiceContext:
         replicas = [task for task in self.tasks() if task.desired_state <= TaskState.RUNNING and self._is_replica(task)]
         if not all(map(self.is_on_down_node, replicas)):
             return None
-        return min((task.place for task in replicas if self._slot_data(task) is not SlotData.REQUIRED), default=None)
+        return min((task.slot_id for task in replicas if self._slot_data(task) is not SlotData.REQUIRED), default=None)
 
     def eviction_reason(self, task: Task) -> str:
         """Return the stop reason for a task whose node is down, removed or being drained."""
@@ -498,7 +498,7 @@ def stored_context(
         stays=lambda version: stays_with_volumes(view(), version),
         tasks=lambda: view().find(TASKS, "service_id", service.id),
         served_ports=lambda: previously_served_ports(view(), service),
-        slot_tasks=lambda place: tasks_in_slot(view(), service.id, place),
+        slot_tasks=lambda slot_id: tasks_in_slot(view(), service.id, slot_id),
         peers=peers,
         symptoms=symptoms,
         is_silent=is_silent,

@@ -44,10 +44,10 @@ from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, p
 from swarmpy.manager.volumes.hostnames import effective_hostname
 from swarmpy.model.absence import TaskFate
 from swarmpy.model.hook import is_hook_job
-from swarmpy.model.place import SlotId
 from swarmpy.model.restart import exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.model.retries import is_retried
 from swarmpy.model.run_once import restart_policy
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
@@ -96,9 +96,9 @@ class SlotPlan:
             for task in tasks
         ]
 
-    def to_actions(self, place: SlotId, tasks: Sequence[Task]) -> SlotActions:
+    def to_actions(self, slot_id: SlotId, tasks: Sequence[Task]) -> SlotActions:
         """Return the plan as one atomic group of actions, recording which of `tasks` are currently meant to run."""
-        return SlotActions(place, frozenset(task.id for task in tasks if task.is_wanted), tuple(self.actions))
+        return SlotActions(slot_id, frozenset(task.id for task in tasks if task.is_wanted), tuple(self.actions))
 
 
 def is_free(tasks: Sequence[Task]) -> bool:
@@ -448,7 +448,7 @@ def _plan_restart(
     is_blocked = _is_occupied(context, tasks) if head is None else _must_stop_first(context, [head])
     waits = decision.hold_until > 0 or is_blocked
     return StartTask(
-        newest.place,
+        newest.slot_id,
         number,
         TaskState.READY if waits else TaskState.RUNNING,
         decision.hold_until,
@@ -470,7 +470,7 @@ def plan_replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: b
     hold_until = restart_delay_end(newest, context.service.spec.restart, context.now) if same else 0.0
     blocked = waits and _is_occupied(context, tasks)
     return StartTask(
-        newest.place,
+        newest.slot_id,
         number,
         TaskState.READY if blocked or hold_until else TaskState.RUNNING,
         hold_until,

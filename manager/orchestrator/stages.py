@@ -40,10 +40,10 @@ from swarmpy.manager.orchestrator.updater import UpdatePlan, plan_update
 from swarmpy.manager.policy.update_policy import PAUSED, is_rollback
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.hook import HookState
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import STANDBY_S, describe_release, is_retired, is_update_open, requested_action
 from swarmpy.model.release_status import ReleaseAction, ReleaseStage, ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import FailureAction, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason

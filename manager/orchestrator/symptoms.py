@@ -14,8 +14,8 @@ from typing import Final
 
 from swarmpy.manager.policy.baseline import has_moved_to_loopback
 from swarmpy.manager.policy.update_policy import progress_deadline_s
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import Symptom
 from swarmpy.reasons import Reason
@@ -47,7 +47,7 @@ class SymptomLog:
         """Return a symptom of a task or of its slot, with the time at which it was first seen; `now` if it is new."""
         is_loop = reason is Reason.KEEPS_FAILING
         task_id = "" if is_loop or reason in _DEADLINES else task.id
-        known = self._seen[reason].get(task.place)
+        known = self._seen[reason].get(task.slot_id)
         if known is not None and known.task_id == task_id and known.since <= now:
             return known
         since = max(self.updated_at, 0.0 if is_loop else task.created_at) if self._is_backdated else now
@@ -57,9 +57,9 @@ class SymptomLog:
         for symptom in symptoms:
             self._seen[symptom.reason][SlotId(symptom.slot, symptom.node_id)] = symptom
 
-    def clear(self, place: SlotId) -> None:
+    def clear(self, slot_id: SlotId) -> None:
         for slots in self._seen.values():
-            slots.pop(place, None)
+            slots.pop(slot_id, None)
 
     def oldest(self) -> tuple[Symptom, ...]:
         """Return the symptoms to store: the oldest for each reason."""

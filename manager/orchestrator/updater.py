@@ -48,9 +48,9 @@ from swarmpy.manager.policy.update_policy import (
     is_rollback,
     progress_deadline_s,
 )
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import FailureAction, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason

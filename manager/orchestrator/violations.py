@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 
 from swarmpy.model.node import Node
-from swarmpy.model.place import SlotId
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import NO_RESOURCES, Placement, Resources, TaskSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -36,10 +36,10 @@ def find_violations(
         problems = [explain_placement_mismatch(placement, node) or "" for placement in placements(task)]
         if problems and all(problems):
             found.append((task, problems[0]))
-        elif task.desired_state is TaskState.READY and (task.service_id, task.place) in reserved_slots:
+        elif task.desired_state is TaskState.READY and (task.service_id, task.slot_id) in reserved_slots:
             continue  # it shares the reservation of its predecessor, which stops first
         elif (spec := template(task)) is not None:
-            reserved_slots.add((task.service_id, task.place))
+            reserved_slots.add((task.service_id, task.slot_id))
             eligible.append((task, spec))
     return found + _over_capacity(node, eligible)
 

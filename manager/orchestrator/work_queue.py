@@ -10,8 +10,8 @@ from typing import Final
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.model.absence import node_absence
 from swarmpy.model.node import Node
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import Availability, NodeState, TaskState
 from swarmpy.model.task import Task
 
@@ -99,10 +99,12 @@ class WorkQueue:
         task = after if after is not None else before
         assert task is not None, "a change has a row before or after"
         service_id = task.service_id
-        awaited = service_id in self.updating or (service_id in self.waiting and task.place in self.waiting[service_id])
+        awaited = service_id in self.updating or (
+            service_id in self.waiting and task.slot_id in self.waiting[service_id]
+        )
         is_late_result = after is not None and after.state is TaskState.COMPLETE and bool(after.desired_reason)
         if awaited or service_id in self.awaiting_members or _vacates_slot(before, after) or is_late_result:
-            self.slots[service_id].add(task.place)
+            self.slots[service_id].add(task.slot_id)
         elif service_id in self.judging:
             self.slots.setdefault(service_id, set())
         if after is not None and (
@@ -113,7 +115,7 @@ class WorkQueue:
 
     def task_on_changed_node(self, task: Task) -> None:
         if task.state <= TaskState.RUNNING:
-            self.slots[task.service_id].add(task.place)
+            self.slots[task.service_id].add(task.slot_id)
 
     def queue_slots_awaiting_data(self) -> None:
         while self.awaiting_data:

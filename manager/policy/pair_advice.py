@@ -56,8 +56,8 @@ def explain_unreachable(pair: NodePair, spec: ClusterSpec) -> tuple[str, str]:
             f"{pair.target.observed_addr}",
         )
     reachable = (node for node in (pair.target, pair.source) if not _is_behind_nat(node))
-    places = " and ".join(f"{node.name or node.id} ({', '.join(_endpoints(node))})" for node in reachable)
-    return f"{source} gets no answer from {target} through the mesh", f"open port {port} on {places}"
+    nodes_text = " and ".join(f"{node.name or node.id} ({', '.join(_endpoints(node))})" for node in reachable)
+    return f"{source} gets no answer from {target} through the mesh", f"open port {port} on {nodes_text}"
 
 
 def explain_blocked_overlays(pair: NodePair, kinds: Collection[OverlayKind], spec: ClusterSpec) -> tuple[str, str]:

@@ -58,7 +58,7 @@ def is_blocked_by_predecessor(task: Task, *, was_offered: bool) -> bool:
 
     Args:
         was_offered: the scheduler already counted the capacity that the predecessor frees
-            (`scheduler.place.place_on_predecessor_nodes`), so stopping it can only help with addresses, which the
+            (`scheduler.placement.place_on_predecessor_nodes`), so stopping it can only help with addresses, which the
             scheduler does not track.
     """
     causes = task.pending_causes or legacy_messages.pending_causes(task.pending_reason)

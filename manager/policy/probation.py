@@ -52,7 +52,7 @@ def with_probation(view: StoreView, service: Service, task: Task, history: PortH
         return history
     serving = (task for task in tasks if task.is_endpoint)
     # Prefer the highest slot as the reference, since an update replaces it last.
-    reference = max(serving, key=lambda task: (not task.serves_no_port, task.place), default=None)
+    reference = max(serving, key=lambda task: (not task.serves_no_port, task.slot_id), default=None)
     probation_s = min(service.spec.update.monitor_s, MAX_PROBATION_S) if reference else 0.0
     return replace(history, probation_s=probation_s, smoke_test=_smoke_test(view, service, tasks, reference))
 

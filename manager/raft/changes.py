@@ -32,7 +32,7 @@ class MembershipHistory:
 
 
 class _PendingMembershipChange(NamedTuple):
-    place: LogPosition
+    position: LogPosition
     waiter: Waiter
 
 
@@ -48,16 +48,16 @@ class PendingMembershipChanges:
         self._proposed: list[_PendingMembershipChange] = []
         self._entered: list[Waiter] = []
 
-    def add(self, place: LogPosition, waiter: Waiter) -> None:
-        self._proposed.append(_PendingMembershipChange(place, waiter))
+    def add(self, position: LogPosition, waiter: Waiter) -> None:
+        self._proposed.append(_PendingMembershipChange(position, waiter))
 
     def applied(self, entry: Entry, conf: ConfState) -> Iterator[WaiterResult]:
         """Resolve the waiters affected by the applied change in `entry`, which resulted in `conf`."""
-        due, self._proposed = self._proposed, [c for c in self._proposed if c.place.index > entry.index]
+        due, self._proposed = self._proposed, [c for c in self._proposed if c.position.index > entry.index]
         for change in due:
-            if change.place.index > entry.index:
+            if change.position.index > entry.index:
                 continue
-            if change.place == LogPosition(entry.index, entry.term):
+            if change.position == LogPosition(entry.index, entry.term):
                 self._entered.append(change.waiter)
             else:
                 yield change.waiter, unknown_outcome_error()
@@ -69,7 +69,7 @@ class PendingMembershipChanges:
         """Fail the changes whose entries were overwritten by newly stored entries starting at `first`."""
         if not self._proposed:
             return
-        due = [c for c in self._proposed if c.place.index >= first.index and c.place.term < first.term]
+        due = [c for c in self._proposed if c.position.index >= first.index and c.position.term < first.term]
         self._proposed = [c for c in self._proposed if c not in due]
         yield from ((change.waiter, unknown_outcome_error()) for change in due)
 

@@ -12,7 +12,7 @@ from swarmpy.manager.raft.types import Entry, LogPosition
 
 
 class _PendingProposal(NamedTuple):
-    place: LogPosition
+    position: LogPosition
     waiter: Waiter
 
 
@@ -34,8 +34,8 @@ class PendingProposals:
     def __len__(self) -> int:
         return len(self._waiting)
 
-    def add(self, place: LogPosition, waiter: Waiter) -> None:
-        self._waiting.append(_PendingProposal(place, waiter))
+    def add(self, position: LogPosition, waiter: Waiter) -> None:
+        self._waiting.append(_PendingProposal(position, waiter))
 
     def committed(self, entries: Sequence[Entry]) -> Iterator[WaiterResult]:
         """Resolve the proposals up to the last committed entry.
@@ -45,19 +45,19 @@ class PendingProposals:
         if not entries:
             return
         first, last = entries[0].index, entries[-1].index
-        while self._waiting and self._waiting[0].place.index <= last:
+        while self._waiting and self._waiting[0].position.index <= last:
             position, waiter = self._waiting.popleft()
             own = position.index >= first and entries[position.index - first].term == position.term
             yield waiter, position if own else unknown_outcome_error()
 
     def replaced(self, first: Entry) -> Iterator[WaiterResult]:
         """Fail the proposals whose entries were overwritten by newly stored entries starting at `first`."""
-        while self._waiting and _is_overwritten(self._waiting[-1].place, first):
+        while self._waiting and _is_overwritten(self._waiting[-1].position, first):
             yield self._waiting.pop().waiter, unknown_outcome_error()
 
     def fail_up_to(self, index: int) -> Iterator[WaiterResult]:
         """Fail the proposals up to `index`: a snapshot replaced their entries, so their outcome is unknown."""
-        while self._waiting and self._waiting[0].place.index <= index:
+        while self._waiting and self._waiting[0].position.index <= index:
             yield self._waiting.popleft().waiter, unknown_outcome_error()
 
     def tick(self, *, leads: bool) -> Iterator[WaiterResult]:

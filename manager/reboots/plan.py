@@ -286,7 +286,7 @@ class Turn:
         for service, tasks in tasks_by_service(self.view, self.node):
             for task in tasks:
                 if task.slot and not stays_with_its_data(self.view, task):
-                    slot = self.view.find(TASKS, "place", task.place_key)
+                    slot = self.view.find(TASKS, "slot", task.slot_key)
                     if not any(task.is_wanted and task.pending_reason and not task.node_id for task in slot):
                         yield f"waits for {service.name} to be ready on other nodes"
 
@@ -300,7 +300,7 @@ class Turn:
         for service_id, before in self.reboot.replicas.items():
             if (service := self.view.get(SERVICES, service_id)) is not None:
                 tasks = self._own_tasks(service)
-                ready = {task.place for task in tasks if self._is_settled(task) or self._is_stranded(task)}
+                ready = {task.slot_id for task in tasks if self._is_settled(task) or self._is_stranded(task)}
                 if len(ready) < min(before, self._desired(service)):
                     yield f"waits for the replicas of {service.name} to be ready"
 
@@ -313,7 +313,7 @@ class Turn:
     def _replicas_before(self) -> dict[str, int]:
         """Count what must come back. Replicas that were not ready before the reboot do not hold up the next one."""
         return {
-            service.id: len({task.place for task in self._own_tasks(service) if self._is_settled(task, at_once=True)})
+            service.id: len({task.slot_id for task in self._own_tasks(service) if self._is_settled(task, at_once=True)})
             for service, _ in tasks_by_service(self.view, self.node)
             if not service.spec.mode.kind.is_job and service.spec.restart.condition is not RestartCondition.NONE
         }

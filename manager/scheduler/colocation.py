@@ -119,7 +119,7 @@ class GroupPlacer:
         placement = place_tasks(self._requirements, [task.id for task in tasks], nodes, self._now_s)
         predecessors: dict[str, TaskAllocation] = {}
         for task in (task for task in tasks if task.id not in placement.nodes):
-            for other in self._view.find(TASKS, "place", task.place_key):
+            for other in self._view.find(TASKS, "slot", task.slot_key):
                 allocation = self._node_set.allocation(other.id)
                 if allocation is not None and allocation.info.node.id in nodes:
                     predecessors[task.id] = allocation
@@ -128,11 +128,11 @@ class GroupPlacer:
     def _blocked_node(self, node_ids: Collection[str], tasks: Sequence[Task]) -> NodeInfo | None:
         """Return a node that would take one of these tasks if it were available and ran nothing but the group."""
         alone = {node_id: _emptied(self._node_set.nodes[node_id]) for node_id in sorted(node_ids)}
-        counted = {task.place_key for task in tasks}
+        counted = {task.slot_key for task in tasks}
         for task in self._group.placed_tasks:
             allocation = self._node_set.allocation(task.id)
-            if allocation is not None and task.node_id in alone and task.place_key not in counted:
-                counted.add(task.place_key)  # during an update, a slot has two tasks
+            if allocation is not None and task.node_id in alone and task.slot_key not in counted:
+                counted.add(task.slot_key)  # during an update, a slot has two tasks
                 alone[task.node_id].count(allocation.need, 1)
         for node_id, count in Counter(self._chosen.values()).items():
             for _ in range(count if node_id in alone else 0):

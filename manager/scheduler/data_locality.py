@@ -188,7 +188,7 @@ class _NodesWithPlannedTasks:
         )
 
     def _predecessors(self, task: Task) -> list[Task]:
-        return [other for other in self._view.find(TASKS, "place", task.place_key) if other.id != task.id]
+        return [other for other in self._view.find(TASKS, "slot", task.slot_key) if other.id != task.id]
 
     def _is_outgoing(self, task: Task) -> bool:
         """Return whether a task will soon leave its node: it is stopping, or its replacement has a node and is not
@@ -199,7 +199,7 @@ class _NodesWithPlannedTasks:
         service = self._view.get(SERVICES, task.service_id)
         if service is None or not task.is_wanted:
             return True
-        others = self._view.find(TASKS, "place", task.place_key)
+        others = self._view.find(TASKS, "slot", task.slot_key)
         return service.update_status.state not in PAUSED and any(
             other.is_wanted and other.node_id and other.created_at > task.created_at for other in others
         )

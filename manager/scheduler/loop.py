@@ -402,7 +402,7 @@ class Scheduler:
         for task in tasks:
             if task.desired_state is not TaskState.READY or task.id in placement.nodes:
                 continue
-            for older in self._store.view().find(TASKS, "place", task.place_key):
+            for older in self._store.view().find(TASKS, "slot", task.slot_key):
                 allocation = self._node_set.allocation(older.id) if older.created_at < task.created_at else None
                 if allocation is not None and task.pinned_to in ("", allocation.info.node.id):
                     found[task.id] = allocation

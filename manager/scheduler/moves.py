@@ -124,7 +124,7 @@ def nodes_after_moves(view: StoreView, node_set: NodeSet) -> Mapping[str, NodeIn
 
 def _has_successor(view: StoreView, task: Task) -> bool:
     """Return whether a newer task in the same slot has a node."""
-    current = view.find(TASKS, "place", task.place_key)
+    current = view.find(TASKS, "slot", task.slot_key)
     return any(other.occupies_node and other.created_at > task.created_at for other in current)
 
 

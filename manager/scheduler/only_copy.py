@@ -31,7 +31,7 @@ def tasks_behind_other_copy(
         return {}
     waiting: dict[PendingReason, list[str]] = {}
     for task in tasks:
-        own = Counter(other.node_id for other in view.find(TASKS, "place", task.place_key) if other.occupies_node)
+        own = Counter(other.node_id for other in view.find(TASKS, "slot", task.slot_key) if other.occupies_node)
         others = (info.node for info in node_set.nodes.values() if info.of_name[name] > own[info.node.id])
         if (node := next(filter(may_run_tasks, others), None)) is not None:
             waiting.setdefault(_waiting_reason(node), []).append(task.id)

@@ -62,7 +62,7 @@ class TaskPlacer:
                     continue
             left = remaining_capacity(requirements, info, sys.maxsize) if reason is None else 0
             ranked.append((rank_node(requirements, info, left, now_s), spread_values(requirements, info)))
-        self._open = [place for place, _ in ranked if not place.is_full]
+        self._open = [candidate for candidate, _ in ranked if not candidate.is_full]
         self._group = build_spread_tree(ranked)
 
     def assign(self, task_ids: Sequence[str]) -> PlacementResult:
@@ -72,7 +72,7 @@ class TaskPlacer:
         if len(chosen) == len(task_ids):
             return PlacementResult(chosen)
         rejections = self._rejections.copy()
-        if filled := sum(place.is_full for place in self._open):
+        if filled := sum(candidate.is_full for candidate in self._open):
             rejections[_full_reason(self._requirements)] += filled
         return PlacementResult(chosen, {format_pending_reason(rejections): [t for t in task_ids if t not in chosen]})
 

@@ -28,10 +28,10 @@ def place_after_transfers(
     omits may go anywhere.
     """
     oldest_first = sorted(view.all(VOLUME_TRANSFERS), key=lambda task: task.created_at)
-    latest = {place_key: transfer for transfer in oldest_first for place_key in transfer.stopped}
+    latest = {slot_key: transfer for transfer in oldest_first for slot_key in transfer.stopped}
     successors: defaultdict[str, list[str]] = defaultdict(list)
     for task in tasks if latest else ():
-        transfer = None if task.pinned_to else latest.get(task.place_key)
+        transfer = None if task.pinned_to else latest.get(task.slot_key)
         if transfer is not None and (not transfer.has_ended or task.created_at <= transfer.updated_at):
             successors[transfer.id].append(task.id)
     chosen: dict[str, str] = {}

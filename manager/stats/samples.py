@@ -245,7 +245,7 @@ class NodeStatsTable:
             node, version = view.get(NODES, task.node_id), view.get(SERVICE_VERSIONS, task.service_version_id)
             stats = TaskStats(
                 id=task.id,
-                name=f"{service.name}.{task.place}",
+                name=f"{service.name}.{task.slot_id}",
                 node_id=task.node_id,
                 node_name=node.name if node is not None else "",
                 spec_version=task.spec_version,

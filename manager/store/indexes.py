@@ -105,30 +105,30 @@ class MultiKeyIndex(Generic[T]):
 class _RowsBySlot(Generic[T]):
     """The rows of one key, by slot. Most slots hold one row, which is stored directly instead of in a dict."""
 
-    __slots__ = ("count", "places")
+    __slots__ = ("count", "slots")
 
     def __init__(self) -> None:
         self.count = 0
-        self.places: dict[int | str, T | dict[str, T]] = {}
+        self.slots: dict[int | str, T | dict[str, T]] = {}
 
 
 class SlotIndex(Generic[T]):
-    """Two-level index of rows by key and by slot. `places` looks rows up by `<key>/<slot>`."""
+    """Two-level index of rows by key and by slot. `by_slot` looks rows up by `<key>/<slot>`."""
 
-    __slots__ = ("_groups", "_key", "_place", "places")
+    __slots__ = ("_groups", "_key", "_slot", "by_slot")
 
     def __init__(self, definition: IndexDefinition[T], slot: Callable[[T], int | str]) -> None:
         self._key = definition.key
-        self._place = slot
+        self._slot = slot
         self._groups: dict[str, _RowsBySlot[T]] = {}
-        self.places: RowIndex[T] = _SlotIndexView(self._groups)
+        self.by_slot: RowIndex[T] = _SlotIndexView(self._groups)
 
     def find(self, key: str) -> Collection[T]:
         group = self._groups.get(key)
         if group is None:
             return _EMPTY
         found: list[T] = []
-        for entry in group.places.values():
+        for entry in group.slots.values():
             if isinstance(entry, dict):
                 found.extend(entry.values())
             else:
@@ -141,14 +141,14 @@ class SlotIndex(Generic[T]):
 
     def load(self, rows: Iterable[T]) -> None:
         """Add rows that are new."""
-        groups, key_of, slot_of = self._groups, self._key, self._place
+        groups, key_of, slot_of = self._groups, self._key, self._slot
         for row in rows:
             key = key_of(row)
             group = groups.get(key)
             if group is None:
                 group = groups[key] = _RowsBySlot()
             group.count += 1
-            slots, slot = group.places, slot_of(row)
+            slots, slot = group.slots, slot_of(row)
             entry = slots.get(slot)
             if entry is None:
                 slots[slot] = row
@@ -164,23 +164,23 @@ class SlotIndex(Generic[T]):
         if not group.count:
             del self._groups[key]
             return
-        slot = self._place(row)
-        entry = group.places[slot]
+        slot = self._slot(row)
+        entry = group.slots[slot]
         if not isinstance(entry, dict):
-            del group.places[slot]
+            del group.slots[slot]
             return
         del entry[row.id]
         if len(entry) == 1:
-            (group.places[slot],) = entry.values()
+            (group.slots[slot],) = entry.values()
 
     def replace(self, pairs: Iterable[tuple[T, T]]) -> None:
         """Replace rows, given (old, new) pairs."""
-        groups, key_of, slot_of = self._groups, self._key, self._place
+        groups, key_of, slot_of = self._groups, self._key, self._slot
         for before, row in pairs:
             group, slot = groups.get(key_of(row)), slot_of(row)
-            entry = None if group is None else group.places.get(slot)
+            entry = None if group is None else group.slots.get(slot)
             if group is not None and entry is before:
-                group.places[slot] = row
+                group.slots[slot] = row
             elif isinstance(entry, dict) and row.id in entry:
                 entry[row.id] = row
             else:
@@ -201,9 +201,9 @@ class _SlotIndexView(Generic[T]):
         group = self._groups.get(outer)
         if group is None:
             return _EMPTY
-        entry = group.places.get(slot)
+        entry = group.slots.get(slot)
         if entry is None and slot.isdecimal():
-            entry = group.places.get(int(slot))
+            entry = group.slots.get(int(slot))
         if entry is None:
             return _EMPTY
         return entry.values() if isinstance(entry, dict) else (entry,)

@@ -86,15 +86,15 @@ class TableRows(Generic[T]):
         self._by_name: dict[str, RowIndex[T]] = {}
         self._order = SortedIds(self._rows)
         for definition in table.indexes:
-            if definition.place is None:
+            if definition.slot is None:
                 index = KeyIndex(definition)
                 self._indexes.append(index)
                 self._by_name[definition.name] = index
             else:
-                grouped = SlotIndex(definition, definition.place)
+                grouped = SlotIndex(definition, definition.slot)
                 self._indexes.append(grouped)
                 self._by_name[definition.name] = grouped
-                self._by_name["place"] = grouped.places
+                self._by_name["slot"] = grouped.by_slot
         for multi_definition in table.multi_indexes:
             multi = MultiKeyIndex(multi_definition)
             self._indexes.append(multi)

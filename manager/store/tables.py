@@ -58,7 +58,7 @@ T = TypeVar("T", bound=Row)
 class IndexDefinition(Generic[T]):
     """Definition of an index on a key derived from the row. `normalize` is applied to lookup keys.
 
-    With `place`, the index has two levels: a second index named `place` finds rows by `<key>/<place>` at no extra
+    With `slot`, the index has two levels: a second index named `slot` finds rows by `<key>/<slot>` at no extra
     memory cost. One container per slot would be too expensive with a million tasks.
     """
 
@@ -66,7 +66,7 @@ class IndexDefinition(Generic[T]):
     key: Callable[[T], str]
     unique: bool = False
     normalize: Callable[[str], str] | None = None
-    place: Callable[[T], int | str] | None = None
+    slot: Callable[[T], int | str] | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -189,7 +189,7 @@ TASKS: Final[Table[Task]] = Table(
     Scope.SERVICE,
     1,
     (
-        IndexDefinition("service_id", attrgetter("service_id"), place=lambda task: task.slot or task.pinned_to),
+        IndexDefinition("service_id", attrgetter("service_id"), slot=lambda task: task.slot or task.pinned_to),
         _by("node_id"),
     ),
     is_derived=True,

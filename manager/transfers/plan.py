@@ -114,7 +114,7 @@ def stop_tasks(now_s: float, tx: Transaction, transfer: VolumeTransfer) -> Volum
     for task, _ in users:
         if task.node_id:
             tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
-    stopped = tuple(sorted({user.task.place_key for user in users if not user.task.iteration}))
+    stopped = tuple(sorted({user.task.slot_key for user in users if not user.task.iteration}))
     return replace(transfer, step=TransferStep.STOPPING, message="", stopped=stopped)
 
 
@@ -145,8 +145,8 @@ def start_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
 
 
 def _start_waits(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Iterator[str]:
-    for place_key in transfer.stopped:
-        tasks = view.find(TASKS, "place", place_key)
+    for slot_key in transfer.stopped:
+        tasks = view.find(TASKS, "slot", slot_key)
         newest = max(tasks, key=lambda task: task.created_at, default=None)
         service = None if newest is None else view.get(SERVICES, newest.service_id)
         if newest is None or service is None or newest.desired_state is TaskState.REMOVE:
@@ -160,7 +160,7 @@ def _start_waits(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Ite
         ):
             has_failed = any(task.state is TaskState.FAILED and task.created_at > transfer.created_at for task in tasks)
             hint = f"; it has failed: see `swarmpy service logs {service.name}`" if has_failed else ""
-            yield f"waits for {service.name}.{newest.place} to be ready{hint}"
+            yield f"waits for {service.name}.{newest.slot_id} to be ready{hint}"
 
 
 def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:

@@ -206,7 +206,7 @@ def _group_problems(
             seen.update(group.services)
             yield from _split_problems(transfer, group, stopped)
     tasks = [*tasks_on(view, node.id), *(user for user in users if user.task.node_id != node.id)]
-    reserved = {user.task.place_key: user.version.task.reservations for user in tasks}.values()
+    reserved = {user.task.slot_key: user.version.task.reservations for user in tasks}.values()
     total = Resources(
         sum(resources.nano_cpus for resources in reserved), sum(resources.memory_bytes for resources in reserved)
     )

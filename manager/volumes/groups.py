@@ -367,9 +367,7 @@ def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: Volu
     if claim.service == name and (claim.slot == task.slot or is_hook_job(service_name)):
         return False
     writers = (service for service in view.find(SERVICES, "name", claim.service) if _writes(service, claim.source))
-    return any(
-        other.is_wanted for writer in writers for other in view.find(TASKS, "place", f"{writer.id}/{claim.slot}")
-    )
+    return any(other.is_wanted for writer in writers for other in view.find(TASKS, "slot", f"{writer.id}/{claim.slot}"))
 
 
 def _writes(service: Service, volume: str) -> bool:

@@ -64,7 +64,7 @@ def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
         return claim.hostname
     latest = view.get(TASKS, claim.task_id)
     for service in view.find(SERVICES, "name", claim.service):
-        for task in sorted(view.find(TASKS, "place", f"{service.id}/{claim.slot}"), key=_end_time, reverse=True):
+        for task in sorted(view.find(TASKS, "slot", f"{service.id}/{claim.slot}"), key=_end_time, reverse=True):
             has_outlived = task.is_wanted if latest is None else _end_time(task) > _end_time(latest)
             if has_outlived and any(own.id == claim.id for own in implied_claims(view, task)):
                 return effective_hostname(task)

@@ -70,7 +70,7 @@ def locate(
     """
     named = view.find(SERVICES, "name", service)
     owners = (*named, *view.find(SERVICES, "name", hook_job_name(service)))  # a hook counts as a task of slot 1
-    tasks = (task for owner in owners for task in view.find(TASKS, "place", f"{owner.id}/{slot}"))
+    tasks = (task for owner in owners for task in view.find(TASKS, "slot", f"{owner.id}/{slot}"))
     stored = claims_by(view, "slot", slot_key(service, slot))
     histories: dict[str, list[VolumeClaim]] = {volume: [] for volume in volumes}
     for claim in with_implied(view, stored, (task for task in tasks if task.created_at < as_of)):
@@ -193,7 +193,7 @@ def expand_source(mount: Mount, version: ServiceVersion, task: Task, node: Node)
         platform=node.description.platform,
         task_id="",
         task_name="",
-        place=task.place,
+        slot_id=task.slot_id,
     )
     try:
         return expand(source, values, version.labels, steps=TemplateStepBudget(_MAX_TEMPLATE_STEPS))

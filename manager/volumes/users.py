@@ -29,7 +29,7 @@ class VolumeUser(NamedTuple):
 
     @property
     def name(self) -> str:
-        return f"{self.version.name}.{self.task.place}"
+        return f"{self.version.name}.{self.task.slot_id}"
 
     @property
     def slot(self) -> Slot:

@@ -22,8 +22,8 @@ class HttpLoad:
     so a failure on a reused connection counts like any other.
     """
 
-    def __init__(self, places: Sequence[tuple[str, int]], *, keep: bool) -> None:
-        self._addresses = places
+    def __init__(self, addresses: Sequence[tuple[str, int]], *, keep: bool) -> None:
+        self._addresses = addresses
         self._keep_alive = keep
         self.requests = 0
         self.failures: Counter[str] = Counter()

@@ -103,7 +103,7 @@ async def assign(store: Store, nodes: Sequence[Node]) -> None:
         await store.update(change)
 
 
-async def run_once(tasks: int, nodes: int, services: int, *, places: bool) -> tuple[float, float]:
+async def run_once(tasks: int, nodes: int, services: int, *, should_place: bool) -> tuple[float, float]:
     """Return the CPU time and wall time of the assignments, in seconds."""
     memory = InMemoryLog()
     store = Store(memory)
@@ -123,7 +123,7 @@ async def run_once(tasks: int, nodes: int, services: int, *, places: bool) -> tu
         await insert_rows(store, [(TASKS, row) for row in rows])
         gc.collect()
         started_s, started_cpu_s = time.perf_counter(), time.process_time()
-        if places:
+        if should_place:
             running.append(group.create_task(Scheduler(store, SystemClock()).run()))
             with store.watch(TASKS) as watch:
                 left = tasks
@@ -136,7 +136,7 @@ async def run_once(tasks: int, nodes: int, services: int, *, places: bool) -> tu
         took = time.process_time() - started_cpu_s, time.perf_counter() - started_s
         for task in running:
             task.cancel()
-    if places:
+    if should_place:
         check_placement(store, fleet)
     return took
 
@@ -153,8 +153,8 @@ def check_placement(store: Store, fleet: Sequence[Node]) -> None:
 def measure(tasks: int, nodes: int, services: int, rounds: int) -> None:
     ours, floor = [], []
     for _ in range(rounds):
-        ours.append(asyncio.run(run_once(tasks, nodes, services, places=True)))
-        floor.append(asyncio.run(run_once(tasks, nodes, services, places=False)))
+        ours.append(asyncio.run(run_once(tasks, nodes, services, should_place=True)))
+        floor.append(asyncio.run(run_once(tasks, nodes, services, should_place=False)))
     cpu_s, floor_s = median([sample[0] for sample in ours]), median([sample[0] for sample in floor])
     print_table(
         ["what", "CPU s", "rounds", "wall s", "target"],

@@ -58,8 +58,8 @@ class Site:
 class Internet:
     """A `Network` that places nodes by their numbers. Those that are not listed have public IPv4 and IPv6 addresses."""
 
-    def __init__(self, places: Mapping[int, Public | Site]) -> None:
-        self._places = places
+    def __init__(self, locations: Mapping[int, Public | Site]) -> None:
+        self._locations = locations
         self._spaces = NamespaceGroup()
         self._moved: set[Site] = set()
         try:
@@ -71,23 +71,23 @@ class Internet:
 
     def locate(self, number: int) -> NodeLocation:
         """Return a node's location, with the address on its own interface. Its namespace is created on first use."""
-        name, place = str(number), self._place(number)
-        address = self._private_address(number, place) if isinstance(place, Site) else self.address(number)
+        name, location = str(number), self._location(number)
+        address = self._private_address(number, location) if isinstance(location, Site) else self.address(number)
         if name not in self._spaces:
             self._spaces.create(name)
-            if isinstance(place, Site):
-                self._connect_to_site(name, address, place)
+            if isinstance(location, Site):
+                self._connect_to_site(name, address, location)
             else:
                 ipv4, ipv6 = f"203.0.113.{number}", f"2001:db8::{number}"
-                self._connect_to_core(name, ipv4 if place.ipv4 else "", ipv6 if place.ipv6 else "")
+                self._connect_to_core(name, ipv4 if location.ipv4 else "", ipv6 if location.ipv6 else "")
         return NodeLocation(address, self._spaces.path(name))
 
     def address(self, number: int) -> str:
         """Return a node's public address, which is its router's if it is behind NAT."""
-        place = self._place(number)
-        if isinstance(place, Site):
-            return self._router_address(place)
-        return f"203.0.113.{number}" if place.ipv4 else f"2001:db8::{number}"
+        location = self._location(number)
+        if isinstance(location, Site):
+            return self._router_address(location)
+        return f"203.0.113.{number}" if location.ipv4 else f"2001:db8::{number}"
 
     def reset(self, number: int) -> None:
         """Give a stopped node with public addresses a new, connected namespace, as a reboot does."""
@@ -121,14 +121,14 @@ class Internet:
         """Delete the namespaces and their interfaces."""
         self._spaces.close()
 
-    def _place(self, number: int) -> Public | Site:
-        return self._places.get(number, Public(ipv6=True))
+    def _location(self, number: int) -> Public | Site:
+        return self._locations.get(number, Public(ipv6=True))
 
     def _router_address(self, site: Site) -> str:
         return f"{'198.51.100' if site in self._moved else '203.0.113'}.{_FIRST_ROUTER + site.number}"
 
     def _private_address(self, number: int, site: Site) -> str:
-        neighbours = sorted(other for other, place in self._places.items() if place == site)
+        neighbours = sorted(other for other, location in self._locations.items() if location == site)
         return f"{_SITE_PREFIX}.{_FIRST_SITE_HOST + neighbours.index(number)}"
 
     def _connect_to_core(self, name: str, ipv4: str, ipv6: str) -> None:

@@ -177,9 +177,9 @@ def with_mount_digests(dockerfile: str, digest: Callable[[str | None, str], str]
     for word, rest, numbers in parse_instructions(dockerfile):
         binds = [mount for mount in parse_mounts(rest.split()) if mount.get("type", "bind") == "bind"]
         if word == "RUN" and binds:
-            places = [(mount.get("from", ""), mount.get("source", mount.get("src", "."))) for mount in binds]
+            sources = [(mount.get("from", ""), mount.get("source", mount.get("src", "."))) for mount in binds]
             value = "".join(
-                digest(None if source.lower() in stages or source.isdigit() else source, at) for source, at in places
+                digest(None if source.lower() in stages or source.isdigit() else source, at) for source, at in sources
             )
             count += 1
             lines[numbers.start] = f"ARG SWARMPY_MOUNTS_{count}={hex_digest(value)}\n{lines[numbers.start]}"

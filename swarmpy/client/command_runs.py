@@ -87,7 +87,7 @@ class CommandRuns:
             while True:
                 job, task = await anext(states)
                 if task is not None and is_running(task):
-                    return RunningTask(task=task, name=f"{job.name}.{task.place}")
+                    return RunningTask(task=task, name=f"{job.name}.{task.slot_id}")
                 if job.runs[-1].is_active:
                     continue
                 if task is not None and (task.status_reason == Reason.COMMAND_NOT_FOUND or task.exit_code == 127):

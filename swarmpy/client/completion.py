@@ -7,8 +7,8 @@ from collections.abc import Iterable, Sequence
 
 from swarmpy.client.progress import Progress, SlotProgress, trouble
 from swarmpy.model.node import Node
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import desired_node_ids
@@ -34,12 +34,14 @@ def run_progress(service: Service, iteration: int, tasks: Iterable[Task], nodes:
     tasks_by_slot: defaultdict[SlotId, list[Task]] = defaultdict(list)
     for task in tasks:
         if task.iteration == iteration:
-            tasks_by_slot[task.place].append(task)
+            tasks_by_slot[task.slot_id].append(task)
     mode = service.spec.mode
     wanted = mode.total_completions
     if mode.kind.is_global:
-        wanted = len({place.node_id for place in tasks_by_slot} | desired_node_ids(service.spec.task.placement, nodes))
-    slots = tuple(_slot_progress(place, tasks_by_slot[place]) for place in sorted(tasks_by_slot))
+        wanted = len(
+            {slot_id.node_id for slot_id in tasks_by_slot} | desired_node_ids(service.spec.task.placement, nodes)
+        )
+    slots = tuple(_slot_progress(slot_id, tasks_by_slot[slot_id]) for slot_id in sorted(tasks_by_slot))
     run = service.run(iteration)
     complete = not iteration or (run is not None and run.state is RunState.COMPLETE)
     return Progress(
@@ -65,7 +67,7 @@ def _failure_message(service: Service, iteration: int) -> str:
     return f"job {service.name}, run {iteration}: {message}"
 
 
-def _slot_progress(place: SlotId, tasks: Sequence[Task]) -> SlotProgress:
+def _slot_progress(slot_id: SlotId, tasks: Sequence[Task]) -> SlotProgress:
     newest = max(tasks, key=lambda task: (task.created_at, task.version))
     done = any(task.state is TaskState.COMPLETE for task in tasks)
     failed = [task for task in tasks if task.error]
@@ -74,11 +76,11 @@ def _slot_progress(place: SlotId, tasks: Sequence[Task]) -> SlotProgress:
     if retrying:
         reason = max(failed, key=lambda task: task.created_at).error
     return SlotProgress(
-        slot=place.slot,
+        slot=slot_id.slot,
         state=TaskState.COMPLETE if done else newest.state,
         done=done,
         given_up=not done and newest.is_settled,
         reason=reason,
         retrying=retrying,
-        node_id=newest.node_id or place.node_id,
+        node_id=newest.node_id or slot_id.node_id,
     )

@@ -47,9 +47,9 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
     present = [task for task in await client.tasks.list(here) if task.is_wanted or task.occupies_node]
     affected = TaskFilter(service_ids=tuple({task.service_id for task in present}))
     wanted = [task for task in present if task.is_wanted]
-    displaced = {task.place_key for task in wanted}
-    were_ready = {task.place_key for task in wanted if task.is_endpoint}
-    max_restarts = {task.place_key: task.restarts + MAX_RESTARTS for task in wanted}
+    displaced = {task.slot_key for task in wanted}
+    were_ready = {task.slot_key for task in wanted if task.is_endpoint}
+    max_restarts = {task.slot_key: task.restarts + MAX_RESTARTS for task in wanted}
     await client.nodes.update(node, replace(node.spec, availability=Availability.DRAIN))
     previous: tuple[str, tuple[str, ...]] = ("", ())
     since_s = clock.monotonic()
@@ -59,11 +59,11 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
             raise precondition(f"the availability of node {node.name} was changed during its drain")
         services = {service.service.id: service.service for service in await client.services.list()}
         moved = await client.tasks.list(affected) if present else []
-        successors = [task for task in moved if task.place_key in displaced and _must_become_ready(task, services)]
+        successors = [task for task in moved if task.slot_key in displaced and _must_become_ready(task, services)]
         held = _held_by_node(node, moved, services, clock.now())
-        successors = [task for task in successors if task.place_key not in held]
-        awaited = [task for task in successors if task.place_key in were_ready]  # the others may never be ready
-        failing = [task for task in awaited if not task.is_endpoint and task.restarts >= max_restarts[task.place_key]]
+        successors = [task for task in successors if task.slot_key not in held]
+        awaited = [task for task in successors if task.slot_key in were_ready]  # the others may never be ready
+        failing = [task for task in awaited if not task.is_endpoint and task.restarts >= max_restarts[task.slot_key]]
         awaited = [task for task in awaited if task not in failing]
         waiting = next(_waits(node, await client.tasks.list(here), awaited, services), "")
         waiting = waiting or await _awaited_copy(client, node)
@@ -82,7 +82,7 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
             for task in (
                 successor for successor in successors if not successor.is_endpoint and not _has_no_node(successor)
             ):
-                if task.place_key not in were_ready:
+                if task.slot_key not in were_ready:
                     on_wait(f"does not wait for {_name(task, services)}, which was not ready before")
             if failing:
                 raise _failing_error(node, failing, pending, services)
@@ -100,19 +100,19 @@ def _waits(
         if task.occupies_node:
             held = describe_wait(services[task.service_id]) if task.service_id in services else ""
             yield held or f"waits for {_name(task, services)} to leave"
-    for task in sorted(successors, key=lambda task: task.place_key):
+    for task in sorted(successors, key=lambda task: task.slot_key):
         if not task.is_endpoint and not _has_no_node(task) and task.node_id != node.id:
             yield f"waits for {_name(task, services)} to be ready"
 
 
 def _held_by_node(node: Node, tasks: Collection[Task], services: Mapping[str, Service], now: float) -> dict[str, str]:
-    """Return the replicas that stay on a node because it is down, each with the reason, by `Task.place_key`."""
+    """Return the replicas that stay on a node because it is down, each with the reason, by `Task.slot_key`."""
     held = {}
     for service in services.values() if node.state is NodeState.DOWN else ():
         own = [task for task in tasks if task.service_id == service.id]
         for wait in find_waits(service, own, {node.id: node}.get, now):
             if not wait.is_for_data:
-                held[wait.task.place_key] = f"{wait.task_name}: it {wait.description}"
+                held[wait.task.slot_key] = f"{wait.task_name}: it {wait.description}"
     return held
 
 
@@ -155,4 +155,4 @@ def _has_no_node(task: Task) -> bool:
 
 
 def _name(task: Task, services: Mapping[str, Service]) -> str:
-    return f"{services[task.service_id].name}.{task.place}" if task.service_id in services else f"task {task.id}"
+    return f"{services[task.service_id].name}.{task.slot_id}" if task.service_id in services else f"task {task.id}"

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from swarmpy.model.place import SlotId
 from swarmpy.model.run_once import restart_policy
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 
@@ -36,7 +36,7 @@ class ExitHistory:
     def add(self, service: Service, task: Task) -> None:
         if task.id not in self._seen and has_exited_unexpectedly(service, task):
             self._seen.add(task.id)
-            self._latest[task.place] = task
+            self._latest[task.slot_id] = task
             self.count += 1
 
     @property

@@ -8,8 +8,8 @@ from typing import Any, Final
 import msgspec
 
 from swarmpy.model.base import Model
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState, enum_name
 
 OUTDATED: Final = "to be replaced"
@@ -45,9 +45,11 @@ class SlotProgress(Model, frozen=True):
                 msgspec.structs.force_setattr(self, name, value)
 
     @property
-    def place(self) -> SlotId:
+    def slot_id(self) -> SlotId:
         """The slot, or the node for a global service."""
         return SlotId(self.slot) if self.slot else SlotId(node_id=self.node_id)
+
+    place = slot_id  # its former name
 
 
 class Progress(Model, frozen=True):
@@ -89,7 +91,7 @@ def state_word(slot: SlotProgress) -> str:
 
 def trouble(slots: Iterable[SlotProgress]) -> str:
     """Return why the first unfinished slot is stuck, or "" if any slot is making progress."""
-    reasons = {slot.place: slot.reason for slot in slots if not slot.done and not slot.awaits_update}
+    reasons = {slot.slot_id: slot.reason for slot in slots if not slot.done and not slot.awaits_update}
     if not reasons or not all(reasons.values()):
         return ""
     first = min(reasons)

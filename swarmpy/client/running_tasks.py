@@ -46,7 +46,7 @@ def rank_tasks(tasks: Iterable[Task], slot: str = "") -> list[Task]:
         return slot in ("", str(task.slot)) if task.slot else task.pinned_to.startswith(slot)
 
     found = (task for task in tasks if task.is_wanted and is_running(task) and is_in_slot(task))
-    return sorted(found, key=lambda task: (not task.is_endpoint, task.place, -task.created_at))
+    return sorted(found, key=lambda task: (not task.is_endpoint, task.slot_id, -task.created_at))
 
 
 async def find_running_tasks(
@@ -84,7 +84,7 @@ async def find_running_tasks(
         if service.is_idle:
             message = f"service {name} is idle, so it has no tasks: send it a request, which starts one"
         raise precondition(message, Reason.NO_RUNNING_TASK)
-    return [RunningTask(task=task, name=f"{name}.{task.place}") for task in ranked]
+    return [RunningTask(task=task, name=f"{name}.{task.slot_id}") for task in ranked]
 
 
 async def _find_task(tasks: Tasks, task_ref: str, ref: str) -> RunningTask:
@@ -94,7 +94,7 @@ async def _find_task(tasks: Tasks, task_ref: str, ref: str) -> RunningTask:
         if error.code is not Code.NOT_FOUND:
             raise
         raise not_found(f"no such service or task: {ref}; `swarmpy service ls` lists the services") from error
-    name = f"{version.name}.{task.place}"
+    name = f"{version.name}.{task.slot_id}"
     if not is_running(task):
         raise precondition(
             f"task {short_id(task.id)} is not running: its state is {enum_name(task.state)}; use {name} for the "

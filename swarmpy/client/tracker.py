@@ -20,7 +20,6 @@ from swarmpy.model.first_start import describe_half_initialized, half_initialize
 from swarmpy.model.host_programs import describe_faults
 from swarmpy.model.members import describe_wait
 from swarmpy.model.node import Node
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import (
     awaited_action,
     awaits_hook,
@@ -35,6 +34,7 @@ from swarmpy.model.required_capabilities import blocking_faults
 from swarmpy.model.retries import describe_given_up, is_retried
 from swarmpy.model.run_once import has_finished_a_batch, restart_policy
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import NodeState, RestartCondition, TaskState, UpdateState
 from swarmpy.model.task import Task
@@ -192,14 +192,14 @@ class ProgressTracker:
             return replace(progress, note=note, held_up=note) if (note := self._node_wait()) else progress
         tasks_by_slot, wanted = self._group_by_slot()
         shown = [
-            self._slot_progress(place, tasks)
-            for place, tasks in sorted(tasks_by_slot.items())
+            self._slot_progress(slot_id, tasks)
+            for slot_id, tasks in sorted(tasks_by_slot.items())
             if self._is_slot_in_use(tasks)
         ]
         done = sum(slot.done for slot in shown)
         # Canaries may be ready in every slot, and a release may be rolled back until its last stage has ended.
         is_releasing = release_stage(self._service) is not ReleaseStage.NONE or awaits_hook(self._service)
-        stopping = self._stopping_tasks({slot.place for slot in shown})
+        stopping = self._stopping_tasks({slot.slot_id for slot in shown})
         converged = done == wanted == len(shown) and not is_releasing and not stopping and not self._keeps_old_tasks()
         note = self._service.allocation_problem or self._node_wait() or describe_wait(self._service)
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
@@ -218,7 +218,7 @@ class ProgressTracker:
             note=note,
             held_up=note
             or trouble(shown)
-            or (f"task {stopping[0].place} has not stopped" if stopping and done == wanted else ""),
+            or (f"task {stopping[0].slot_id} has not stopped" if stopping and done == wanted else ""),
             release=release_lines(self._service),
             awaits=self._awaited_action(has_all_slots=len(shown) >= wanted),
             awaits_hook=awaits_hook(self._service),
@@ -236,7 +236,7 @@ class ProgressTracker:
         return [
             task
             for task in self._tasks.values()
-            if is_stopping(task) and task.place not in in_use and not self._outage(task)
+            if is_stopping(task) and task.slot_id not in in_use and not self._outage(task)
         ]
 
     @property
@@ -258,11 +258,13 @@ class ProgressTracker:
         tasks_by_slot: defaultdict[SlotId, list[Task]] = defaultdict(list)
         for task in self._tasks.values():
             if task.is_wanted or not is_retired(self._service, task):
-                tasks_by_slot[task.place].append(task)
+                tasks_by_slot[task.slot_id].append(task)
         if self._service.spec.mode.kind.is_global:
             # Tasks on other nodes are either being stopped or left alone.
             wanted = desired_node_ids(self._service.spec.task.placement, self._nodes.values())
-            return {place: tasks for place, tasks in tasks_by_slot.items() if place.node_id in wanted}, len(wanted)
+            return {slot_id: tasks for slot_id, tasks in tasks_by_slot.items() if slot_id.node_id in wanted}, len(
+                wanted
+            )
         return dict(tasks_by_slot), self._service.desired_replicas
 
     @property
@@ -294,7 +296,7 @@ class ProgressTracker:
         completed = newest.state is TaskState.COMPLETE and policy.condition is RestartCondition.ON_FAILURE
         return newest.is_settled and (completed or bool(policy.max_attempts))
 
-    def _slot_progress(self, place: SlotId, tasks: list[Task]) -> SlotProgress:
+    def _slot_progress(self, slot_id: SlotId, tasks: list[Task]) -> SlotProgress:
         serving = [task for task in tasks if task.is_endpoint and self._is_current(task) and not self._outage(task)]
         if any(task.is_wanted and task.spec_version == self._service.spec_version for task in tasks):
             # An older task with the same template is being replaced, since its node no longer meets the placement.
@@ -318,16 +320,16 @@ class ProgressTracker:
             reason, awaits_update = OUTDATED, True
         elif not reason and failed is not None and failed.spec_version == newest.spec_version:
             reason, retrying = failed.error, True
-        elif not reason and (ended := self._exits.latest_of(place)) is not None and self._is_current(ended):
+        elif not reason and (ended := self._exits.latest_of(slot_id)) is not None and self._is_current(ended):
             reason, retrying = ended.exit_reason, True
         return SlotProgress(
-            slot=place.slot,
+            slot=slot_id.slot,
             state=newest.state,
             done=done,
             given_up=is_final and not done,
             reason=reason,
             retrying=retrying,
-            node_id=newest.node_id or place.node_id,
+            node_id=newest.node_id or slot_id.node_id,
             awaits_update=awaits_update,
             awaits_listener=not done and newest.state is TaskState.RUNNING and bool(newest.closed_ports),
         )
@@ -425,7 +427,9 @@ class ProgressTracker:
         """Return the failure message for the first slot whose restart policy has given up, or "" if none has."""
         lost = next((slot for slot in slots if slot.given_up), None)
         return (
-            f"service {self._service.name}: {describe_given_up(self._service, lost.place, lost.reason)}" if lost else ""
+            f"service {self._service.name}: {describe_given_up(self._service, lost.slot_id, lost.reason)}"
+            if lost
+            else ""
         )
 
 

@@ -77,8 +77,8 @@ def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> 
     """Raise a single error that lists the problems in `review` and in `found`, if there are any."""
     # Drop a refusal at a place that already has an error. Such a bind mount was not replaced by an upload, and needs no
     # permission once it is fixed.
-    places = {error.place for error in found.errors}
-    refusals = [refusal for refusal in review.refusals if refusal.place not in places]
+    locations = {error.location for error in found.errors}
+    refusals = [refusal for refusal in review.refusals if refusal.location not in locations]
     if refusals or review.errors:
         raise deploy_error(review.user, name, refusals, [*review.errors, *found.errors])
     found.raise_if_any()

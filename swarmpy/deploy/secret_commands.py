@@ -78,7 +78,7 @@ def _ask_permission(console: Console, data: Sequence[StackConfigOrSecret]) -> No
 
 
 def _location(secret: StackConfigOrSecret) -> str:
-    return printable(f"{secret.node.mapping[COMMAND_KEY].place}: {secret.path}.{COMMAND_KEY}")
+    return printable(f"{secret.node.mapping[COMMAND_KEY].location}: {secret.path}.{COMMAND_KEY}")
 
 
 def read_output(

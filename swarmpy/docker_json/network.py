@@ -161,7 +161,7 @@ def service_documents(
             "Ports": [f"Target: {p.target}, Publish: {p.published}/{protocol_name(p)}" for p in service.endpoint.ports],
             "Tasks": [
                 _task(service, task, network_id, nodes)
-                for task in sorted(tasks, key=lambda t: (t.place, t.id))
+                for task in sorted(tasks, key=lambda t: (t.slot_id, t.id))
                 if task.service_id == service.id and not task.state.is_stopped and _address(task.networks, network_id)
             ],
         }
@@ -206,7 +206,7 @@ def _service_row(network_id: str, service: Service) -> dict[str, Any]:
 def _task(service: Service, task: Task, network_id: str, nodes: Mapping[str, Node]) -> Document:
     node = nodes.get(task.node_id)
     return {
-        "Name": f"{service.name}.{task.place}.{task.id}",
+        "Name": f"{service.name}.{task.slot_id}.{task.id}",
         "EndpointIP": _address(task.networks, network_id),
         "Info": {"Host IP": node.data_addr if node else ""},
     }

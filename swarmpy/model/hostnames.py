@@ -22,8 +22,8 @@ def task_hostname(service: Service, task: Task, node: Node) -> str:
         hostname=node.description.hostname,
         platform=node.description.platform,
         task_id=task.id,
-        task_name=f"{service.name}.{task.place}.{task.id}",
-        place=task.place,
+        task_name=f"{service.name}.{task.slot_id}.{task.id}",
+        slot_id=task.slot_id,
     )
     try:
         return expand(template, fields, service.spec.labels, steps=TemplateStepBudget(HOSTNAME_STEPS)).lower()

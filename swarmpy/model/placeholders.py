@@ -13,7 +13,7 @@ from typing import Any, Final
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.hook import owner_name
 from swarmpy.model.node import Platform
-from swarmpy.model.place import SlotId
+from swarmpy.model.slot_id import SlotId
 from swarmpy.template import TemplateStepBudget, TooManyStepsError, parse
 from swarmpy.template.optional_fields import FreeFormMapping
 from swarmpy.template.scan import substitute
@@ -96,12 +96,12 @@ def placeholder_values(
     platform: Platform,
     task_id: str,
     task_name: str,
-    place: SlotId,
+    slot_id: SlotId,
 ) -> dict[str, str]:
     """Return a task's value for each placeholder in `NAMES`. A hook gets the name of its service, and its volumes."""
     service = (service_id, owner_name(service_name))
     node = (node_id, hostname, platform.os, platform.arch)
-    return dict(zip(NAMES, (*service, *node, task_id, task_name, str(place)), strict=True))
+    return dict(zip(NAMES, (*service, *node, task_id, task_name, str(slot_id)), strict=True))
 
 
 def expand(

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
@@ -23,8 +23,8 @@ def is_retried(latest: Task, service: Service) -> bool:
     return latest.version < service.retry_revision and has_given_up(latest, service.spec.restart)
 
 
-def describe_given_up(service: Service, place: SlotId, cause: str) -> str:
+def describe_given_up(service: Service, slot_id: SlotId, cause: str) -> str:
     policy = service.spec.task.restart
     once = policy.condition is RestartCondition.NONE
     rule = "restart condition none" if once else f"restart attempts exhausted: {policy.max_attempts}"
-    return f"task {place} will not be restarted ({rule}): {cause}"
+    return f"task {slot_id} will not be restarted ({rule}): {cause}"

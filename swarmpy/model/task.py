@@ -8,8 +8,8 @@ import msgspec
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import HostPort, TargetPort, Transport
 from swarmpy.model.network import NetworkAddress
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import version_id
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses, describe_previous
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
@@ -286,14 +286,16 @@ class Task(Model, frozen=True):
         return version_id(self.service_id, self.spec_version)
 
     @property
-    def place(self) -> SlotId:
+    def slot_id(self) -> SlotId:
         """The task's position in its service: its replica slot or, for a global service, its node."""
         return SlotId(self.slot, self.pinned_to, self.iteration)
 
     @property
-    def place_key(self) -> str:
+    def slot_key(self) -> str:
         """The store's index key for all tasks of the same slot or node, across job runs."""
         return f"{self.service_id}/{self.slot or self.pinned_to}"
+
+    place, place_key = slot_id, slot_key  # their former names
 
     @property
     def is_wanted(self) -> bool:

@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from swarmpy.model.node import Node
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_withheld
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import ModeKind, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.wishes import desired_node_ids
@@ -47,13 +47,13 @@ def count_tasks(
         if task.pinned_to and task.is_wanted:
             pinned.add(task.pinned_to)
         if task.iteration and task.state is TaskState.COMPLETE:
-            completed.add(task.place)
+            completed.add(task.slot_id)
     mode = service.spec.mode
     desired = service.desired_replicas
     if mode.kind.is_global:
         # A paused node counts only if it already has a task.
         nodes = pinned | desired_node_ids(service.spec.task.placement, all_nodes())
-        desired = len(nodes - {place.node_id for place in completed})
+        desired = len(nodes - {slot_id.node_id for slot_id in completed})
     elif mode.kind is ModeKind.REPLICATED_JOB:
         desired = mode.max_concurrent or mode.total_completions
     return TaskCounts(desired, running, ready, len(completed))

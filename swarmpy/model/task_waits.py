@@ -24,7 +24,7 @@ class TaskWait(NamedTuple):
 
     @property
     def task_name(self) -> str:
-        return f"{self.service.name}.{self.task.place}"
+        return f"{self.service.name}.{self.task.slot_id}"
 
     @property
     def is_for_data(self) -> bool:
@@ -71,15 +71,15 @@ def find_waits(
     silent = [(task, node) for task, node in nodes if node is not None and node.state is NodeState.DOWN]
     if not silent:
         return []
-    latest = {task.place: task for task in sorted(tasks, key=lambda task: task.created_at) if task.is_wanted}
+    latest = {task.slot_id: task for task in sorted(tasks, key=lambda task: task.created_at) if task.is_wanted}
     is_tied = any(map(service.waits_for, local_mounts(service.effective_spec.task)))
     waits = []
-    for task, node in sorted(silent, key=lambda pair: pair[0].place):
+    for task, node in sorted(silent, key=lambda pair: pair[0].slot_id):
         data = SlotData.REQUIRED if (has_data(task) if has_data else is_tied) else SlotData.NONE
         ruling = rule_on_task(service.spec, task, node, now, data=data)
         is_replaceable = bool(task.slot or task.iteration)  # no other node could run a global service's task
         # With `at_most_one`, the replacement cannot start, so the old task is awaited even if it is no longer wanted.
-        is_awaited = latest.get(task.place) is task or ruling.fate is TaskFate.AWAITS_CONFIRMATION
+        is_awaited = latest.get(task.slot_id) is task or ruling.fate is TaskFate.AWAITS_CONFIRMATION
         if ruling.is_waiting and is_replaceable and is_awaited:
             waits.append(TaskWait(service, task, node, ruling))
     return waits

@@ -48,7 +48,7 @@ class VolumeTransfer(Model, frozen=True):
         message: what the step waits for; at the end, what was left on the nodes.
         error: why the transfer has failed; empty if it has not.
         is_committed: the replicas use the new data. After that, an error only means that they did not become ready.
-        stopped: the slots whose tasks were stopped, as `Task.place_key`.
+        stopped: the slots whose tasks were stopped, as `Task.slot_key`.
         kept: the volumes on the node that have the data which the transfer has replaced there.
         backups: for a restore, the backup that each volume gets.
         deploy_id: the rollback with data that it is part of, which decides when it swaps.

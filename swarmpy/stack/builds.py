@@ -110,7 +110,7 @@ def parse_builds(
     for name, keys in services.items():
         node, path = keys["build"], f"services.{name}.build"
         if isinstance(node.value, str):
-            node = YamlNode({"context": node}, node.place)
+            node = YamlNode({"context": node}, node.location)
         diagnostics.extend(check_build_schema(node, path))
         own = node.value if isinstance(node.value, dict) else {}
         platform = diagnostics.read(keys, "platform", f"services.{name}", _parse_platform)
@@ -279,7 +279,7 @@ def _parse_platform(node: YamlNode) -> Platform | None:
 
 def _parse_ssh(node: YamlNode) -> tuple[str, ...]:
     """Parse `ssh` into `ID` or `ID=PATH` entries."""
-    given = values.pairs(YamlNode([node], node.place) if isinstance(node.value, str) else node)
+    given = values.pairs(YamlNode([node], node.location) if isinstance(node.value, str) else node)
     return tuple(f"{name}={path}" if path else name for name, path in given.items())
 
 
@@ -304,7 +304,7 @@ def _parse_secrets(
         if source not in declared:
             hint = did_you_mean(source, declared)
             raise invalid(f'the secret "{source}" is not declared: add it to the top-level secrets{hint}')
-        alone = YamlNode({"secrets": YamlNode({source: declared[source]}, node.place)}, node.place)
+        alone = YamlNode({"secrets": YamlNode({source: declared[source]}, node.location)}, node.location)
         secret = parse_data_declarations(alone, SECRET, "build", directory, environ, diagnostics)[source]
         if secret.spec is None or secret.command is not None:
             origin = "is external" if secret.spec is None else "comes from a command"

@@ -66,7 +66,7 @@ def resolved_config(document: YamlNode, services: Iterable[StackService]) -> Yam
 def _with_environment(service: YamlNode, container: ContainerSpec, secrets: Collection[str]) -> YamlNode:
     if not {"environment", "env_file"} & service.mapping.keys():
         return service
-    location = service.place
+    location = service.location
     pairs = (entry.partition("=") for entry in container.env)
     env = {name: escape_dollars(value) if equals else None for name, equals, value in pairs}
     texts, written = reference_texts(container.env), written_references(service.mapping)

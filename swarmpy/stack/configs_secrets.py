@@ -172,7 +172,7 @@ def parse_file_references(
     """Parse a service's secret or config references. Return None if it has none."""
     found = []
     for key, reference in diagnostics.read_each(keys, kind.key, path, _parse_reference):
-        item = node_at(YamlNode(keys, keys[kind.key].place), key)
+        item = node_at(YamlNode(keys, keys[kind.key].location), key)
         short = reference.source
         if short not in declared:
             message = f'the {kind.noun} "{short}" is not declared: add it to the top-level {kind.key}'

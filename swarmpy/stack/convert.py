@@ -321,7 +321,7 @@ def _parse_preferences(keys: Keys, path: str, diagnostics: StackDiagnostics) -> 
 
 def _parse_endpoint_mode(node: YamlNode) -> EndpointMode | None:
     """Parse `endpoint_mode`, case-insensitively."""
-    return values.choice(EndpointMode)(YamlNode(values.text(node).lower(), node.place))
+    return values.choice(EndpointMode)(YamlNode(values.text(node).lower(), node.location))
 
 
 def _parse_constraints(node: YamlNode, context: StackConversionContext) -> tuple[str, ...]:
@@ -441,7 +441,7 @@ def _parse_restart_policy(keys: Keys, path: str, diagnostics: StackDiagnostics) 
             f"{path}.condition",
             f"is treated as {equivalent}: {given} is a value of the service's restart key",
         )
-        keys = {**keys, "condition": YamlNode(equivalent, keys["condition"].place)}
+        keys = {**keys, "condition": YamlNode(equivalent, keys["condition"].location)}
     return replace_fields(
         RestartPolicy(),
         condition=diagnostics.read(keys, "condition", path, values.choice(RestartCondition)),

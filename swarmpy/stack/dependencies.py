@@ -51,13 +51,13 @@ def _as_job(service: YamlNode) -> YamlNode | None:
     keys = _keys(service)
     if keys is None:
         return None
-    deploy = keys.get("deploy", YamlNode(None, service.place))
+    deploy = keys.get("deploy", YamlNode(None, service.location))
     declared = {} if deploy.value is None else _keys(deploy)
     if declared is None or "mode" in declared:
         return None
     # Jobs have no rolling updates: a changed job is rerun in full.
     kept = {key: node for key, node in declared.items() if key not in ("update_config", "rollback_config")}
-    mode = YamlNode(enum_name(ModeKind.REPLICATED_JOB), service.place)
+    mode = YamlNode(enum_name(ModeKind.REPLICATED_JOB), service.location)
     return replace(service, value={**keys, "deploy": replace(deploy, value={**kept, "mode": mode})})
 
 

@@ -28,7 +28,7 @@ class StackDiagnostic:
     the deploy only with `--strict`. `variable` names an unset variable; each line that refers to it gets a warning.
     """
 
-    place: SourceLocation
+    location: SourceLocation
     path: str
     message: str
     is_structural: bool = False
@@ -37,7 +37,7 @@ class StackDiagnostic:
 
     def __str__(self) -> str:
         message = self.message if self.message.startswith(":") else f" {self.message}"
-        return f"{self.place}: {f'{self.place.path or self.path}{message}'.lstrip(': ')}"
+        return f"{self.location}: {f'{self.location.path or self.path}{message}'.lstrip(': ')}"
 
 
 class YamlNodeError(SwarmError):
@@ -95,12 +95,12 @@ class StackDiagnostics:
                 raise LimitError(self._report(f"more than {MAX_ERRORS}"))
             self._errors.append(diagnostic)
         if diagnostic.variable:
-            self._unset.setdefault((diagnostic.place.file, diagnostic.place.line), {})[diagnostic.variable] = None
+            self._unset.setdefault((diagnostic.location.file, diagnostic.location.line), {})[diagnostic.variable] = None
         self._found.append(diagnostic)
 
     def warn(self, node: YamlNode, path: str, message: str) -> None:
         """Record a warning. `message` is printed directly after the key path."""
-        self._found.append(StackDiagnostic(node.place, path, message, is_remark=True))
+        self._found.append(StackDiagnostic(node.location, path, message, is_remark=True))
 
     def warn_swarm_users(self, node: YamlNode, path: str, message: str) -> None:
         """Warn that a key works as in Compose and not as in Docker Swarm, if the file was written for the latter."""
@@ -122,10 +122,10 @@ class StackDiagnostics:
         """
         for error in self._load_errors:
             is_at_or_below = f"{path}.".startswith(f"{error.path}.")
-            is_the_item = error.place == node.place and error.path.startswith(f"{path}[")
+            is_the_item = error.location == node.location and error.path.startswith(f"{path}[")
             if error.path and (is_at_or_below or is_the_item):
                 return
-        self._append(StackDiagnostic(node.place, path, f": {message}"))
+        self._append(StackDiagnostic(node.location, path, f": {message}"))
 
     def has_error_at(self, path: str) -> bool:
         """Return whether an error was recorded at or below `path`."""
@@ -151,7 +151,7 @@ class StackDiagnostics:
         try:
             return parser(node)
         except LimitError as error:
-            raise LimitError(f"{node.place}: {f'{path}.{key}'.lstrip('.')}: {error.message}") from error
+            raise LimitError(f"{node.location}: {f'{path}.{key}'.lstrip('.')}: {error.message}") from error
         except (SwarmError, ValueError) as error:
             part = error.node if isinstance(error, YamlNodeError) else node
             if idle:
@@ -193,7 +193,7 @@ class StackDiagnostics:
         cause = describe_lookalike(f"{diagnostic.path} {diagnostic.message}", "it")
         if cause and cause not in diagnostic.message:
             diagnostic = replace(diagnostic, message=f"{diagnostic.message} ({cause})")
-        unset = list(islice(self._unset.get((diagnostic.place.file, diagnostic.place.line), ()), MAX_ERRORS))
+        unset = list(islice(self._unset.get((diagnostic.location.file, diagnostic.location.line), ()), MAX_ERRORS))
         if not unset or diagnostic.variable:
             return diagnostic
         verb = "is" if len(unset) == 1 else "are"
@@ -217,4 +217,4 @@ class StackDiagnostics:
 
 def format_diagnostics(found: Iterable[StackDiagnostic]) -> tuple[str, ...]:
     """Return one line for each distinct diagnostic, sorted by file and line."""
-    return tuple(dict.fromkeys(map(str, sorted(found, key=lambda f: (f.place.file, f.place.line, f.path)))))
+    return tuple(dict.fromkeys(map(str, sorted(found, key=lambda f: (f.location.file, f.location.line, f.path)))))

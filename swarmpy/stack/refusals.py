@@ -34,7 +34,7 @@ def locate(origin: Declaration, problems: Iterable[Problem]) -> Iterator[StackDi
             path, key = origin.path, "external" if origin.spec is None else network_key(problem.path)
         else:
             path, key = origin.path, problem.path
-        yield StackDiagnostic(node_at(node, key).place, f"{path}.{key}".rstrip("."), f": {problem.message}")
+        yield StackDiagnostic(node_at(node, key).location, f"{path}.{key}".rstrip("."), f": {problem.message}")
 
 
 def _service_key(service: StackService, node: YamlNode, field: str) -> str:

@@ -219,24 +219,24 @@ def check_schema(document: YamlNode) -> Iterator[StackDiagnostic]:
     """Check a document against the schema, yielding warnings for ignored keys and errors for invalid ones."""
     if isinstance(document.value, dict) and {"apiVersion", "kind"} <= document.value.keys():
         message = "this is a Kubernetes manifest: use a Compose file with services"
-        yield StackDiagnostic(document.place, "", message, is_structural=True)
+        yield StackDiagnostic(document.location, "", message, is_structural=True)
         return
     yield from _check(document, _DOCUMENT, "")
     for kind in ("services", "networks", "volumes", "secrets", "configs"):
         try:
             members = document.mapping[kind].mapping if kind in document.mapping else {}
         except SwarmError as error:
-            yield StackDiagnostic(document.place, kind, error.message, is_structural=True)
+            yield StackDiagnostic(document.location, kind, error.message, is_structural=True)
             continue
         for name, child in members.items():
             if "$" in name:
                 instead = "" if kind == "services" else ", and put the variable in its name key"
                 message = f": variables are only substituted in values, not in keys: use a fixed name{instead}"
-                yield StackDiagnostic(child.place, f"{kind}.{name}", message)
+                yield StackDiagnostic(child.location, f"{kind}.{name}", message)
             if not isinstance(child.value, dict | None):
                 hint = "; indent it further if it belongs to the service above" if name in _SERVICE else ""
                 message = not_a_mapping_message(child.value) + hint
-                yield StackDiagnostic(child.place, f"{kind}.{name}", message, is_structural=True)
+                yield StackDiagnostic(child.location, f"{kind}.{name}", message, is_structural=True)
 
 
 def check_build_schema(node: YamlNode, path: str) -> Iterator[StackDiagnostic]:
@@ -249,7 +249,7 @@ def _check(node: YamlNode, keys: Keys, path: str) -> Iterator[StackDiagnostic]:
         return
     if not isinstance(node.value, dict):
         message = f"{'' if path else 'a Compose file '}{not_a_mapping_message(node.value)}"
-        yield StackDiagnostic(node.place, path, message, is_structural=True)
+        yield StackDiagnostic(node.location, path, message, is_structural=True)
         return
     for name, child in node.value.items():
         child_path = f"{path}.{name}".lstrip(".")
@@ -259,7 +259,9 @@ def _check(node: YamlNode, keys: Keys, path: str) -> Iterator[StackDiagnostic]:
             yield from _check_value(child, keys[name], child_path)
         elif not name.startswith("x-") and (path or "services" in node.value or not is_bare_service(name, child)):
             yield StackDiagnostic(
-                child.place, child_path, f"is not a key of a Compose file{_unknown_key_hint(name, child, keys, path)}"
+                child.location,
+                child_path,
+                f"is not a key of a Compose file{_unknown_key_hint(name, child, keys, path)}",
             )
 
 
@@ -305,14 +307,14 @@ def _check_value(
         case None:
             return
         case IgnoredKey(reason) if node.value:
-            yield StackDiagnostic(node.place, path, f"is ignored: {reason}", is_remark=True)
+            yield StackDiagnostic(node.location, path, f"is ignored: {reason}", is_remark=True)
         case RejectedKey(reason) if node.value:
-            yield StackDiagnostic(node.place, path, reason)
+            yield StackDiagnostic(node.location, path, reason)
         case CollectionItemSchema(keys, named):
             for name, member in _members(node):
                 if named and isinstance(node.value, list) and isinstance(member.value, dict):
                     message = "must be a name, not a mapping: remove the dashes to set options for each"
-                    yield StackDiagnostic(member.place, f"{path}{name}", message)
+                    yield StackDiagnostic(member.location, f"{path}{name}", message)
                 elif isinstance(member.value, dict):
                     yield from _check(member, keys, f"{path}{name}")
         case Mapping():

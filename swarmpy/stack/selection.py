@@ -65,12 +65,12 @@ def check_dependencies(
     shorts = {service.short for service in chosen}
     for service in chosen:
         assert service.node is not None, "everything in a converted stack has its node"
-        place, path = node_at(service.node, "depends_on").place, f"services.{service.short}.depends_on"
+        location, path = node_at(service.node, "depends_on").location, f"services.{service.short}.depends_on"
         left_out = [short for short in ancestors[service.short] if short not in shorts]
         if absent := [short for short in left_out if by_short[short].spec.name not in deployed]:
             verb = "is" if len(absent) == 1 else "are"
             message = f": {join_words(absent)} {verb} not deployed: add `{' '.join(absent)}` to the command"
-            yield StackDiagnostic(place, path, message)
+            yield StackDiagnostic(location, path, message)
         elif jobs := [short for short in service.after_completed if short in left_out]:
             message = f"does not run {join_words(jobs)} again: to do so, add `{' '.join(jobs)}` to the command"
-            yield StackDiagnostic(place, path, message, is_remark=True)
+            yield StackDiagnostic(location, path, message, is_remark=True)

@@ -35,7 +35,7 @@ def unquoted_number_warnings(document: YamlNode) -> Iterator[StackDiagnostic]:
             text = docker_scalar_text(node.written)
             if text != node.written:
                 message = f"is {node.written}, as written; Docker converts it to {text}: quote it to be unambiguous"
-                yield StackDiagnostic(node.place, f"{path}.{name}", message, is_remark=True)
+                yield StackDiagnostic(node.location, f"{path}.{name}", message, is_remark=True)
 
 
 def quote_numbers(document: YamlNode) -> YamlNode:
@@ -47,7 +47,9 @@ def quote_numbers(document: YamlNode) -> YamlNode:
     def quoted(node: YamlNode) -> YamlNode:
         match node.value:
             case dict() if id(node) in mappings:
-                return replace(node, value={k: YamlNode(c.written or c.value, c.place) for k, c in node.value.items()})
+                return replace(
+                    node, value={k: YamlNode(c.written or c.value, c.location) for k, c in node.value.items()}
+                )
             case dict():
                 return replace(node, value={name: quoted(child) for name, child in node.value.items()})
         return node

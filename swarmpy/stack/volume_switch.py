@@ -26,7 +26,7 @@ class AmbiguousVolume:
     """
 
     short: str
-    place: SourceLocation
+    location: SourceLocation
     replaced: StackVolume
     merged: StackVolume
 
@@ -34,11 +34,11 @@ class AmbiguousVolume:
 def ambiguous_volumes(volumes: StackVolumes, compose_volumes: Mapping[str, YamlNode]) -> Iterator[AmbiguousVolume]:
     """Yield the redeclared volumes whose name, driver or options differ between replacing and merging."""
     for short, node in compose_volumes.items():
-        document = YamlNode({"volumes": YamlNode({short: node}, node.place)}, node.place)
+        document = YamlNode({"volumes": YamlNode({short: node}, node.location)}, node.location)
         # Ignore errors in the merged variant, which is not deployed.
         merged = _identity(parse_stack_volumes(document, volumes.stack, StackDiagnostics()).declared[short])
         if short in volumes.declared and (replaced := _identity(volumes.declared[short])) != merged:
-            yield AmbiguousVolume(short, node.place, replaced, merged)
+            yield AmbiguousVolume(short, node.location, replaced, merged)
 
 
 def check_no_switch(
@@ -75,7 +75,7 @@ def check_no_switch(
             used = [switch.merged]
         if other := next((volume for volume in used if volume != switch.replaced), None):
             problems.append(
-                f"{switch.place}: volumes.{switch.short} replaces the earlier file's declaration, which would switch"
+                f"{switch.location}: volumes.{switch.short} replaces the earlier file's declaration, which would switch"
                 f" stack {stack} from volume {_describe(other)} to {_describe(switch.replaced)}, without its data."
                 " To keep the volume, repeat the earlier file's keys here;"
                 f" to switch, write `{switch.short}: !override` or remove the earlier declaration"

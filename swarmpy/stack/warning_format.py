@@ -16,13 +16,13 @@ _MEMBER: Final = re.compile(r"^(services|networks|volumes|secrets|configs)\.[^.]
 def format_warnings(warnings: Iterable[StackDiagnostic]) -> tuple[str, ...]:
     """Format warnings in source order, merging equivalent ones from the same file."""
     found: dict[tuple[str, str, str], list[StackDiagnostic]] = {}
-    for warning in sorted(warnings, key=lambda warning: (warning.place.file, warning.place.line, warning.path)):
+    for warning in sorted(warnings, key=lambda warning: (warning.location.file, warning.location.line, warning.path)):
         kind = (
             ("variable", "")
             if warning.variable
-            else (_MEMBER.sub(r"\1", warning.place.path or warning.path), warning.message)
+            else (_MEMBER.sub(r"\1", warning.location.path or warning.path), warning.message)
         )
-        found.setdefault((warning.place.file, *kind), []).append(warning)
+        found.setdefault((warning.location.file, *kind), []).append(warning)
     return tuple(
         _format_unset_variables(group) if group[0].variable else _format_repeated(group) for group in found.values()
     )
@@ -31,7 +31,9 @@ def format_warnings(warnings: Iterable[StackDiagnostic]) -> tuple[str, ...]:
 def _format_repeated(group: Sequence[StackDiagnostic]) -> str:
     """Format the first of several equivalent warnings, adding the line numbers of the others."""
     first = group[0]
-    lines = [str(line) for line in dict.fromkeys(warning.place.line for warning in group) if line != first.place.line]
+    lines = [
+        str(line) for line in dict.fromkeys(warning.location.line for warning in group) if line != first.location.line
+    ]
     if not lines:
         return str(first)
     if len(lines) > MAX_LISTED_LINES:
@@ -41,14 +43,14 @@ def _format_repeated(group: Sequence[StackDiagnostic]) -> str:
 
 def _format_unset_variables(group: Sequence[StackDiagnostic]) -> str:
     """Return one warning for all unset variables of a file, with the first line that uses each."""
-    lines = {warning.variable: warning.place.line for warning in reversed(group)}
+    lines = {warning.variable: warning.location.line for warning in reversed(group)}
     if len(lines) == 1:
         return str(group[0])
     names = join_words(
         [f"{name} (line {lines[name]})" for name in dict.fromkeys(warning.variable for warning in group)]
     )
     return (
-        f"{group[0].place.file}: the variables {names} are not set: each defaults to an empty string; use $$NAME to "
+        f"{group[0].location.file}: the variables {names} are not set: each defaults to an empty string; use $$NAME to "
         "pass one to the container"
     )
 

@@ -20,8 +20,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import Service
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -78,7 +78,7 @@ def put(tx: Transaction, row: Task | Service) -> None:
 def contents(view: StoreView) -> Model:
     """Return all rows of a view as plain data."""
     return {
-        "tasks": {t.id: (t.service_id, t.place, t.node_id, t.state, t.version) for t in view.all(TASKS)},
+        "tasks": {t.id: (t.service_id, t.slot_id, t.node_id, t.state, t.version) for t in view.all(TASKS)},
         "services": {s.id: (s.name, s.version) for s in view.all(SERVICES)},
     }
 
@@ -97,9 +97,9 @@ def check_reads(view: StoreView) -> None:
         same("service_id", owner, lambda task, owner=owner: task.service_id == owner)  # type: ignore[misc]  # default
         for place in (*PLACES, SlotId(3), SlotId(node_id="n2")):
             same(
-                "place",
+                "slot",
                 f"{owner}/{place}",
-                lambda task, at=(owner, place): (task.service_id, task.place) == at,  # type: ignore[misc]  # default
+                lambda task, at=(owner, place): (task.service_id, task.slot_id) == at,  # type: ignore[misc]  # default
             )
     for node in NODES:
         same("node_id", node, lambda task, node=node: task.node_id == node)  # type: ignore[misc]  # default
@@ -287,7 +287,7 @@ def _plain(row: Any) -> tuple[Any, ...] | None:
     if row is None:
         return None
     if isinstance(row, Task):
-        return (row.service_id, row.place, row.node_id, row.state, row.version)
+        return (row.service_id, row.slot_id, row.node_id, row.state, row.version)
     return (row.name, row.version)
 
 

@@ -21,9 +21,9 @@ from swarmpy.model.endpoints import HostPort, ServicePort
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.network import PREDEFINED, Network, NetworkAddress
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec, Platform
-from swarmpy.model.place import SlotId
 from swarmpy.model.secret import Secret
 from swarmpy.model.service import Endpoint, Move, Service, ServiceVersion, UpdateStatus, version_id
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Resources, ServiceSpec
 from swarmpy.model.states import NodeRole, NodeState, TaskState, UpdateState
 from swarmpy.model.task import Task
@@ -48,7 +48,7 @@ def run_all(cluster: FakeCluster, service: Service) -> None:
     if service.spec.mode.kind.is_job:
         run_job(cluster, service)
         return
-    live = {task.place: task for task in cluster.tasks.values() if task.service_id == service.id and task.is_wanted}
+    live = {task.slot_id: task for task in cluster.tasks.values() if task.service_id == service.id and task.is_wanted}
     wanted = cluster.slots(service)
     for slot_key, task in sorted(live.items()):
         if slot_key not in wanted:

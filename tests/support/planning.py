@@ -30,10 +30,10 @@ from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.job import append_run
-from swarmpy.model.place import SlotId
 from swarmpy.model.release_progress import is_withheld
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus, version_id
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task import Task
 from swarmpy.model.template import target_ports
@@ -178,7 +178,7 @@ class PlannerHarness:
     def slots(self, service_id: str = "web") -> dict[SlotId, list[Task]]:
         slots: defaultdict[SlotId, list[Task]] = defaultdict(list)
         for task in self.tasks(service_id):
-            slots[task.place].append(task)
+            slots[task.slot_id].append(task)
         return dict(slots)
 
     def decide(self, service_id: str = "web") -> tuple[ServiceChangePlan, float | None]:

@@ -95,7 +95,7 @@ class TaskNamespace(Message, frozen=True):
         forward: whether queries for external names are forwarded.
         networks: the task's networks, in addition to those in its `Neighbour` row.
         port: the port to listen on: 53, unless that is redirected inside the namespace.
-        places: the task's names on node-local networks.
+        local_endpoints: the task's names on node-local networks.
         nicknames: aliases for other tasks that only this task resolves.
         ports: node ports forwarded to the task. DNAT covers IPv4; the load balancer handles IPv6 clients.
         stack: the task's stack, whose short names take precedence. On no network, it resolves no other stack's.
@@ -107,7 +107,7 @@ class TaskNamespace(Message, frozen=True):
     forward: bool = True
     networks: tuple[str, ...] = ()
     port: int = 53
-    places: tuple[LocalNetworkEndpoint, ...] = ()
+    local_endpoints: tuple[LocalNetworkEndpoint, ...] = msgspec.field(default=(), name="places")
     nicknames: dict[str, str] = {}
     ports: tuple[NodePort, ...] = ()
     stack: str = ""

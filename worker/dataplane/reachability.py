@@ -77,4 +77,4 @@ def _served(backend: Backend, neighbours: Mapping[str, Neighbour]) -> set[Target
     """Return the target ports that a task has on its node, and the IDs of its networks."""
     row = neighbours.get(backend.task_id)
     ports = {TargetPort(port.target, port.transport) for port in backend.ports}.difference(backend.closed_ports)
-    return {*ports, *(place.network_id for place in (row.addresses if row else ()))}
+    return {*ports, *(address.network_id for address in (row.addresses if row else ()))}

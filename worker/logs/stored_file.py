@@ -50,17 +50,17 @@ class OpenLogFile:
     def read(self, offset: int, size_bytes: int) -> bytes:
         return os.pread(self._descriptor, size_bytes, offset)
 
-    def read_after(self, place: int, size_bytes: int = BLOCK_BYTES) -> LogRowBlock:
+    def read_after(self, offset: int, size_bytes: int = BLOCK_BYTES) -> LogRowBlock:
         """Return the complete rows within `size_bytes` from `place`, reading further if needed to get one."""
-        data = os.pread(self._descriptor, size_bytes, place)
+        data = os.pread(self._descriptor, size_bytes, offset)
         while (last := data.rfind(b"\n")) < 0:
             if len(data) > _MAX_ROW_BYTES:
-                return LogRowBlock(place, place + len(data), [])
-            more = os.pread(self._descriptor, BLOCK_BYTES, place + len(data))
+                return LogRowBlock(offset, offset + len(data), [])
+            more = os.pread(self._descriptor, BLOCK_BYTES, offset + len(data))
             if not more:
-                return LogRowBlock(place, place, [])
+                return LogRowBlock(offset, offset, [])
             data += more
-        return LogRowBlock(place, place + last + 1, data[:last].split(b"\n"))
+        return LogRowBlock(offset, offset + last + 1, data[:last].split(b"\n"))
 
     def read_before(self, offset: int) -> LogRowBlock:
         """Return about one block of the complete rows before `offset`, at least one if there is any."""

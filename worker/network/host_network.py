@@ -60,7 +60,7 @@ class HostNetwork:
         Args:
             rng: shuffles the order in which each task round-robins over a service's backends.
             constraints: the ranges that the tasks' subnet must not overlap.
-            mesh: the node's place in its cluster's mesh, if there is one.
+            mesh: the node's mesh settings, if its cluster has a mesh.
 
         Raises:
             SwarmError: the kernel rejects a request, or no subnet is free.

@@ -15,7 +15,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.model.endpoints import Transport
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.machine.ufw import Ufw, UfwRule
-from swarmpy.worker.network.link.paths import NodeNetworkConfig as NodePlace
+from swarmpy.worker.network.link.paths import NodeNetworkConfig
 from swarmpy.worker.network.nft import host_rules, ufw_ports
 from swarmpy.worker.network.nft.conntrack import Conntrack
 from swarmpy.worker.network.nft.firewalls import FirewallConflicts, detect_conflicts, has_ufw
@@ -46,7 +46,7 @@ class PublishedPortDnatRules:
     def __init__(
         self,
         sock: Netfilter,
-        place: NodePlace,
+        config: NodeNetworkConfig,
         host: HostNftTable,
         conntrack: Conntrack,
         legacy: LegacyIptables,
@@ -65,10 +65,10 @@ class PublishedPortDnatRules:
         """Whether other nodes are reached through the mesh, whose MTU is smaller than that of clients' links."""
         self._legacy = legacy
         self._sock = sock
-        self._config = place
+        self._config = config
         self._host = host
         self._conntrack = conntrack
-        self._table = IngressNftTable(sock, place.key, place.data_address)
+        self._table = IngressNftTable(sock, config.key, config.data_address)
         self._requested: Mapping[PortAddress, tuple[PortAddress, ...]] = {}
         self._firewall = _HostFirewall()
         self._logged_conflict = ""
@@ -185,15 +185,15 @@ class PublishedPortDnatRules:
         except SwarmError as error:
             _log.error("ingress_table_removal_failed", error=error.message)
 
-    def _target(self, place: PortAddress) -> DnatTarget:
+    def _target(self, backend: PortAddress) -> DnatTarget:
         """Return the DNAT target for a backend. A container on this node is addressed directly by its own IP."""
-        address, key = IPv4Address(place.address), (TRANSPORTS[place.transport], place.port)
+        address, key = IPv4Address(backend.address), (TRANSPORTS[backend.transport], backend.port)
         is_own = address == self._config.data_address
         for publication in self._host.publications:
             here = publication.address == address or (is_own and publication.address == ANY_ADDRESS)
             if here and (publication.transport, publication.port) == key:
                 return DnatTarget(publication.target, publication.target_port)
-        return DnatTarget(address, place.port, remote=not is_own and not address.is_loopback)
+        return DnatTarget(address, backend.port, remote=not is_own and not address.is_loopback)
 
 
 def _passes_ufw(backend: PortAddress, target: DnatTarget) -> bool:

@@ -75,12 +75,12 @@ class BackendLivenessProber:
         self._unresponsive: set[str] = set()  # addresses of unresponsive machines
         self.ready: frozenset[PortAddress] = frozenset()
 
-    def set_backends(self, places: frozenset[PortAddress]) -> None:
+    def set_backends(self, addresses: frozenset[PortAddress]) -> None:
         """Set the full list of backends to probe."""
-        if places - self._backends:
+        if addresses - self._backends:
             self._wake.set()
-        self._backends = places
-        self.ready &= places
+        self._backends = addresses
+        self.ready &= addresses
 
     async def run(self) -> None:
         """Probe until cancelled."""

@@ -47,7 +47,7 @@ class TaskNetworkConfig(Model, frozen=True):
         enclosed: all its networks are internal, so the egress interface allows only inbound connections.
         servers: the user's upstream DNS servers.
         name_port: the port of the task's DNS server at 127.0.0.11; 0 if it has none.
-        places: its DNS names on node-local networks (see `TaskNamespace`).
+        local_endpoints: its DNS names on node-local networks (see `TaskNamespace`).
         nicknames: its private DNS aliases for other containers.
         shared: another container uses the namespace and may outlive the task, so links must be deleted explicitly.
         bridged: it is on the node's default bridge, whose containers reach each other over their egress links.
@@ -65,7 +65,7 @@ class TaskNetworkConfig(Model, frozen=True):
     enclosed: bool = False
     servers: tuple[str, ...] = ()
     name_port: int = 0
-    places: tuple[LocalNetworkEndpoint, ...] = ()
+    local_endpoints: tuple[LocalNetworkEndpoint, ...] = msgspec.field(default=(), name="places")
     nicknames: dict[str, str] = msgspec.field(default_factory=dict)
     shared: bool = False
     bridged: bool = False
@@ -82,7 +82,7 @@ class TaskNetworkConfig(Model, frozen=True):
     @property
     def local_links(self) -> tuple[NetworkLink, ...]:
         """The links to node-local networks on which the host is the gateway."""
-        own = {endpoint.network_id for endpoint in self.places}
+        own = {endpoint.network_id for endpoint in self.local_endpoints}
         return tuple(link for link in self.links if link.row.id in own and link.row.gateway and not link.row.is_lan)
 
     @property
@@ -149,7 +149,7 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
         enclosed=enclosed,
         servers=assignment.version.task.container.dns,
         name_port=ALTERNATE_DNS_PORT if serves_names else DNS_PORT,
-        places=tuple(
+        local_endpoints=tuple(
             _local_endpoint(assignment, joined, given[joined.target])
             for joined in assignment.version.task.networks
             if joined.target in given and given[joined.target].own
@@ -226,7 +226,7 @@ def task_namespace(wiring: TaskNetworkConfig, namespace: Path) -> TaskNamespace 
         forward=not wiring.enclosed,
         networks=wiring.networks,
         port=wiring.name_port,
-        places=wiring.places,
+        local_endpoints=wiring.local_endpoints,
         nicknames=wiring.nicknames,
         ports=wiring.ports,
         stack=wiring.stack,

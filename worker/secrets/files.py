@@ -95,7 +95,7 @@ class TaskSecretAndConfigFiles:
 
         Args:
             owner: the uid and gid of the task's user.
-            copies: the place on disk where the writable archives are unpacked.
+            copies: the directory on disk where the writable archives are unpacked.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if an archive is invalid.

@@ -44,7 +44,7 @@ _log = structlog.get_logger()
 class HostMounter:
     """Mounts file systems on the host. Calls block, possibly indefinitely if a file server hangs."""
 
-    def mount(self, wanted: MountArguments, place: Path) -> None:
+    def mount(self, wanted: MountArguments, mount_point: Path) -> None:
         """Mount a file system; raises OSError."""
         data = list(wanted.data)
         if wanted.server:
@@ -52,23 +52,23 @@ class HostMounter:
             # Prefer IPv4, as Docker does: shares are usually exported to IPv4 networks.
             _, _, _, _, address = min(found, key=lambda path: path[0] is not socket.AF_INET)
             data.append(f"addr={address[0]}")
-        mount_syscalls.mount(wanted.device, str(place), wanted.kind, wanted.flags, ",".join(data))
+        mount_syscalls.mount(wanted.device, str(mount_point), wanted.kind, wanted.flags, ",".join(data))
         if wanted.flags & mount_syscalls.MS_BIND:
             # Keep unmounts here from propagating to the bind source.
-            mount_syscalls.mount("none", str(place), "", mount_syscalls.MS_REC | mount_syscalls.MS_SLAVE, "")
+            mount_syscalls.mount("none", str(mount_point), "", mount_syscalls.MS_REC | mount_syscalls.MS_SLAVE, "")
             if extra_flags := wanted.flags & ~(mount_syscalls.MS_BIND | mount_syscalls.MS_REC):
                 mount_syscalls.mount(
-                    "none", str(place), "", mount_syscalls.MS_REMOUNT | mount_syscalls.MS_BIND | extra_flags, ""
+                    "none", str(mount_point), "", mount_syscalls.MS_REMOUNT | mount_syscalls.MS_BIND | extra_flags, ""
                 )
 
-    def unmount(self, place: Path) -> str:
+    def unmount(self, mount_point: Path) -> str:
         """Lazily unmount the topmost mount. Return an error message, or an empty string on success."""
-        return mount_syscalls.unmount(str(place))
+        return mount_syscalls.unmount(str(mount_point))
 
-    def is_mounted(self, place: Path) -> bool:
+    def is_mounted(self, mount_point: Path) -> bool:
         """Return whether `place` is a mount point, without accessing the file system, whose server may be down."""
         points = mount_syscalls.mount_points(Path("/proc/self/mountinfo").read_text())
-        return str(place.parent.resolve() / place.name) in points
+        return str(mount_point.parent.resolve() / mount_point.name) in points
 
 
 class VolumeMounts:

@@ -222,8 +222,8 @@ class VolumeTransfers:
         if volume.is_anonymous:
             raise precondition(f"volume {name} is anonymous: only named volumes can be moved, exported or replaced")
         if not await asyncio.to_thread(is_plain_directory, self._store, volume):
-            place = f"the driver {volume.driver}" if volume.driver else volume.options.get("device", "another mount")
-            raise precondition(f"volume {name} has its data on {place}, not on this node's disk: copy it there")
+            location = f"the driver {volume.driver}" if volume.driver else volume.options.get("device", "another mount")
+            raise precondition(f"volume {name} has its data on {location}, not on this node's disk: copy it there")
         return None if found is None else volume
 
     async def _get_plain(self, name: str) -> Volume:

@@ -23,13 +23,18 @@ MAX_PEER_ADDRESSES: Final = 64
 
 
 def make_hello(
-    local: LogMetadata, to: int, feature_level: int, *, addr: str = "", places: Mapping[int, str] = MappingProxyType({})
+    local: LogMetadata,
+    to: int,
+    feature_level: int,
+    *,
+    addr: str = "",
+    member_addresses: Mapping[int, str] = MappingProxyType({}),
 ) -> pb.RaftHello:
     """Build this member's hello message.
 
     Args:
         addr: this member's advertised `host:port`, or empty.
-        places: the addresses of other members, by id.
+        member_addresses: the addresses of other members, by id.
     """
     return pb.RaftHello(
         cluster_id=local.cluster_id,
@@ -40,7 +45,7 @@ def make_hello(
         feature_level=feature_level,
         version=__version__,
         addr=addr,
-        places=[pb.RaftPlace(member_id=member_id, addr=entry) for member_id, entry in sorted(places.items())],
+        places=[pb.RaftPlace(member_id=member_id, addr=entry) for member_id, entry in sorted(member_addresses.items())],
     )
 
 

@@ -89,7 +89,7 @@ class RaftServicer:
             member_id: addr for member_id, addr in self._member.addresses().items() if member_id != hello.member_id
         }
         response = make_hello(
-            self._member.metadata, hello.member_id, self._feature_level, addr=self._addr, places=addresses
+            self._member.metadata, hello.member_id, self._feature_level, addr=self._addr, member_addresses=addresses
         )
         await context.write(pb.RaftBatch(hello=response).SerializeToString())
         inbound = InboundPeerStream(hello.member_id, hello.addr)

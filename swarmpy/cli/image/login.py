@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 DEFAULT_REGISTRY: Final = "docker.io"
 _UNENCRYPTED_WARNING: Final = (
-    "WARNING! Your password is stored unencrypted in {place}: configure a credential helper to protect it."
+    "WARNING! Your password is stored unencrypted in {path}: configure a credential helper to protect it."
 )
 
 
@@ -53,14 +53,14 @@ def login(session: Session, username: str, password: str, password_stdin: bool, 
 
     auth = RegistryAuth(registry, username, password)
     if _has_node(session):
-        place = session.run(lambda client: _log_in(session, auth, client))
+        path = session.run(lambda client: _log_in(session, auth, client))
     else:
         import asyncio
 
-        place = asyncio.run(_log_in(session, auth, None))
+        path = asyncio.run(_log_in(session, auth, None))
     _warn_about_env_override(session, registry)
-    if "/" in place:
-        session.warn(_UNENCRYPTED_WARNING.format(place=place))
+    if "/" in path:
+        session.warn(_UNENCRYPTED_WARNING.format(path=path))
     session.echo("Login Succeeded")
 
 

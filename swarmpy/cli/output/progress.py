@@ -50,7 +50,7 @@ class TaskDisplay:
             text = f"{label}: {_format_slot_state(slot)}"
             # Report a repeatedly failing task only once per reason.
             if not (slot.reason and text in self._reasons):
-                self._line(f"slot {slot.place}", text)
+                self._line(f"slot {slot.slot_id}", text)
             if slot.reason:
                 self._reasons.add(text)
 

@@ -182,7 +182,7 @@ def show_tasks(session: Session, listing: TaskListing, view: TaskTableOptions) -
 def _row(
     session: Session, listing: TaskListing, task: Task, wait: TaskWait | None, view: TaskTableOptions, *, indented: bool
 ) -> dict[str, Any]:
-    name = f"{task.service_id if view.no_resolve else listing.service_name(task)}.{task.place}"
+    name = f"{task.service_id if view.no_resolve else listing.service_name(task)}.{task.slot_id}"
     template = listing.templates.get(task.service_version_id)
     reason = listing.status_reason(task, wait)
     in_table = is_table_format(view.format_)
@@ -227,7 +227,7 @@ def _select(session: Session, listing: TaskListing, view: TaskTableOptions) -> l
     labels = parse_label_filters(wanted["label"])
 
     def matches(task: Task) -> bool:
-        name = f"{listing.service_name(task)}.{task.place}"
+        name = f"{listing.service_name(task)}.{task.slot_id}"
         node = listing.nodes.get(task.node_id)
         on_node = (task.node_id, node.name if node else "")
         service = listing.services.get(task.service_id)

@@ -127,7 +127,9 @@ async def _resolve_from_task(client: Client, name: str, ref: str) -> DnsLookupRe
     return DnsLookupResult(
         name,
         answer,
-        DnsQueryOrigin(f"{service.name}.{task.place}", task.node_id, networks, uses_node_dns, service.stack, has_ipv6),
+        DnsQueryOrigin(
+            f"{service.name}.{task.slot_id}", task.node_id, networks, uses_node_dns, service.stack, has_ipv6
+        ),
     )
 
 

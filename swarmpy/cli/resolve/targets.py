@@ -80,7 +80,9 @@ class DnsTarget(NamedTuple):
 def service_target(service: Service, tasks: Iterable[Task], nodes: Mapping[str, Node]) -> DnsTarget:
     """Build a `DnsTarget` from a service and its tasks that are running or should be."""
     live_tasks = [task for task in tasks if task.service_id == service.id and (task.is_wanted or task.occupies_node)]
-    members = [_task_member(service, task, nodes) for task in sorted(live_tasks, key=lambda t: (t.place, t.created_at))]
+    members = [
+        _task_member(service, task, nodes) for task in sorted(live_tasks, key=lambda t: (t.slot_id, t.created_at))
+    ]
     if any(
         not (member.flaw or member.is_starting or member.is_standby or member.is_on_down_node) for member in members
     ):
@@ -123,10 +125,10 @@ def container_target(row: ContainerAttachment, nodes: Mapping[str, Node]) -> Dns
 def _task_member(service: Service, task: Task, nodes: Mapping[str, Node]) -> DnsTargetContainer:
     node = nodes.get(task.node_id)
     is_standby = is_canary(service, task) and is_withheld(service, task)
-    labels = {task.id} if is_standby else {task.id, str(task.place).lower()}
+    labels = {task.id} if is_standby else {task.id, str(task.slot_id).lower()}
     flaw = "its version was retired" if is_retired(service, task) else ""
     return DnsTargetContainer(
-        f"{service.name}.{task.place}",
+        f"{service.name}.{task.slot_id}",
         frozenset(labels | {"canary"} if is_canary(service, task) else labels),
         node,
         {network.network_id: network.address for network in task.networks},

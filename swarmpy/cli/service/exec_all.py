@@ -44,7 +44,7 @@ class PrefixedLineWriter:
 async def exec_in_all(session: Session, targets: Sequence[RunningTask], start: StartCommand) -> int:
     """Run a command in every target, even if some fail, and return the highest exit code."""
     width = max(len(target.name) for target in targets)
-    waiting = iter(sorted(targets, key=lambda target: target.task.place))
+    waiting = iter(sorted(targets, key=lambda target: target.task.slot_id))
     exit_codes: list[int] = []
 
     async def run_waiting() -> None:

@@ -39,11 +39,11 @@ def explain(session: Session, ref: str, as_json: bool) -> None:
     service, tasks, waits, verdicts = session.run(work)
     tasks_by_node: defaultdict[str, list[str]] = defaultdict(list)
     pending: list[tuple[str, str]] = []
-    for task in sorted(tasks, key=lambda task: task.place):
+    for task in sorted(tasks, key=lambda task: task.slot_id):
         if task.occupies_node:
-            tasks_by_node[task.node_id].append(f"{service.name}.{task.place}")
+            tasks_by_node[task.node_id].append(f"{service.name}.{task.slot_id}")
         elif task.pending_reason and task.is_wanted:
-            pending.append((f"{service.name}.{task.place}", task.pending_reason))
+            pending.append((f"{service.name}.{task.slot_id}", task.pending_reason))
     is_global = service.spec.mode.kind.is_global
     if as_json:
         nodes = [_node_document(verdict, tasks_by_node[verdict.node_id], is_global=is_global) for verdict in verdicts]

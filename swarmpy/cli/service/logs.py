@@ -230,7 +230,7 @@ async def _logs_from_older_leader(client: Client, ref: str, extent: dict[str, An
 async def _service_and_slot(client: Client, task_id: str) -> tuple[str, str]:
     try:
         task, _ = await client.tasks.get(task_id)
-        return (await client.services.get(task.service_id)).service.name, str(task.place)
+        return (await client.services.get(task.service_id)).service.name, str(task.slot_id)
     except SwarmError as error:
         if error.code is not Code.NOT_FOUND:
             raise

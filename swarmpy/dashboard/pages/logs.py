@@ -30,7 +30,7 @@ def log_page(view: PageContext, service: Service | None = None) -> Page:
         shown = view.paginate(readable)
         return Page("log_sources.html", "Logs", {"stacks": stacks, "shown": shown})
     tasks = [task for task in mirror.tasks_of(service.id) if task.node_id] if service else []
-    tasks.sort(key=lambda task: (task.state.is_stopped, task.place, -task.created_at))
+    tasks.sort(key=lambda task: (task.state.is_stopped, task.slot_id, -task.created_at))
     name = service.name if service else ref or request.ref or stack
     values = {
         "section": "logs",

@@ -168,7 +168,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
         return log_page(view, service)
     tasks = sorted(
         mirror.tasks_of(service.id),
-        key=lambda t: (-t.iteration, t.place, is_retired(service, t), -t.created_at, -t.version),
+        key=lambda t: (-t.iteration, t.slot_id, is_retired(service, t), -t.created_at, -t.version),
     )
     selected = next((task for task in tasks if task.id == view.parameter("task")), None)
     previous = service.previous_spec
@@ -248,7 +248,7 @@ def task_rows(tasks: Iterable[Task]) -> list[TaskRow]:
     """Separate the current task of each slot from its history. `tasks` must be newest first within a slot."""
     slots: defaultdict[object, list[Task]] = defaultdict(list)
     for task in tasks:
-        slots[task.place].append(task)
+        slots[task.slot_id].append(task)
     rows = []
     for newest, *older in slots.values():
         failure = next((task for task in older if task.error), None) if newest.restarts and not newest.ready else None

@@ -50,19 +50,19 @@ async def _warn_about_tasks(listener: MessageListener, client: Client, services:
     by_id = {service.id: service for service in services}
     tasks = await client.tasks.list(TaskFilter(service_ids=tuple(by_id))) if by_id else []
     tasks.sort(key=lambda task: (by_id[task.service_id].name, task.slot))
-    in_use = {task.place_key for task in tasks if task.is_wanted}
+    in_use = {task.slot_key for task in tasks if task.is_wanted}
     warnings = []
     for task in tasks:
         name = by_id[task.service_id].name
         if task.is_wanted and task.data_warning:
-            warnings.append(f"Warning: {name}.{task.place}: {task.data_warning}")
+            warnings.append(f"Warning: {name}.{task.slot_id}: {task.data_warning}")
         if task.port_warning and not task.serves_no_port:
             warnings.append(f"Warning: {name}: {task.port_warning.removeprefix('warning: ')}")
         if task.smoke_test_warning:
             warnings.append(f"Warning: {name}: {task.smoke_test_warning}")
-        if is_stopping(task) and task.desired_state is TaskState.REMOVE and task.place_key not in in_use:
+        if is_stopping(task) and task.desired_state is TaskState.REMOVE and task.slot_key not in in_use:
             warnings.append(
-                f"Warning: {name}.{task.place} may still be running: its node has not reported that it stopped"
+                f"Warning: {name}.{task.slot_id} may still be running: its node has not reported that it stopped"
             )
     for warning in dict.fromkeys(warnings):
         listener.warn(warning)

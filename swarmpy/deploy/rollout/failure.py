@@ -51,7 +51,7 @@ async def quote_task(client: Client, service_name: str, task: Task) -> list[str]
     """Return a heading and a task's last log lines, or one line that explains why the log cannot be shown."""
     if not _has_log(task):
         return []
-    name = f"{service_name}.{task.place}"
+    name = f"{service_name}.{task.slot_id}"
     try:
         lines = await client.quote_logs(task.id)
     except SwarmError as error:

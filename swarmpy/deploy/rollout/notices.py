@@ -104,7 +104,7 @@ def _to_notice(rollout: Rollout, problem: _Problem, waited_s: float) -> Notice:
     if problem.kind is _Kind.EXITED:
         hints = (f"  {hint}" for hint in one_off_hint(rollout))
         return Notice((f"{name}: {describe_exits(rollout)}: {problem.text}", *hints), task)
-    line = f"{name}.{task.place}: {problem.text}"
+    line = f"{name}.{task.slot_id}: {problem.text}"
     if problem.kind is _Kind.BLOCKED:
         return Notice((line,))
     return Notice((line, *(f"  {text}" for text in _outlook(rollout, task, waited_s))), task)

@@ -91,10 +91,10 @@ def describe_availability(rollout: Rollout, url: str = "") -> str:
     A task that is ready between two crashes, or listens on none of its ports, does not count as serving.
     """
     service = rollout.service
-    crashing = {task.place for task in rollout.last_exits}
+    crashing = {task.slot_id for task in rollout.last_exits}
     old = [task for task in rollout.ready(rollout.old_tasks) if not task.serves_no_port]
     ready = rollout.ready(rollout.new_tasks)
-    new = [task for task in ready if not task.serves_no_port and task.place not in crashing]
+    new = [task for task in ready if not task.serves_no_port and task.slot_id not in crashing]
     name, tasks = f"{service.name} ({url})" if url else service.name, format_count(rollout.progress.wanted, "task")
     if old:
         count = min(len(old), rollout.progress.wanted)

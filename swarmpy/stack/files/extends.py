@@ -51,7 +51,7 @@ class _ExtendsResolver:
 
     def resolve(self, document: YamlNode, name: str, trail: tuple[_ServiceRef, ...] = ()) -> tuple[YamlNode, int]:
         """Return a service merged with its base services, and the length of its `extends` chain."""
-        step = _ServiceRef(document.place.file, name)
+        step = _ServiceRef(document.location.file, name)
         if step not in self._resolved:
             self._resolved[step] = self._merge_with_base(document, name, (*trail, step))
         return self._resolved[step]
@@ -63,23 +63,23 @@ class _ExtendsResolver:
         own = replace(service, value=keys)
         if extends is None or extends.value is None:
             return own, 0
-        where = f"{extends.place}: services.{name}.extends"
+        where = f"{extends.location}: services.{name}.extends"
         try:
             file, base = _parse_target(extends)
         except SwarmError as error:
             raise invalid(f"{where}: {error.message}") from error
-        other = self._read(file, extends.place) if file else document
-        chain = [*trail, _ServiceRef(other.place.file, base)]
+        other = self._read(file, extends.location) if file else document
+        chain = [*trail, _ServiceRef(other.location.file, base)]
         if chain[-1] in trail:
             chain_text = " extends ".join(step.name for step in chain)
             raise invalid(f"{where}: {chain_text}: a service cannot extend itself")
         services = other.mapping.get("services")
         if services is None or base not in services.mapping:
-            raise invalid(f"{where}: there is no service {base} in {other.place.file}")
+            raise invalid(f"{where}: there is no service {base} in {other.location.file}")
         _check_length(len(trail), where)
         inherited, length = self.resolve(other, base, trail)
         _check_length(length + 1, where)
-        charge_for_copy(inherited, self._budget, extends.place)
+        charge_for_copy(inherited, self._budget, extends.location)
         charge_for_ports(inherited, self._budget)
         return merge_at("services.*", inherited, own), length + 1
 

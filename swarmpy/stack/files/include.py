@@ -21,7 +21,7 @@ class IncludeEntry:
     Without env files, variables come from `.env` in that directory.
     """
 
-    place: SourceLocation
+    location: SourceLocation
     files: tuple[Path, ...]
     directory: Path
     env_files: tuple[Path, ...] = ()
@@ -44,12 +44,12 @@ def parse_includes(document: YamlNode, directory: Path) -> Iterator[IncludeEntry
     if node is None or node.value is None:
         return
     if not isinstance(node.value, list):
-        raise invalid(f"{node.place}: include: must be a list, not {describe_type(node.value)}")
+        raise invalid(f"{node.location}: include: must be a list, not {describe_type(node.value)}")
     for item in node.value:
         try:
             yield _parse_entry(item, directory)
         except SwarmError as error:
-            raise invalid(f"{item.place}: include: {error.message}") from error
+            raise invalid(f"{item.location}: include: {error.message}") from error
 
 
 def _parse_entry(item: YamlNode, directory: Path) -> IncludeEntry:
@@ -60,7 +60,9 @@ def _parse_entry(item: YamlNode, directory: Path) -> IncludeEntry:
     if not files:
         raise invalid("a file path is required")
     own = _paths(keys.get("project_directory"), directory)
-    return IncludeEntry(item.place, files, own[0] if own else files[0].parent, _paths(keys.get("env_file"), directory))
+    return IncludeEntry(
+        item.location, files, own[0] if own else files[0].parent, _paths(keys.get("env_file"), directory)
+    )
 
 
 def _paths(node: YamlNode | None, directory: Path) -> tuple[Path, ...]:
@@ -84,8 +86,8 @@ def with_included(document: YamlNode, other: YamlNode) -> YamlNode:
         for short in theirs.keys() & ours.keys():
             if theirs[short].to_python() != ours[short].to_python():
                 raise invalid(
-                    f"{ours[short].place}: {name}.{short} is also defined in the included file "
-                    f"{theirs[short].place.file}: rename one, or override it in another file (-c)"
+                    f"{ours[short].location}: {name}.{short} is also defined in the included file "
+                    f"{theirs[short].location.file}: rename one, or override it in another file (-c)"
                 )
         keys[name] = replace(keys.get(name, other.mapping[name]), value={**theirs, **ours})
     return replace(document, value=keys)

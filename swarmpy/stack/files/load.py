@@ -178,9 +178,9 @@ class _StackLoader:
         self._source.charge(characters=len(text), where=file.named_at or name)
         document = parse(text, name, self._error, self._warn, self._budget)
         if not document.value:
-            raise invalid(f"{document.place.file}: the file is empty")
+            raise invalid(f"{document.location.file}: the file is empty")
         if not isinstance(document.value, dict):
-            raise invalid(f"{document.place}: a Compose file must be a mapping")
+            raise invalid(f"{document.location}: a Compose file must be a mapping")
         if not self._skip_interpolation:
             document = self._with_variables(document, variables)
         services = document.mapping.get("services")
@@ -218,13 +218,13 @@ class _StackLoader:
 
     def _load_included(self, item: IncludeEntry, variables: Mapping[str, str], trail: tuple[Path, ...]) -> YamlNode:
         """Load and merge the files of an `include` entry. The parent's variables override the entry's own."""
-        files = [self._stack_file(path, item.place) for path in item.files]
+        files = [self._stack_file(path, item.location) for path in item.files]
         if (repeated := next((file for file in files if file.path in trail), None)) is not None:
-            raise invalid(f"{item.place}: include: {repeated.name} would include itself")
+            raise invalid(f"{item.location}: include: {repeated.name} would include itself")
         if len(trail) > MAX_DEPTH:
-            raise LimitError(f"{item.place}: include: files are included more than {MAX_DEPTH} levels deep")
+            raise LimitError(f"{item.location}: include: files are included more than {MAX_DEPTH} levels deep")
         own: dict[str, str] = {}
-        missing = self._missing.callback_for(item.place)
+        missing = self._missing.callback_for(item.location)
         for path in item.env_files:  # later files win
             own.update(read_variables(path, chain_variables(variables, own), missing=missing, budget=self._budget))
         known = {**own, **variables} if item.env_files else self.load_variables(item.directory, variables)
@@ -242,11 +242,11 @@ class _UnsetVariableWarnings:
     def __init__(self) -> None:
         self.found: dict[tuple[str, SourceLocation], StackDiagnostic] = {}
 
-    def callback_for(self, place: SourceLocation) -> MissingVariableCallback:
+    def callback_for(self, location: SourceLocation) -> MissingVariableCallback:
         def note(name: str) -> None:
             own = f"use $${name} to pass it to the container"
             message = f"the variable {name} is not set: defaulting to an empty string; {own}"
-            self.found[name, place] = StackDiagnostic(place, "", message, is_remark=True, variable=name)
+            self.found[name, location] = StackDiagnostic(location, "", message, is_remark=True, variable=name)
 
         return note
 

@@ -72,10 +72,10 @@ def _merge(base: YamlNode, other: YamlNode, key: str, path: str) -> YamlNode:
             for name, node in other.value.items():
                 child_path = f"{path}.{'*' if path in _NAMED_PATHS else name}".lstrip(".")
                 merged[name] = _merge(merged[name], node, name, child_path) if name in merged else node
-            return YamlNode(merged, other.place)
+            return YamlNode(merged, other.location)
         case list(), list():
             earlier = _without_republished(base.value, other.value) if path == "services.*.ports" else base.value
-            return YamlNode(_append(earlier, other.value, _MERGE_KEYS.get(path, repr)), other.place)
+            return YamlNode(_append(earlier, other.value, _MERGE_KEYS.get(path, repr)), other.location)
         case dict() | list(), _:
             raise _type_mismatch_error(base, other, key)
         case _, dict() | list():
@@ -85,7 +85,7 @@ def _merge(base: YamlNode, other: YamlNode, key: str, path: str) -> YamlNode:
 
 def _type_mismatch_error(base: YamlNode, other: YamlNode, key: str) -> SwarmError:
     was, now = describe_type(base.value), describe_type(other.value)
-    return invalid(f'{other.place}: "{key}" is {now} here and {was} in {base.place}: they cannot be merged')
+    return invalid(f'{other.location}: "{key}" is {now} here and {was} in {base.location}: they cannot be merged')
 
 
 def _is_other_driver(base: Mapping[str, YamlNode], other: Mapping[str, YamlNode]) -> bool:
@@ -97,9 +97,9 @@ def _without_resets(node: YamlNode) -> YamlNode:
     match node.value:
         case dict():
             kept = {name: _without_resets(child) for name, child in node.value.items() if child.tag != RESET}
-            return YamlNode(kept, node.place)
+            return YamlNode(kept, node.location)
         case list():
-            return YamlNode([_without_resets(item) for item in node.value], node.place)
+            return YamlNode([_without_resets(item) for item in node.value], node.location)
     return node
 
 
@@ -112,16 +112,16 @@ def as_pairs(node: YamlNode) -> YamlNode:
         if not isinstance(item.value, str):
             return node
         name, equals, value = item.value.partition("=")
-        entries[name] = YamlNode(value if equals else None, item.place, is_interpolated=item.is_interpolated)
-    return YamlNode(entries, node.place)
+        entries[name] = YamlNode(value if equals else None, item.location, is_interpolated=item.is_interpolated)
+    return YamlNode(entries, node.location)
 
 
 def _expand_depends_on(node: YamlNode) -> YamlNode:
     """Convert `[a]` to `{a: {condition: service_started}}`."""
     if not isinstance(node.value, list):
         return node
-    started = {"condition": YamlNode("service_started", node.place)}
-    return YamlNode({str(item.value): YamlNode(started, item.place) for item in node.value}, node.place)
+    started = {"condition": YamlNode("service_started", node.location)}
+    return YamlNode({str(item.value): YamlNode(started, item.location) for item in node.value}, node.location)
 
 
 def _expand_hosts(node: YamlNode) -> YamlNode:
@@ -129,21 +129,21 @@ def _expand_hosts(node: YamlNode) -> YamlNode:
     if not isinstance(node.value, dict):
         return node
     lines = [
-        YamlNode(f"{name}:{address.value}", address.place)
+        YamlNode(f"{name}:{address.value}", address.location)
         for name, child in node.value.items()
         for address in as_list(child).items
     ]
-    return YamlNode(lines, node.place)
+    return YamlNode(lines, node.location)
 
 
 def as_list(node: YamlNode) -> YamlNode:
     """Wrap a node in a list, unless it already is one."""
-    return node if isinstance(node.value, list) else YamlNode([node], node.place)
+    return node if isinstance(node.value, list) else YamlNode([node], node.location)
 
 
 def _expand_build(node: YamlNode) -> YamlNode:
     """Convert the short `build` syntax `a` to `{context: a}`."""
-    return YamlNode({"context": node}, node.place) if isinstance(node.value, str) else node
+    return YamlNode({"context": node}, node.location) if isinstance(node.value, str) else node
 
 
 _LONG_SYNTAX: Final[Mapping[str, Callable[[YamlNode], YamlNode]]] = {
@@ -215,11 +215,11 @@ def _published(item: YamlNode) -> tuple[PortSpec, ...]:
 def _single_port(item: YamlNode, port: PortSpec) -> YamlNode:
     """Return one port of a range, with the options of the range."""
     if isinstance(item.value, dict):
-        numbers = {"published": YamlNode(port.published, item.place), "target": YamlNode(port.target, item.place)}
-        return YamlNode({**item.value, **numbers}, item.place)
+        numbers = {"published": YamlNode(port.published, item.location), "target": YamlNode(port.target, item.location)}
+        return YamlNode({**item.value, **numbers}, item.location)
     text = f"{port.address}:{port.published}:{port.target}/{protocol_name(port)}".removeprefix(":")
     options = [part for part in str(item.value).split(",") if part.partition("=")[0] in _PORT_OPTIONS]
-    return YamlNode(",".join((text, *options)), item.place)
+    return YamlNode(",".join((text, *options)), item.location)
 
 
 def _target_key(value: Any) -> Any:

@@ -85,12 +85,12 @@ def _mark_overrides(merged: MergedStackFiles, kind: str, later: Mapping[str, Yam
         if (combined := _merge_by_key(kind, before, node)) is None:
             continue
         if dropped := list(_dropped_keys(combined, node)):
-            by_key[name] = replace(combined, place=node.place)
+            by_key[name] = replace(combined, location=node.location)
             message = (
-                f"replaces the declaration at {earlier[name].place}, as in `docker stack deploy`; Compose would keep"
+                f"replaces the declaration at {earlier[name].location}, as in `docker stack deploy`; Compose would keep"
                 f" {join_words(dropped)}: repeat here what should stay, or add !override"
             )
-            merged.remarks.append(StackDiagnostic(node.place, f"{kind}.{name}", message, is_remark=True))
+            merged.remarks.append(StackDiagnostic(node.location, f"{kind}.{name}", message, is_remark=True))
     return found
 
 
@@ -126,7 +126,9 @@ def _without_empty(
     if not before or not keys:
         return later
     blank = [key for key in _KEPT_IF_EMPTY if key in keys and _would_clear(before.get(key), keys[key])]
-    warnings += [StackDiagnostic(keys.pop(key).place, f"{path}.{key}", _KEPT_WARNING, is_remark=True) for key in blank]
+    warnings += [
+        StackDiagnostic(keys.pop(key).location, f"{path}.{key}", _KEPT_WARNING, is_remark=True) for key in blank
+    ]
     if "environment" in before and "environment" in keys and not keys["environment"].tag:
         known, environment = _children(as_pairs(before["environment"])), as_pairs(keys["environment"])
         entries = dict(_children(environment))
@@ -134,7 +136,7 @@ def _without_empty(
             if not is_filled(name, entries[name]):
                 warnings.append(
                     StackDiagnostic(
-                        entries.pop(name).place, f"{path}.environment.{name}", _KEPT_WARNING, is_remark=True
+                        entries.pop(name).location, f"{path}.environment.{name}", _KEPT_WARNING, is_remark=True
                     )
                 )
                 keys["environment"] = replace(environment, value=entries)

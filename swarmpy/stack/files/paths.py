@@ -68,7 +68,7 @@ def _with_command_directories(secrets: YamlNode) -> YamlNode:
     def with_directory(secret: YamlNode) -> YamlNode:
         if not isinstance(secret.value, dict) or COMMAND_KEY not in secret.value:
             return secret
-        return replace(secret, value={COMMAND_DIRECTORY_KEY: YamlNode(".", secret.place), **secret.value})
+        return replace(secret, value={COMMAND_DIRECTORY_KEY: YamlNode(".", secret.location), **secret.value})
 
     return _map_keys(secrets, dict.fromkeys(secrets.value if isinstance(secrets.value, dict) else (), with_directory))
 
@@ -79,7 +79,7 @@ def with_default_contexts(document: YamlNode, directory: Path) -> YamlNode:
     def with_context(build: YamlNode) -> YamlNode:
         if not isinstance(build.value, dict):
             return build
-        return replace(build, value={"context": YamlNode(str(directory), build.place), **build.value})
+        return replace(build, value={"context": YamlNode(str(directory), build.location), **build.value})
 
     return _map_keys(document, {"services": partial(_map_members, {"build": with_context})})
 

@@ -34,7 +34,7 @@ def apply_profiles(document: YamlNode, active: frozenset[str]) -> tuple[YamlNode
     if disabled and not kept:
         first, own = next(iter(disabled.items()))
         message = f": all are disabled by their profiles: add --profile {own[0]} for {first}"
-        errors.append(StackDiagnostic(services.place, "services", message))
+        errors.append(StackDiagnostic(services.location, "services", message))
     return replace(document, value={**document.mapping, "services": replace(services, value=kept)}), errors
 
 
@@ -52,7 +52,7 @@ def _disabled_dependency_errors(
     for other, node in _dependencies(service):
         if other in disabled and not is_optional(node):
             message = f": {other} is disabled by its profile: add --profile {disabled[other][0]}"
-            yield StackDiagnostic(node.place, f"services.{name}.depends_on", message)
+            yield StackDiagnostic(node.location, f"services.{name}.depends_on", message)
 
 
 def _without_profiles(service: YamlNode, disabled: Collection[str]) -> YamlNode:

@@ -43,7 +43,7 @@ class YamlNode:
     """
 
     value: Scalar | list[YamlNode] | dict[str, YamlNode]
-    place: SourceLocation
+    location: SourceLocation
     tag: str = ""
     written: str = ""
     relative_path: str = ""
@@ -332,21 +332,23 @@ class _TreeBuilder:
         self._budget = budget
         self._open: set[int] = set()
 
-    def build(self, node: yaml.Node, place: SourceLocation) -> YamlNode:
-        self._budget.charge(values=1, characters=len(node.value) if isinstance(node.value, str) else 0, where=place)
-        _check_depth(len(self._open), place)
+    def build(self, node: yaml.Node, location: SourceLocation) -> YamlNode:
+        self._budget.charge(values=1, characters=len(node.value) if isinstance(node.value, str) else 0, where=location)
+        _check_depth(len(self._open), location)
         if id(node) in self._open:
-            raise invalid(f"{place}: an alias refers to a value that contains it")
+            raise invalid(f"{location}: an alias refers to a value that contains it")
         self._open.add(id(node))
         try:
             tag = node.tag.replace(_STANDARD_TAG_PREFIX, "!!")
             if tag == RESET:
-                return YamlNode(None, place, tag)
+                return YamlNode(None, location, tag)
             if tag not in (OVERRIDE, *_TAGS[type(node)]):
-                raise invalid(f"{place}: the tag {tag} is not supported: put quotes around a string that starts with !")
-            value = self._value(node, place)
+                raise invalid(
+                    f"{location}: the tag {tag} is not supported: put quotes around a string that starts with !"
+                )
+            value = self._value(node, location)
             as_written = node.value if isinstance(value, int | float) or _may_be_a_number(node) else ""
-            return YamlNode(value, place, tag if tag == OVERRIDE else "", as_written)
+            return YamlNode(value, location, tag if tag == OVERRIDE else "", as_written)
         finally:
             self._open.discard(id(node))
 
@@ -383,7 +385,7 @@ class _TreeBuilder:
         items = [self.build(item, self._location(item)) for item in node.value]
         for item in items:
             if item.tag:
-                raise invalid(f"{item.place}: {item.tag} can only be used on the value of a key, not on a list item")
+                raise invalid(f"{item.location}: {item.tag} can only be used on the value of a key, not on a list item")
         return items
 
     def _mapping(self, node: yaml.MappingNode) -> dict[str, YamlNode]:
@@ -400,7 +402,7 @@ class _TreeBuilder:
                 raise LimitError(f"{location}: a key has more than {MAX_KEY_LENGTH} characters: shorten it")
             self._budget.charge(characters=len(key.value), where=location)
             if key.value in entries:
-                first = entries[key.value].place.line
+                first = entries[key.value].location.line
                 self._on_error(location, "", f'duplicate key "{key.value}" (first on line {first}): remove one')
             entries[key.value] = self.build(value, location)
         return {name: child for source in (*reversed(merged), entries) for name, child in source.items()}
@@ -433,18 +435,20 @@ def map_text(
         case dict():
             child_paths = {key: f"{path[:MAX_KEY_LENGTH]}.{key}".lstrip(".") for key in node.value}
             children = {key: map_text(child, change, child_paths[key], on_error) for key, child in node.value.items()}
-            return YamlNode(children, node.place, node.tag)
+            return YamlNode(children, node.location, node.tag)
         case list():
             items = [map_text(child, change, f"{path}[{i}]", on_error) for i, child in enumerate(node.value)]
-            return YamlNode(items, node.place, node.tag)
+            return YamlNode(items, node.location, node.tag)
         case str():
             try:
-                changed = change(node.value, node.place)
-                return node if changed == node.value else YamlNode(changed, node.place, node.tag, is_interpolated=True)
+                changed = change(node.value, node.location)
+                return (
+                    node if changed == node.value else YamlNode(changed, node.location, node.tag, is_interpolated=True)
+                )
             except LimitError as error:
-                raise LimitError(f"{node.place}: {error.message}") from error
+                raise LimitError(f"{node.location}: {error.message}") from error
             except SwarmError as error:
-                on_error(node.place, path, error.message)
+                on_error(node.location, path, error.message)
     return node
 
 
@@ -466,4 +470,4 @@ def charge_for_ports(service: YamlNode, budget: YamlExpansionBudget) -> None:
     for node in (keys[key] for key in ("ports", "expose") if key in keys):
         for item in node.value if isinstance(node.value, list) else ():
             spans = [abs(int(last) - int(first)) for first, last in _RANGE.findall(str(item.to_python()))]
-            budget.charge(values=min(max(spans, default=0), 65_535), where=item.place)
+            budget.charge(values=min(max(spans, default=0), 65_535), where=item.location)

@@ -42,7 +42,7 @@ def parse_isolation(keys: dict[str, YamlNode], path: str, directory: Path, diagn
     for key, text in diagnostics.read_each(keys, "security_opt", path, values.text):
         name = re.split("[:=]", text)[0].replace("_", "-")
         if name in SECURITY_FIELDS:
-            option = {key: YamlNode(name + text[len(name) :], keys["security_opt"].place)}
+            option = {key: YamlNode(name + text[len(name) :], keys["security_opt"].location)}
             found.update(
                 diagnostics.read(option, key, path, lambda node: _security_option(node, directory), idle=True) or {}
             )
@@ -80,7 +80,7 @@ def _parse_devices(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagn
         target = device.target or device.source
         if found.setdefault(target, device) is not device:
             message = f"is ignored: there is another device at {target}"
-            diagnostics.warn(node_at(YamlNode(keys, keys["devices"].place), key), f"{path}.{key}", message)
+            diagnostics.warn(node_at(YamlNode(keys, keys["devices"].location), key), f"{path}.{key}", message)
     return tuple(found.values())
 
 

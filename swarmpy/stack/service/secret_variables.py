@@ -71,5 +71,5 @@ def _environment(keys: Keys) -> Keys:
     """Return the values in `environment`, in either syntax. Malformed ones are reported where it is parsed."""
     node = keys.get("environment")
     if node is not None and isinstance(node.value, list):
-        node = as_pairs(YamlNode([item for item in node.value if isinstance(item.value, str)], node.place))
+        node = as_pairs(YamlNode([item for item in node.value if isinstance(item.value, str)], node.location))
     return node.value if node is not None and isinstance(node.value, dict) else {}

@@ -46,7 +46,7 @@ def expand_shorthands(service: YamlNode, path: str, diagnostics: StackDiagnostic
         if policy.mapping["condition"].value == "none" and not is_job:
             message = "disables restarts of exited tasks; Docker ignores this key and restarts a stack's tasks"
             diagnostics.warn_swarm_users(keys["restart"], f"{path}.restart", message)
-    return YamlNode(keys, service.place)
+    return YamlNode(keys, service.location)
 
 
 def container_name_alias(keys: Keys, path: str, diagnostics: StackDiagnostics) -> tuple[str, ...]:
@@ -68,14 +68,14 @@ def _mapping(node: YamlNode | None) -> Keys:
 
 def _with_original_path(node: YamlNode, path: str) -> YamlNode:
     """Record a moved node's original key path, so that errors name the key that the user wrote."""
-    return replace(node, place=replace(node.place, path=path))
+    return replace(node, location=replace(node.location, path=path))
 
 
 def _set_deploy_key(keys: Keys, key_path: tuple[str, ...], value: YamlNode, diagnostics: StackDiagnostics) -> None:
     """Set a value under `deploy`, recording an error if a different value is already there."""
     at = keys
     for name in ("deploy", *key_path[:-1]):
-        at[name] = YamlNode(dict(_mapping(at.get(name))), at[name].place if name in at else value.place)
+        at[name] = YamlNode(dict(_mapping(at.get(name))), at[name].location if name in at else value.location)
         at = _mapping(at[name])
     present = at.setdefault(key_path[-1], value)
     if present.to_python() != value.to_python():
@@ -89,7 +89,7 @@ def _restart_policy(node: YamlNode) -> YamlNode | None:
     match = _RESTART.fullmatch(word)
     if match is None:
         raise invalid(f'"{word}" is not one of no, always, unless-stopped and on-failure[:NUMBER]')
-    policy = {"condition": YamlNode(RESTART_CONDITIONS.get(word, "on-failure"), node.place)}
+    policy = {"condition": YamlNode(RESTART_CONDITIONS.get(word, "on-failure"), node.location)}
     if match[1]:
-        policy["max_attempts"] = YamlNode(int(match[1]), node.place)
-    return YamlNode(policy, node.place)
+        policy["max_attempts"] = YamlNode(int(match[1]), node.location)
+    return YamlNode(policy, node.location)

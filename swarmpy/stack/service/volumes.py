@@ -125,7 +125,7 @@ def parse_mounts(
             if os.path.lexists(directory / mount.source):
                 message += f"; to mount the project's own, write `./{mount.source}`"
             message += did_you_mean(mount.source, volumes.declared)
-            diagnostics.error(node_at(YamlNode(keys, keys["volumes"].place), key), f"{path}.{key}", message)
+            diagnostics.error(node_at(YamlNode(keys, keys["volumes"].location), key), f"{path}.{key}", message)
     tmpfs = {"tmpfs": as_list(keys["tmpfs"])} if "tmpfs" in keys else {}
     targets = {posixpath.normpath(mount.target) for _, mount in found}
     for key, mount in diagnostics.read_each(

@@ -76,7 +76,7 @@ def at_home(name: str) -> tuple[TaskNetworkConfig, str]:
     place = LocalNetworkEndpoint(network_id=name, network=name, subnet=row.subnet, address=address, names=(name,))
     link = NetworkLink(row=row, address=address, inner="eth0")
     return TaskNetworkConfig(
-        task_id=name, links=(link,), way_out="eth1", enclosed=row.internal, places=(place,)
+        task_id=name, links=(link,), way_out="eth1", enclosed=row.internal, local_endpoints=(place,)
     ), address
 
 

@@ -156,7 +156,7 @@ class DataObserver(TaskObserver):
         view = self.cluster.store.view()
         missing = self._missing_members(process) if process.version.name == QUORUM else ()
         for slot in sorted(set(missing) - self._model.waiver.members(self.cluster)) if missing else ():
-            tasks = view.find(TASKS, "place", f"{process.version.service_id}/{slot}")
+            tasks = view.find(TASKS, "slot", f"{process.version.service_id}/{slot}")
             times = [one.created_at for one in tasks] + [
                 view.get(NODES, one.node_id).updated_at for one in tasks if one.node_id
             ]

@@ -36,10 +36,10 @@ from swarmpy.model.host_programs import ProgramFault, ProgramUse
 from swarmpy.model.image_volumes import unnamed_data_paths
 from swarmpy.model.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
 from swarmpy.model.node import Capability, NodeDescription, Platform
-from swarmpy.model.place import SlotId
 from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.model.service import ServiceVersion, version_id
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Resources
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import LocalRestarts, TaskStatus
@@ -125,7 +125,7 @@ class Process:
 @functools.cache
 def _expand(source: str, slot: int) -> str:
     names = dict.fromkeys(("service_id", "service_name", "node_id", "hostname", "task_id", "task_name"), "")
-    return expand(source, placeholder_values(**names, platform=DESCRIPTION.platform, place=SlotId(slot)), {})
+    return expand(source, placeholder_values(**names, platform=DESCRIPTION.platform, slot_id=SlotId(slot)), {})
 
 
 def declared_volumes(image: str) -> list[str]:

@@ -27,7 +27,7 @@ class LocalNetworkNameIndex:
         """Add or replace a task's names."""
         self.drop(namespace.task_id)
         self._tasks[namespace.task_id] = namespace
-        for endpoint in namespace.places:
+        for endpoint in namespace.local_endpoints:
             self._networks.setdefault(endpoint.network_id, {})[namespace.task_id] = endpoint
             for name in endpoint.names:
                 self._named[endpoint.network_id, name.lower()][namespace.task_id] = endpoint.address
@@ -35,7 +35,7 @@ class LocalNetworkNameIndex:
     def drop(self, task_id: str) -> None:
         """Remove a task. Unknown tasks are ignored."""
         before = self._tasks.pop(task_id, None)
-        for endpoint in before.places if before is not None else ():
+        for endpoint in before.local_endpoints if before is not None else ():
             _discard(self._networks, endpoint.network_id, task_id)
             for name in endpoint.names:
                 _discard(self._named, (endpoint.network_id, name.lower()), task_id)
@@ -75,7 +75,10 @@ class LocalNetworkNameIndex:
         Use the task's first name that is valid in DNS. A container name may be too long or end with a dot.
         """
         endpoints = [
-            endpoint for task in self._tasks.values() for endpoint in task.places if endpoint.network_id in scope
+            endpoint
+            for task in self._tasks.values()
+            for endpoint in task.local_endpoints
+            if endpoint.network_id in scope
         ]
         for endpoint in endpoints:
             names = endpoint.names if endpoint.address == str(address) else ()

@@ -32,7 +32,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.model.endpoints import Backend, HostPort, Neighbour, ServiceEndpoint, ServiceNetwork
-from swarmpy.model.place import SlotId
+from swarmpy.model.slot_id import SlotId
 from swarmpy.worker.dataplane.dns.view import (
     CANARY,
     DnsMissReason,
@@ -246,13 +246,13 @@ class NetworkScopedDnsView(DnsView):
     def _reachable_addresses(self, row: Neighbour, network_ids: Scope) -> Iterator[str]:
         """Yield a task's addresses on the networks `network_ids` that the client can reach."""
         networks = self.zone.table.neighbours.networks
-        for place in row.addresses:
-            if place.network_id not in network_ids:
+        for address in row.addresses:
+            if address.network_id not in network_ids:
                 continue
-            network = networks.get(place.network_id)
+            network = networks.get(address.network_id)
             here = not self.zone.node_id or row.node_id == self.zone.node_id
             if here or network is None or not network.local:
-                yield place.address
+                yield address.address
 
     def _service_addresses(
         self, endpoint: ServiceEndpoint, network_ids: Scope, ready: tuple[Backend, ...]
@@ -269,16 +269,16 @@ class NetworkScopedDnsView(DnsView):
         if not with_vip:
             return addresses_of(ready)
         rows = self.zone.table.neighbours.rows
-        ready_counts = Counter(place.network_id for b in ready for place in rows[b.task_id].addresses)
+        ready_counts = Counter(address.network_id for b in ready for address in rows[b.task_id].addresses)
         return (max(with_vip, key=lambda service_network: ready_counts[service_network.network_id]).vip,)
 
     def _find_task(self, labels: Labels) -> ResolvedName | None:
         """Look up a task by its PTR name, `<service>.<slot>.<task id>[.<network>]`."""
         match list(labels):
-            case [name, place, task_id, *network] if len(network) < 2 and is_task_id(task_id):
+            case [name, slot, task_id, *network] if len(network) < 2 and is_task_id(task_id):
                 row = self.zone.table.neighbours.rows.get(task_id)
                 endpoint = self.zone.service(row.service_id) if row else None
-                if row is None or endpoint is None or (name, place) != (endpoint.name.lower(), _slot_label(row)):
+                if row is None or endpoint is None or (name, slot) != (endpoint.name.lower(), _slot_label(row)):
                     return None
                 network_ids = self._scope.intersection(self._networks_named(network[0]) if network else self._scope)
                 network_ids = network_ids.intersection(

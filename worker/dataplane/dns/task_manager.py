@@ -261,11 +261,11 @@ class TaskDnsManager:
 
     async def _socket(self, transport: TransportName, namespace: TaskNamespace, identity: int) -> socket.socket:
         """Return a socket for a task's DNS server, bound inside its namespace."""
-        place = Port(transport, TASK_NAME_SERVER, namespace.port)
+        address = Port(transport, TASK_NAME_SERVER, namespace.port)
         path = Path(namespace.netns)
         return await self._sockets.share(
             _socket_name(transport, namespace, identity),
-            lambda: self._namespaces.open_in(path, lambda: bind_socket(place)),
+            lambda: self._namespaces.open_in(path, lambda: bind_socket(address)),
         )
 
     async def _stop(self, task_id: str) -> None:
@@ -285,7 +285,7 @@ class TaskDnsManager:
 
     def _scope(self, namespace: TaskNamespace) -> _TaskScope:
         row = self._zone.table.neighbours.rows.get(namespace.task_id)
-        known = [place.network_id for place in row.addresses] if row else []
+        known = [address.network_id for address in row.addresses] if row else []
         own = (namespace.task_id,) if namespace.nicknames else ()  # private aliases need a separate cache
         networks = frozenset((*namespace.networks, *known, *own))
         is_in_service = row is not None and row.service_id != row.task_id  # a standalone container is its own

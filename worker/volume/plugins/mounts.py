@@ -30,11 +30,11 @@ _log = structlog.get_logger()
 
 
 class PluginVolumeUse(Model, frozen=True):
-    """A task's use of a plugin volume. `place` is the mount point, empty until the driver has returned it."""
+    """A task's use of a plugin volume. `mount_point` is empty until the driver has returned it."""
 
     driver: str
     volume: str
-    place: str = ""
+    mount_point: str = msgspec.field(default="", name="place")
 
 
 class PluginMounts:
@@ -55,8 +55,8 @@ class PluginMounts:
                 UNAVAILABLE if it does not respond.
         """
         marker = self._marker_path(task_id, use)
-        if (known := _read(marker)) is not None and known.place:
-            return Path(known.place)
+        if (known := _read(marker)) is not None and known.mount_point:
+            return Path(known.mount_point)
         plugin = self.drivers.get(use.driver)
         _write(marker, use)
         return await run_to_completion(_mount(plugin, use, task_id, marker))
@@ -97,7 +97,7 @@ class PluginMounts:
 
 async def _mount(plugin: VolumePlugin, use: PluginVolumeUse, task_id: str, marker: Path) -> Path:
     mount_point = await plugin.mount(use.volume, task_id)
-    _write(marker, msgspec.structs.replace(use, place=mount_point))
+    _write(marker, msgspec.structs.replace(use, mount_point=mount_point))
     return Path(mount_point)
 
 

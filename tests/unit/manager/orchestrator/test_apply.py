@@ -16,9 +16,9 @@ from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.endpoints import ServicePort
-from swarmpy.model.place import SlotId
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.service import UpdateStatus
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import EndpointSpec, NetworkAttachment, PortSpec
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.template import target_ports
@@ -172,7 +172,7 @@ async def test_large_decision_is_split_across_transactions() -> None:
             sizes.append(len(done))
         assert sizes == [188, 200, 112], "groups stay whole, and the service's row has room beside them"
         await cluster.update_service("web", service_spec(image="app:2"))
-        stops = [SlotActions(task.place, frozenset(), (StopTask(task.id, "x"),)) for task in cluster.tasks("web")]
+        stops = [SlotActions(task.slot_id, frozenset(), (StopTask(task.id, "x"),)) for task in cluster.tasks("web")]
         back = ServiceChangePlan(cluster.service("web"), tuple(stops), UpdateStatus(state=UpdateState.ROLLBACK_STARTED))
         done, left = await store.update(partial(apply, decision=back, now=1.0, new_id=new_id))
         assert (len(done), cluster.service("web").spec_version) == (188, 3), (

@@ -51,10 +51,10 @@ from swarmpy.model.failures import record_status
 from swarmpy.model.hook import HookState
 from swarmpy.model.local_restart import LocalRestartPolicy, plan_local_restart
 from swarmpy.model.node import AbsenceCause, NodeAbsence
-from swarmpy.model.place import SlotId
 from swarmpy.model.release import UpdateHook
 from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.service import Move
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, Placement, PortSpec, RestartPolicy, ServiceSpec
 from swarmpy.model.states import (
     Availability,
@@ -88,9 +88,9 @@ class Story:
     def script(self, task: Task) -> TaskBehavior:
         for key in (
             ("@", task.node_id),
-            (str(task.place), str(task.spec_version)),
+            (str(task.slot_id), str(task.spec_version)),
             ("*", str(task.spec_version)),
-            (str(task.place), "*"),
+            (str(task.slot_id), "*"),
         ):
             if key in self.does:
                 return self.does[key]
@@ -277,7 +277,7 @@ class Story:
     def told(self, action: Action) -> str:
         match action:
             case StartTask():
-                line = f"start web.{action.place} v{action.spec_version}"
+                line = f"start web.{action.slot_id} v{action.spec_version}"
                 line += " and hold it" if action.desired is TaskState.READY else ""
                 return line + (f" for {action.hold_until - self.planning.now:.1f} s" if action.hold_until else "")
             case StopTask():
@@ -294,7 +294,7 @@ class Story:
 
     def named(self, task: Task) -> str:
         number = self.numbers.setdefault(task.id, len(self.numbers) + 1)
-        return f"web.{task.place}#{number} v{task.spec_version}"
+        return f"web.{task.slot_id}#{number} v{task.spec_version}"
 
 
 def canary_setting(value: str) -> dict[str, object]:

@@ -8,8 +8,8 @@ import pytest
 from swarmpy.manager.orchestrator.work_queue import WHOLE_SERVICE, ReconcileTimers, WorkQueue, affects_tasks
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.place import SlotId
 from swarmpy.model.service import Endpoint, Service, UpdateStatus
+from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import Availability, ModeKind, NodeState, TaskState, UpdateState
 from swarmpy.model.task import Task

@@ -147,7 +147,7 @@ def test_global_service_converges_with_a_task_on_each_eligible_node() -> None:
     assert (state.progress().done, state.progress().wanted, state.progress().converged) == (1, 2, False)
     waiting = make_task(0, TaskState.PENDING, id="t2", pinned_to="b", ready=False, pending_reason="not ready")
     state.apply([Change(object=waiting)])
-    assert [(str(slot.place), slot.reason) for slot in state.progress().slots] == [("a", ""), ("b", "not ready")]
+    assert [(str(slot.slot_id), slot.reason) for slot in state.progress().slots] == [("a", ""), ("b", "not ready")]
     drained = msgspec.structs.replace(nodes[1], spec=NodeSpec(availability=Availability.DRAIN))
     state.apply([Change(object=drained)])
     assert state.progress().converged

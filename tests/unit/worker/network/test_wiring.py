@@ -102,12 +102,12 @@ def test_container_has_dns_names_on_local_networks() -> None:
     )
     task = Assignment(id="t1", service_id="", slot=0, version=made, networks=given, local=True)
     found = plan_wiring(task)
-    assert [(place.network_id, place.names) for place in found.places] == [
+    assert [(place.network_id, place.names) for place in found.local_endpoints] == [
         ("front", ("web", "www", "t1", to_docker_id("t1")[:12]))
     ]
     assert found.nicknames == {"store": "db"}
     assert [link.mac for link in found.links] == ["02:42:0a:00:00:05", ""]
-    assert plan_wiring(assigned(version("front"), FRONT)).places == ()
+    assert plan_wiring(assigned(version("front"), FRONT)).local_endpoints == ()
 
 
 def test_macvlan_uses_the_lan_router_and_the_configured_parent() -> None:

@@ -40,7 +40,9 @@ def test_first_message_must_be_a_hello(data: bytes) -> None:
 
 
 def test_hello_carries_member_addresses() -> None:
-    said = make_hello(LogMetadata("c1", 1), 2, 1, addr="10.0.0.1:2377", places={4: "[fd00::4]:1", 3: "m3.example:2"})
+    said = make_hello(
+        LogMetadata("c1", 1), 2, 1, addr="10.0.0.1:2377", member_addresses={4: "[fd00::4]:1", 3: "m3.example:2"}
+    )
     found = read_hello(pb.RaftBatch(hello=said).SerializeToString())
     assert found.addr == "10.0.0.1:2377"
     assert [(place.member_id, place.addr) for place in found.places] == [(3, "m3.example:2"), (4, "[fd00::4]:1")]
@@ -50,8 +52,10 @@ def test_hello_carries_member_addresses() -> None:
     "said",
     [
         make_hello(LogMetadata("c1", 1), 2, 1, addr=":2377"),
-        make_hello(LogMetadata("c1", 1), 2, 1, places={3: "10.0.0.1:99999"}),
-        make_hello(LogMetadata("c1", 1), 2, 1, places=dict.fromkeys(range(MAX_PEER_ADDRESSES + 1), "10.0.0.1:1")),
+        make_hello(LogMetadata("c1", 1), 2, 1, member_addresses={3: "10.0.0.1:99999"}),
+        make_hello(
+            LogMetadata("c1", 1), 2, 1, member_addresses=dict.fromkeys(range(MAX_PEER_ADDRESSES + 1), "10.0.0.1:1")
+        ),
     ],
     ids=["its own address", "another's", "too many"],
 )

@@ -208,7 +208,7 @@ def test_only_the_first_yaml_document_is_used() -> None:
     for other in ("services: {b: {image: y}}\n---\n", "{{- if .Values.more }}\n", "a: [\n"):
         loaded = read({"c.yml": f"---\nservices: {{a: {{image: x}}}}\n---\n{other}"})
         assert [*loaded.document.to_python()["services"]] == ["a"]
-        assert [(fault.place.line, fault.is_remark) for fault in loaded.found] == [(3, True)]
+        assert [(fault.location.line, fault.is_remark) for fault in loaded.found] == [(3, True)]
     assert read({"c.yml": "services: {a: {image: x}}\n---\n# no more\n...\n"}).found == ()
 
 

@@ -16,14 +16,14 @@ from tests.support.name_resolution import DnsHarness, answer_records, dns_query,
 SUBNETS = {"mine": "10.9.0.0/24", "more": "10.8.0.0/24"}
 
 
-def task(task_id: str, nicknames: dict[str, str] | None = None, **places: tuple[str, ...]) -> TaskNamespace:
+def task(task_id: str, nicknames: dict[str, str] | None = None, **local_endpoints: tuple[str, ...]) -> TaskNamespace:
     """Return a task that has an address and names on each of some networks, given as `network=(address, name, ...)`."""
     there = tuple(
         LocalNetworkEndpoint(network_id=f"id-{name}", network=name, subnet=SUBNETS[name], address=address, names=names)
-        for name, (address, *rest) in places.items()
+        for name, (address, *rest) in local_endpoints.items()
         for names in (tuple(rest),)
     )
-    return TaskNamespace(task_id=task_id, netns="/pins/a", places=there, nicknames=nicknames or {})
+    return TaskNamespace(task_id=task_id, netns="/pins/a", local_endpoints=there, nicknames=nicknames or {})
 
 
 DB = task("t1", mine=("10.9.0.2", "shop-db-1", "DB"), more=("10.8.0.2", "shop-db-1"))

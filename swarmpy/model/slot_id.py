@@ -18,7 +18,3 @@ class SlotId(NamedTuple):
     def __str__(self) -> str:
         """Return the form used in task names: the slot number or the node id."""
         return str(self.slot) if self.slot else self.node_id
-
-
-Place = SlotId
-"""The former name of `SlotId`."""
