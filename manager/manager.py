@@ -63,7 +63,7 @@ from swarmpy.manager.certificates.orders import AcmeOrders
 from swarmpy.manager.channels import ChannelCache
 from swarmpy.manager.compaction import LogCompactor
 from swarmpy.manager.deploys.adoption_loop import AdoptionMonitor
-from swarmpy.manager.deploys.loop import DeployTracker
+from swarmpy.manager.deploys.loop import DeployController
 from swarmpy.manager.deploys.ordering import track_deploys
 from swarmpy.manager.deploys.probes import send_to_task
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
@@ -411,7 +411,7 @@ class Manager:
                 AuxiliaryLoop.REBALANCER: lambda: Rebalancer(store, clock, scheduler.plan_moves),
                 AuxiliaryLoop.SCHEDULES: lambda: CronScheduler(store, clock),
                 AuxiliaryLoop.HOOKS: lambda: HookRunner(store, clock, random_bytes, last_lines),
-                AuxiliaryLoop.DEPLOYS: lambda: DeployTracker(
+                AuxiliaryLoop.DEPLOYS: lambda: DeployController(
                     store, clock, DeployWriter(self._api_store, clock, random_bytes), send_to_task
                 ),
                 AuxiliaryLoop.ADOPTIONS: lambda: AdoptionMonitor(

@@ -41,7 +41,7 @@ class Assignment(Model, frozen=True):
 
     A `local` task is a standalone container that a user started on this node; the managers do not know about it. It can
     be restarted with its files intact, and `run` counts its runs. `bindings` are its published ports, one host port
-    each. `fitting` is its host config, which service tasks cannot set.
+    each. Service tasks cannot set `host_config`.
 
     `resources` lists the named resources (such as GPUs) that the worker allocated to the task, by kind. `stdin` gives a
     container a standard input. `node_id` is the ID of the node that a service task runs on. `port_history` determines
@@ -69,7 +69,7 @@ class Assignment(Model, frozen=True):
     run: int = 0
     bindings: tuple[PortBinding, ...] = ()
     stdin: bool = False
-    fitting: HostConfig = DEFAULT_HOST_CONFIG
+    host_config: HostConfig = msgspec.field(default=DEFAULT_HOST_CONFIG, name="fitting")
     node_id: str = ""
     resources: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
     port_history: PortHistory | None = None

@@ -12,6 +12,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.model.absence import awaits_confirmation
+from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.node import Node
@@ -19,7 +20,6 @@ from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.task_waits import TaskWait, find_waits
-from swarmpy.model.wishes import explain_placement_mismatch
 
 MAX_AFFECTED_SERVICES: Final = 500
 OUTAGE_CONDITIONS: Final = (Condition.NODE_DOWN, Condition.PROGRAM_UNUSABLE)

@@ -11,6 +11,7 @@ from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by
+from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.host_programs import (
     CONTAINERD_USES,
     ProgramFault,
@@ -25,7 +26,6 @@ from swarmpy.model.required_capabilities import blocking_faults, program_uses
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
-from swarmpy.model.wishes import explain_placement_mismatch
 
 CONDITIONS: Final = (Condition.PROGRAM_UNUSABLE, Condition.PROGRAM_NEEDS_ATTENTION)
 

@@ -14,7 +14,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.analysis.comparison import Proportion
-from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
+from swarmpy.manager.analysis.traffic_verdict import Contenders, TrafficJudge
 from swarmpy.manager.policy.release_traffic import is_under_analysis
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
@@ -55,7 +55,7 @@ class _Release:
     """A release under analysis. `new` and `old` are the counts that the judge has not seen yet."""
 
     service: Service
-    judge: ReleaseJudge
+    judge: TrafficJudge
     new: VersionCounts = _NO_COUNTS
     old: VersionCounts = _NO_COUNTS
 
@@ -138,7 +138,7 @@ class ReleaseAnalyzer:
         else:
             points = self._usage_history(service, MAX_PERIOD_S)
             self._releases[service_id] = _Release(
-                service, ReleaseJudge(_errors(points[-1].usage if points else Usage()))
+                service, TrafficJudge(_errors(points[-1].usage if points else Usage()))
             )
 
     async def _step(self, release: _Release, silent_node: str) -> None:

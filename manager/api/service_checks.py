@@ -15,6 +15,7 @@ from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster, require_feature_level
 from swarmpy.manager.volumes.data_moves import spec_warnings
 from swarmpy.model import features
+from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
 from swarmpy.model.firewall import exposes_database
 from swarmpy.model.network import PREDEFINED
@@ -23,7 +24,6 @@ from swarmpy.model.required_capabilities import missing_capability_warning, need
 from swarmpy.model.service import Service
 from swarmpy.model.spec import NetworkAttachment, ServiceSpec
 from swarmpy.model.states import enum_name
-from swarmpy.model.wishes import desired_node_ids
 
 
 def resolve_networks(view: StoreView, spec: ServiceSpec) -> ServiceSpec:

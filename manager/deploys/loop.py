@@ -52,7 +52,7 @@ class DeployWrites(Protocol):
         """
 
 
-class DeployTracker:
+class DeployController:
     """Runs deploys. All progress is in the store, apart from HTTP probes in flight, so any leader can continue."""
 
     def __init__(self, store: Store, clock: Clock, writes: DeployWrites, send: SendRequest) -> None:

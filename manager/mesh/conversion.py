@@ -29,12 +29,12 @@ from swarmpy.manager.reboots.plan import SetReboot, Turn, canceled, turn_order
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.cluster import Cluster
+from swarmpy.model.desired_slots import reports_shutdown
 from swarmpy.model.mesh import MeshPhase, MeshStatus, NodeMesh
 from swarmpy.model.node import Node
 from swarmpy.model.ping import PingResult
 from swarmpy.model.reboot import NodeReboot, RebootStep
 from swarmpy.model.states import NodeState
-from swarmpy.model.wishes import reports_shutdown
 
 MAX_PROBLEMS: Final = 20
 

@@ -38,6 +38,7 @@ from swarmpy.manager.orchestrator.proof import DEFAULT_UPTIME_S, EARLY_S, REPORT
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.baseline import REGRESSION_HINT, is_taking_over
 from swarmpy.manager.policy.update_policy import is_rollback
+from swarmpy.model.desired_slots import DesiredSlotState
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.failures import all_runs
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
@@ -54,7 +55,6 @@ from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import RECOVERY_WAIT_S, Symptom, VerdictState, VersionVerdict
-from swarmpy.model.wishes import DesiredSlotState
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.units import human_duration
 
@@ -130,7 +130,7 @@ def judge_slots(context: ServiceContext, slots: Mapping[SlotId, Sequence[Task]])
     """Yield each slot that should have a task with its finding, given the tasks of each slot oldest first."""
     judge = _job_keeps_failing if context.service.spec.mode.kind.is_job else judge_slot
     for slot_id, desired in desired_states(context, slots).items():
-        if desired.want is DesiredSlotState.HELD:
+        if desired.state is DesiredSlotState.HELD:
             yield slot_id, judge(context, split_slot(context.service, slots.get(slot_id, ())).main)
 
 
@@ -310,7 +310,11 @@ def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
         return None
     bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, f"it keeps failing: {last.exit_reason}", last)
     finding = _once_symptom_lasts(context, bad, last, STEADY_S)
-    is_loop = last.restarts >= MIN_LOOP_RESTARTS and not last.gave_way and _started_at(last) > context.excused_until
+    is_loop = (
+        last.restarts >= MIN_LOOP_RESTARTS
+        and not last.was_rejected_transiently
+        and _started_at(last) > context.excused_until
+    )
     return finding if is_loop else Finding(VerdictState.PENDING, symptoms=finding.symptoms)
 
 

@@ -34,6 +34,7 @@ from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model import features
+from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.members import has_members
 from swarmpy.model.service import MemberWait, Service
 from swarmpy.model.slot_id import SlotId
@@ -41,7 +42,6 @@ from swarmpy.model.states import UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import VerdictState, VersionVerdict
 from swarmpy.model.volume_claim import VolumeClaim
-from swarmpy.model.wishes import DesiredSlot, DesiredSlotState
 
 T = TypeVar("T")
 

@@ -12,11 +12,11 @@ from swarmpy.manager.orchestrator.modes import Slots, desired_states
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_first_task, plan_slot
+from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.wishes import DesiredSlot, DesiredSlotState
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,7 +53,7 @@ def reconcile_slot(
 
     `members` is set for a service whose replicas are members.
     """
-    is_held = desired.want is DesiredSlotState.HELD
+    is_held = desired.state is DesiredSlotState.HELD
     if context.awaits_release_start:
         if progress is not None:
             progress.record(context, slot, tasks, SlotPlan() if is_held else None)
@@ -63,9 +63,9 @@ def reconcile_slot(
         if progress is not None:
             progress.record(context, slot, tasks, None)
         groups = tuple(vacate_slot(slot, tasks, desired))
-        if desired.want is DesiredSlotState.LEFT:
+        if desired.state is DesiredSlotState.LEFT:
             groups = _leave_slot(context, slot, lanes)
-        stops = desired.want is DesiredSlotState.EMPTY and (bool(groups) or any(map(context.is_stopping, tasks)))
+        stops = desired.state is DesiredSlotState.EMPTY and (bool(groups) or any(map(context.is_stopping, tasks)))
         return SlotReconcileResult(slot, groups, stops, context.next_ruling_at(tasks))
     is_new = is_free(lanes.main)
     if not is_new:
@@ -107,7 +107,7 @@ def vacate_slot(slot: SlotId, tasks: Sequence[Task], desired: DesiredSlot) -> It
     away.
     """
     for task in tasks:
-        if desired.want is DesiredSlotState.GONE and task.desired_state is not TaskState.REMOVE:
-            yield SlotActions(slot, frozenset(), (StopTask(task.id, desired.why, TaskState.REMOVE),))
-        elif desired.want is DesiredSlotState.EMPTY and task.is_wanted:
-            yield SlotActions(slot, frozenset(), (StopTask(task.id, desired.why),))
+        if desired.state is DesiredSlotState.GONE and task.desired_state is not TaskState.REMOVE:
+            yield SlotActions(slot, frozenset(), (StopTask(task.id, desired.reason, TaskState.REMOVE),))
+        elif desired.state is DesiredSlotState.EMPTY and task.is_wanted:
+            yield SlotActions(slot, frozenset(), (StopTask(task.id, desired.reason),))

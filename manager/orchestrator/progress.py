@@ -20,13 +20,13 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, has_result, is_free, plan_first_task
 from swarmpy.manager.orchestrator.stages import plan_release, plan_start
 from swarmpy.manager.orchestrator.updater import UpdatePlan, switch_slot
+from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.job import Run
 from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState
 from swarmpy.model.task import Task
-from swarmpy.model.wishes import desired_node_ids
 from swarmpy.reasons import Reason
 
 SlotTasksLookup = Callable[[SlotId], Sequence[Task]]

@@ -21,6 +21,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, has_affinity
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.model.absence import UNAFFECTED, Ruling, SlotData, TaskFate, rule_on_task
+from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_canary, is_retired, is_update_open, release_stage, requested_action
@@ -31,7 +32,6 @@ from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Placement, TaskSpec
 from swarmpy.model.states import Availability, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
-from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
 """How often to check whether a service needs replacements for its replicas on nodes that are presumed cut off."""

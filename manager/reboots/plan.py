@@ -34,6 +34,7 @@ from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.volumes.location import claims_by
+from swarmpy.model.desired_slots import reports_shutdown
 from swarmpy.model.host_programs import ProgramFault, ProgramUse, describe_faults, faults_for
 from swarmpy.model.members import has_members, member_names
 from swarmpy.model.node import Capability, Node, turn_key
@@ -45,7 +46,6 @@ from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RestartCondition, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.task_counts import count_tasks
-from swarmpy.model.wishes import reports_shutdown
 
 ORDER_TIMEOUT_S: Final = 180.0
 """How long a node may stay up in its old boot, as seen by one leader, before its reboot has failed."""

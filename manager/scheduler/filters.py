@@ -200,7 +200,7 @@ def rejection_reason(requirements: NodeRequirements, info: NodeInfo) -> PendingR
 
 
 def remaining_capacity(requirements: NodeRequirements, info: NodeInfo, limit: int) -> int:
-    """Return how many more tasks of this version an otherwise fitting node can take, at most `limit`."""
+    """Return how many more tasks of this version an otherwise suitable node can take, at most `limit`."""
     reserved, cap = requirements.need.reservations, requirements.version.task.placement.max_replicas
     if reserved.nano_cpus:
         limit = min(limit, info.nano_cpus // reserved.nano_cpus)

@@ -32,6 +32,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.manager.volumes.location import has_one_slot, locate, mounts_by_source, newest_first
 from swarmpy.model import features
+from swarmpy.model.desired_slots import is_shutting_down
 from swarmpy.model.hook import is_hook_job, owner_name
 from swarmpy.model.mounts import is_kept_by_default, is_per_slot, local_mounts, requires_its_node
 from swarmpy.model.node import Node
@@ -40,7 +41,6 @@ from swarmpy.model.spec import Mount
 from swarmpy.model.states import Availability, MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
-from swarmpy.model.wishes import is_shutting_down
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, ha
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
 from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_orphaned, newest_first
 from swarmpy.model import colocation, renames
+from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.members import has_members, member_names, missing_members
@@ -23,7 +24,6 @@ from swarmpy.model.spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
-from swarmpy.model.wishes import explain_placement_mismatch
 from swarmpy.registry.reference import is_from_tag
 
 MAX_WARNINGS: Final = 50

@@ -29,6 +29,7 @@ from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity, is_rebooting
 from swarmpy.manager.volumes.location import claims_by, is_orphaned, newest_claims, newest_first
 from swarmpy.manager.volumes.users import next_task
+from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion, version_id
@@ -39,7 +40,6 @@ from swarmpy.model.task import Task
 from swarmpy.model.volume import OWNER_LABEL
 from swarmpy.model.volume_claim import VolumeClaim, slot_key
 from swarmpy.model.volume_copy import VolumeCopy
-from swarmpy.model.wishes import explain_placement_mismatch, is_shutting_down
 
 
 class VolumeGroup:

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from scripts.bench.report import Row, median, print_table, report
-from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
+from swarmpy.manager.analysis.traffic_verdict import Contenders, TrafficJudge
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.version_counts import VersionCounts
@@ -61,7 +61,7 @@ def random_counts(requests: int, ratio: float, rng: random.Random) -> VersionCou
 
 def seconds_until_failed(release: SimulatedRelease, rng: random.Random) -> int | None:
     """Return when the analysis fails the release, or None if it never does."""
-    judge, contenders = ReleaseJudge(), Contenders("version 2", 1)
+    judge, contenders = TrafficJudge(), Contenders("version 2", 1)
     outage_s = rng.randrange(release.duration_s) if release.has_outage else math.inf
     lag_s = rng.randint(-MAX_OUTAGE_LAG_S, MAX_OUTAGE_LAG_S)
     old_tasks = round(1 / release.share) - 1

@@ -22,5 +22,5 @@ def update_request(ref: str, restart: RestartRule | None, config: ContainerConfi
             fill(getattr(request, name), part)
         request.given = config.given
         request.fitting.SetInParent()
-        fill(request.fitting, config.fitting)
+        fill(request.fitting, config.host_config)
     return request

@@ -16,6 +16,7 @@ from swarmpy.client.release_reports import awaits_verdict, hook_output, release_
 from swarmpy.client.results import Change
 from swarmpy.client.rollout import Rollout, is_stopping
 from swarmpy.model.absence import node_absence
+from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.host_programs import describe_faults
 from swarmpy.model.members import describe_wait
@@ -41,7 +42,6 @@ from swarmpy.model.task import Task
 from swarmpy.model.task_waits import find_waits
 from swarmpy.model.template import lasting_template, target_ports, task_template
 from swarmpy.model.verdict import VerdictState
-from swarmpy.model.wishes import desired_node_ids
 
 _ROLLED_BACK: Final = frozenset(
     {UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED}

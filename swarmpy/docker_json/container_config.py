@@ -156,7 +156,7 @@ def host_config(container: Container) -> Document:
         **isolation_document(spec.isolation),
         **({"SecurityOpt": list(options)} if (options := given.get_strings("SecurityOpt")) else {}),
         "Runtime": spec.isolation.runtime or RUNC,
-        **_shared_namespace_modes(config.fitting, given),
+        **_shared_namespace_modes(config.host_config, given),
     }
     return OmitEmptyDocument(
         document, _NULLS, Tmpfs=FreeFormMapping(given.get_string_map("Tmpfs")), Annotations=FreeFormMapping(annotations)

@@ -65,7 +65,7 @@ def with_limits(config: ContainerConfig, request: JsonObject) -> ContainerConfig
         fields["swappiness"] = request.get_int("MemorySwappiness")
     if request.has("OomKillDisable"):
         fields["no_oom_kill"] = request.get_bool("OomKillDisable")
-    settings = replace(config.fitting, **fields)
+    settings = replace(config.host_config, **fields)
     _validate_limits(limits, reserved, settings)
     task = replace(task, limits=limits, reservations=replace(task.reservations, memory_bytes=reserved))
     return replace(config, task=task, fitting=settings)
@@ -111,7 +111,7 @@ def limit_warnings(request: JsonObject, unsupported: Container[str]) -> tuple[st
 
 def limits_document(config: ContainerConfig) -> dict[str, Any]:
     """Return the limit fields of `HostConfig`."""
-    settings, limits = config.fitting, config.task.limits
+    settings, limits = config.host_config, config.task.limits
     return {
         **{name: getattr(settings, attribute) for name, attribute in (_INT_FIELDS | _STRING_FIELDS).items()},
         "MemorySwappiness": settings.swappiness,

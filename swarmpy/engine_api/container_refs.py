@@ -16,7 +16,7 @@ async def resolve_container_refs(call: ApiCall, config: ContainerConfig) -> Cont
     config = await _with_links(call, config)
     if config.task.neighbour:
         config = config.beside(await call.resolve_container(config.task.neighbour))
-    settings = config.fitting
+    settings = config.host_config
     if settings.pid_of:
         settings = replace(settings, pid_of=await call.resolve_container(settings.pid_of))
     if settings.ipc_of:

@@ -156,6 +156,11 @@ class ContainerConfig(Model, frozen=True):
     volume_driver: str = ""
     volume_labels: dict[str, str] = {}
 
+    @property
+    def host_config(self) -> HostConfig:
+        """The `fitting` field, whose name cannot change because it is stored and public."""
+        return self.fitting
+
     def beside(self, container_id: str) -> ContainerConfig:
         """Return a copy of the config that joins the network namespace of the given container."""
         joined = (NetworkAttachment(target=f"{CONTAINER}{container_id}"),)

@@ -66,19 +66,19 @@ def plan_restart(task: Task, policy: RestartPolicy, now: float) -> RestartDecisi
         policy: the current policy, which may be newer than the task.
         now: wall-clock seconds.
     """
-    if not task.gave_way and not should_restart(task.state, policy.condition):
+    if not task.was_rejected_transiently and not should_restart(task.state, policy.condition):
         return None
     # A window that starts far in the future has also expired: the clock was set back.
     expired = 0 < policy.window_s < abs(now - task.attempts_since)
     attempts = 0 if expired else task.attempts
-    if policy.max_attempts and attempts >= policy.max_attempts and not task.gave_way:
+    if policy.max_attempts and attempts >= policy.max_attempts and not task.was_rejected_transiently:
         return None
     consecutive = 0 if uptime_s(task, now) >= BACKOFF_RESET_S else task.restarts
     delay_s = backoff_s(consecutive, task.id) if policy.delay_s is None else policy.delay_s
     return RestartDecision(
         hold_until=now + delay_s if delay_s > 0 else 0.0,
         restarts=consecutive + 1,
-        attempts=attempts + (not task.gave_way),
+        attempts=attempts + (not task.was_rejected_transiently),
         attempts_since=task.attempts_since if attempts else now,
     )
 

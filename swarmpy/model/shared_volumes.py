@@ -11,13 +11,13 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.mounts import is_on_one_node
 from swarmpy.model.node import Node
 from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
 from swarmpy.model.spec import Mount, Resources, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, VolumeAffinity
-from swarmpy.model.wishes import explain_placement_mismatch
 
 GROUP_LABEL: Final = "swarmpy.shared-volumes"
 """Lists the shared volumes of the group that a service of a stack belongs to.

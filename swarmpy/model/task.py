@@ -308,9 +308,11 @@ class Task(Model, frozen=True):
         return self.desired_state > TaskState.RUNNING and not self.desired_reason
 
     @property
-    def gave_way(self) -> bool:
+    def was_rejected_transiently(self) -> bool:
         """Whether the task was rejected for a possibly transient error, so that another node may be tried."""
         return self.state is TaskState.REJECTED and bool(self.not_ready_reason)
+
+    gave_way = was_rejected_transiently  # its former name
 
     @property
     def has_program_fault(self) -> bool:

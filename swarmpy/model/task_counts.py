@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
+from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.node import Node
 from swarmpy.model.release_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import ModeKind, NodeState, TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.wishes import desired_node_ids
 
 
 class TaskCounts(NamedTuple):

@@ -17,6 +17,7 @@ from swarmpy.api.v1 import node_pb2, types_pb2
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_found
 from swarmpy.model.cluster import Cluster, JoinTokens
 from swarmpy.model.config import Config
+from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.endpoints import HostPort, ServicePort
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.network import PREDEFINED, Network, NetworkAddress
@@ -28,7 +29,6 @@ from swarmpy.model.spec import Resources, ServiceSpec
 from swarmpy.model.states import NodeRole, NodeState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.validate import validate_service
-from swarmpy.model.wishes import desired_node_ids
 from swarmpy.rpc.convert import fill
 from tests.support.control_jobs import run_job, with_run
 

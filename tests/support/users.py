@@ -42,7 +42,7 @@ from swarmpy.manager.api.sso import SsoServicer
 from swarmpy.manager.api.sso_logins import SsoLogins
 from swarmpy.manager.api.sso_sessions import SessionWriter
 from swarmpy.manager.api.users import AccessServicer
-from swarmpy.manager.deploys.loop import DeployTracker
+from swarmpy.manager.deploys.loop import DeployController
 from swarmpy.manager.deploys.ordering import track_deploys
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES
 from swarmpy.model import features
@@ -153,8 +153,8 @@ async def access_api():
         server.add_insecure_port(f"unix:{sockets(state_dir).control}")
         await stack.enter_async_context(serving(server, 0))
         stack.callback(asyncio.create_task(events.run()).cancel)
-        tracker = DeployTracker(store, clock, DeployWriter(guarded, clock, random_bytes), _no_response)
-        stack.callback(asyncio.create_task(tracker.run()).cancel)
+        controller = DeployController(store, clock, DeployWriter(guarded, clock, random_bytes), _no_response)
+        stack.callback(asyncio.create_task(controller.run()).cancel)
         yield harness
 
 

@@ -14,7 +14,7 @@ from swarmpy.addresses import TASK_PORTS
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.model.firewall import PortRule
-from swarmpy.worker.firewall.kept import VPN_SERVERS
+from swarmpy.worker.firewall.other_programs import VPN_SERVERS
 from swarmpy.worker.firewall.plan import SSH_SERVER, HostListener
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.listening_ports import socket_holders, tcp_listeners, udp_listeners

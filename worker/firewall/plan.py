@@ -1,7 +1,7 @@
 """Computes the rules that a node needs in ufw, and the changes to the existing rules. No I/O.
 
 The comment of a ufw rule names its owner. The node adds and deletes those with `OWN_COMMENT`. It adds those that start
-with `KEPT_COMMENT` for other programs, and `kept.py` decides when they end. All others are the user's.
+with `KEPT_COMMENT` for other programs, and `other_programs.py` decides when they end. All others are the user's.
 
 ufw applies the first rule that matches, and appends new ones. The user's rules affect the node's `allow 443/tcp` so:
 

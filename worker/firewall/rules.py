@@ -20,7 +20,7 @@ from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import write_atomic
 from swarmpy.model.firewall import FirewallReport, PortRule
-from swarmpy.worker.firewall import kept, plan
+from swarmpy.worker.firewall import other_programs, plan
 from swarmpy.worker.firewall.host import FirewallHost
 from swarmpy.worker.firewall.plan import HostListener, NeededRules
 from swarmpy.worker.machine.host import NodeEnvironment
@@ -36,7 +36,7 @@ class NodeUfwRules:
     def __init__(self, ufw: Ufw, host: FirewallHost, marker: Path) -> None:
         self._ufw, self._host, self._marker = ufw, host, marker
         self._tcp_ports: set[int] = set()
-        self._kept_ports = kept.KeptPortTracker()
+        self._kept_ports = other_programs.KeptOpenPortTracker()
         self._scanned_sockets: set[int] | None = None
         self._scanned_listeners: set[HostListener] = set()
 
@@ -79,7 +79,7 @@ class NodeUfwRules:
         container_ports, updated = await asyncio.to_thread(lambda: (self._host.container_ports(), self._ufw.rules()))
         if conflicts := "; ".join(plan.conflicts(needed, container_ports, updated)):
             raise precondition(conflicts)
-        return FirewallReport(kept_open=kept.describe(updated))
+        return FirewallReport(kept_open=other_programs.describe(updated))
 
     async def open_early(self, rule: PortRule) -> None:
         """Add one rule before the node has a session. A failure is logged, and the first `apply` reports its cause."""
@@ -94,7 +94,7 @@ class NodeUfwRules:
 
     async def release(self) -> None:
         """Stop managing ufw, and leave its rules as they are. A later `apply` may enable ufw again."""
-        self._kept_ports = kept.KeptPortTracker()
+        self._kept_ports = other_programs.KeptOpenPortTracker()
         if self._marker.exists() and await self._was_active():
             await self._mark(b"")
 
@@ -109,10 +109,10 @@ class NodeUfwRules:
         try:
             existing = await asyncio.to_thread(self._ufw.rules)
             await self._change(("delete", "allow"), plan.own_rules(existing))
-            rules = kept.changeable_rules(existing)
+            rules = other_programs.changeable_rules(existing)
             if gone := await self._ports_of_removed_programs(rules) | (rules.keys() & abandoned_ports):
                 listeners = await asyncio.to_thread(self._host.listeners)
-                await self._delete_kept(kept.closed_on_leaving(gone, listeners), rules)
+                await self._delete_kept(other_programs.closed_on_leaving(gone, listeners), rules)
         except SwarmError as error:
             _log.warning("firewall_cleanup_failed", error=error.message)
         else:
@@ -145,7 +145,7 @@ class NodeUfwRules:
         if risk := plan.lockout_risk(settings, existing, plan.ssh_rules(listeners)):
             raise precondition(f"ufw is inactive, and {risk}: check `ufw show added`, and run `ufw enable` yourself")
         for rule, listener in plan.ports_to_keep(listeners, needed, existing).items():
-            await self._change(("allow",), [rule], kept.KeptRule.for_listener(listener).comment)
+            await self._change(("allow",), [rule], other_programs.KeptOpenRule.for_listener(listener).comment)
         await asyncio.to_thread(self._host.accept_task_traffic)
         await self._run("--force", "enable")
 
@@ -158,22 +158,24 @@ class NodeUfwRules:
 
     async def _follow_kept_programs(self, needed: NeededRules, now_s: float) -> None:
         existing = await asyncio.to_thread(self._ufw.rules)
-        rules = kept.changeable_rules(existing)
+        rules = other_programs.changeable_rules(existing)
         sockets = await asyncio.to_thread(self._host.sockets, rules) if rules else set()
         if sockets != self._scanned_sockets:
             self._scanned_listeners = await asyncio.to_thread(self._host.listeners) if sockets else set()
             self._scanned_sockets = sockets
         removed = await self._ports_of_removed_programs(rules)
-        wanted = kept.swarm_ports(removed, needed, existing) if removed else set()
+        wanted = other_programs.swarm_ports(removed, needed, existing) if removed else set()
         changes = self._kept_ports.step(rules, self._scanned_listeners, removed=removed, wanted=wanted, now_s=now_s)
         for port, comment in changes.comments.items():
             await self._change(("allow",), [port], comment)  # ufw replaces the comment, and the port stays open
         await self._delete_kept(changes.deleted, rules)
 
-    async def _ports_of_removed_programs(self, rules: Mapping[PortRule, kept.KeptRule]) -> set[PortRule]:
+    async def _ports_of_removed_programs(self, rules: Mapping[PortRule, other_programs.KeptOpenRule]) -> set[PortRule]:
         return await asyncio.to_thread(lambda: {port for port, rule in rules.items() if self._host.is_removed(*rule)})
 
-    async def _delete_kept(self, ports: Iterable[PortRule], rules: Mapping[PortRule, kept.KeptRule]) -> None:
+    async def _delete_kept(
+        self, ports: Iterable[PortRule], rules: Mapping[PortRule, other_programs.KeptOpenRule]
+    ) -> None:
         for port in sorted(ports):
             await self._change(("delete", "allow"), [port], rules[port].comment)
 

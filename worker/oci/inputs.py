@@ -140,7 +140,7 @@ class OciSpecInputs:
     cgroup: str
     mounts: tuple[BindMountSpec | TmpfsMountSpec, ...] = ()
     devices: tuple[Device, ...] = ()
-    fitting: HostConfig = DEFAULT_HOST_CONFIG
+    host_config: HostConfig = DEFAULT_HOST_CONFIG
     joined: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
     runtime_has_rro: bool = True

@@ -88,8 +88,11 @@ def _build_process(
         "noNewPrivileges": isolation.no_new_privileges,
         "oomScoreAdj": container.oom_score_adj,
     }
-    if container.tty and inputs.fitting.terminal_width:
-        process["consoleSize"] = {"width": inputs.fitting.terminal_width, "height": inputs.fitting.terminal_height}
+    if container.tty and inputs.host_config.terminal_width:
+        process["consoleSize"] = {
+            "width": inputs.host_config.terminal_width,
+            "height": inputs.host_config.terminal_height,
+        }
     if limits := build_rlimits(container.ulimits, features.open_files):
         process["rlimits"] = limits
     apparmor_profile = isolation.apparmor or ("" if isolation.privileged else features.apparmor)
@@ -108,7 +111,7 @@ def _build_linux(task: TaskSpec, inputs: OciSpecInputs, features: NodeContainerF
     linux: dict[str, Any] = {
         "cgroupsPath": inputs.cgroup,
         "namespaces": _build_namespaces(inputs, isolation, features),
-        "resources": build_resources(task, features, inputs.devices, inputs.fitting),
+        "resources": build_resources(task, features, inputs.devices, inputs.host_config),
         "maskedPaths": masked_paths(features.hidden, privileged=isolation.privileged),
         "readonlyPaths": read_only_paths(privileged=isolation.privileged),
     }

@@ -108,7 +108,7 @@ class ReserveGuard:
             if key in self._evicted:
                 continue
             task, used = assignment.version.task, self._used_by(assignment.id)
-            adjustment = NEVER_KILLED if assignment.fitting.no_oom_kill else task.container.oom_score_adj
+            adjustment = NEVER_KILLED if assignment.host_config.no_oom_kill else task.container.oom_score_adj
             yield Candidate(
                 assignment.id,
                 used,

@@ -179,7 +179,7 @@ def to_assignment(
         networks=record.networks,
         bindings=record.bindings,
         stdin=record.config.open_stdin,
-        fitting=record.config.fitting,
+        host_config=record.config.host_config,
     )
 
 

@@ -55,8 +55,8 @@ def check_dependencies_running(config: ContainerConfig, status: Callable[[str], 
     """
     shared = {
         "network": config.task.neighbour,
-        "PID namespace": config.fitting.pid_of,
-        "IPC namespace": config.fitting.ipc_of,
+        "PID namespace": config.host_config.pid_of,
+        "IPC namespace": config.host_config.ipc_of,
     }
     for what, other in shared.items():
         found = status(other) if other else None
@@ -74,7 +74,7 @@ def resolve_container_refs(config: ContainerConfig, find: Callable[[str], str]) 
     Args:
         find: resolves a container reference to its id.
     """
-    other, host_config = config.task.neighbour, config.fitting
+    other, host_config = config.task.neighbour, config.host_config
     config = _resolve_link_refs(config, find)
     found = {name: find(ref) for name in ("pid_of", "ipc_of") if (ref := getattr(host_config, name))}
     if found:

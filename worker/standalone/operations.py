@@ -29,9 +29,9 @@ async def update(api: ContainerApi, ref: str, change: Callable[[ContainerConfig]
     config = change(record.config)
     if problems := validate_container(config):
         raise InvalidSpecError(problems)
-    if record.is_running and (config.task, config.fitting) != (record.config.task, record.config.fitting):
+    if record.is_running and (config.task, config.host_config) != (record.config.task, record.config.host_config):
         # Apply first, so that limits the kernel rejects (such as less memory than is in use) are not saved.
-        limits = api.containers.preparer.updated_resources(config.task, config.fitting, record.config.task)
+        limits = api.containers.preparer.updated_resources(config.task, config.host_config, record.config.task)
         await api.containers.client.tasks.update(record.id, limits)
     api.manager.update(api.manager.get(record.id), config=config)
     return api.get(record.id)

@@ -97,7 +97,7 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
                 task = replace(task, limits=from_proto(request.limits, Resources))
             if request.HasField("reservations"):
                 task = replace(task, reservations=from_proto(request.reservations, Resources))
-            host_config = from_proto(request.fitting, HostConfig) if request.HasField("fitting") else config.fitting
+            host_config = from_proto(request.fitting, HostConfig) if request.HasField("fitting") else config.host_config
             return replace(config, task=task, fitting=host_config, given=request.given or config.given)
 
         return _to_response(await operations.update(await self._ready_api(), request.ref, apply_update))

@@ -21,7 +21,12 @@ def is_starting(record: ContainerRecord | None) -> bool:
 
 async def wait_for_dependencies(manager: ContainerManager, config: ContainerConfig) -> None:
     """Wait for starting containers that this one shares a namespace with or links to, up to the start timeout."""
-    others = {config.task.neighbour, config.fitting.pid_of, config.fitting.ipc_of, *linked_container_ids(config)} - {""}
+    others = {
+        config.task.neighbour,
+        config.host_config.pid_of,
+        config.host_config.ipc_of,
+        *linked_container_ids(config),
+    } - {""}
     for other in sorted(others):
         try:
             async with asyncio.timeout(START_TIMEOUT_S):

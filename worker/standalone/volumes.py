@@ -70,7 +70,7 @@ def volumes_to_remove(record: ContainerRecord, image_volumes: Sequence[str]) -> 
     for mount, named in zip(requested, named_mounts(record.id, requested, ()), strict=True):
         # `--ipc shareable` keeps /dev/shm in a tmpfs volume, which Docker's users do not know of.
         is_shm = mount.target == SHM and mount.driver_options.get("type") == "tmpfs"
-        if (_is_anonymous(mount) and (with_data or is_shm)) or (is_shm and config.fitting.ipc_of):
+        if (_is_anonymous(mount) and (with_data or is_shm)) or (is_shm and config.host_config.ipc_of):
             names.append(named.source)
     return names
 

@@ -35,7 +35,7 @@ from swarmpy.manager.backups.loop import BackupRunner
 from swarmpy.manager.backups.restore_source import BackupSource
 from swarmpy.manager.certificates.loop import CertificateLoop
 from swarmpy.manager.certificates.orders import AcmeOrders
-from swarmpy.manager.deploys.loop import DeployTracker
+from swarmpy.manager.deploys.loop import DeployController
 from swarmpy.manager.deploys.ordering import track_deploys
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
@@ -173,7 +173,7 @@ class SimulatedCluster:
             MeshConverter(store, self.raft, clock, self._test_pairs),
             TransferRunner(store, clock, self.disks, sources, dispatcher.claims.reported_copy),
             BackupRunner(store, clock, self.backup_store),
-            DeployTracker(store, clock, DeployWriter(self._api_store, clock, random_bytes), self._send_request),
+            DeployController(store, clock, DeployWriter(self._api_store, clock, random_bytes), self._send_request),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),
         )

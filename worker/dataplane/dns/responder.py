@@ -256,12 +256,12 @@ class Responder:
         """Encode the records, rotated to start at index `first`. If not all answers fit, truncate and set TC."""
         opt = wire.opt_record(query.edns, RCode.NOERROR) if query.edns else b""
         remaining_bytes = self._max_response_bytes(query) - query.end - len(opt)
-        fitting, remaining_bytes = _fit_records(answers[first:] + answers[:first], remaining_bytes)
-        truncated = len(fitting) < len(answers)
+        included, remaining_bytes = _fit_records(answers[first:] + answers[:first], remaining_bytes)
+        truncated = len(included) < len(answers)
         extras = [] if truncated else _fit_records(additionals[first:] + additionals[:first], remaining_bytes)[0]
         flags = self._flags(query) | (wire.TC if truncated else 0)
-        head = wire.encode_header(flags, RCode.NOERROR, len(fitting), 0, len(extras) + bool(opt))
-        return ResponseBody(head, b"".join((*fitting, *extras, opt)))
+        head = wire.encode_header(flags, RCode.NOERROR, len(included), 0, len(extras) + bool(opt))
+        return ResponseBody(head, b"".join((*included, *extras, opt)))
 
     def _encode_empty(self, query: Query, rcode: RCode, authority: bytes) -> ResponseBody:
         """Encode a response without answer records."""

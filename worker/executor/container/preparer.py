@@ -255,7 +255,7 @@ class ContainerPreparer:
             SwarmError: UNAVAILABLE if the other container is not running.
         """
         found = {}
-        for kind, other in (("pid", assignment.fitting.pid_of), ("ipc", assignment.fitting.ipc_of)):
+        for kind, other in (("pid", assignment.host_config.pid_of), ("ipc", assignment.host_config.ipc_of)):
             if other:
                 try:
                     process = await self._client.tasks.get(other)
@@ -307,7 +307,7 @@ class ContainerPreparer:
             cgroup=self._cgroup_path(assignment.id),
             mounts=(*builtin_mounts, *mounts),
             devices=devices,
-            fitting=assignment.fitting,
+            host_config=assignment.host_config,
             joined=joined,
             runtime_has_rro=self.runtimes.find(task.container.isolation.runtime).supports_recursive_read_only,
         )

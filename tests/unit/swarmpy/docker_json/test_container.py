@@ -320,7 +320,7 @@ def test_port_without_protocol_defaults_to_tcp() -> None:
 def test_annotations_are_shown_and_the_terminal_size_is_applied() -> None:
     host = {"Annotations": {"a": "b"}, "ConsoleSize": [24, 80]}
     config = parse_container_request(JsonObject({"Image": "box", "Tty": True, "HostConfig": host})).config
-    assert (config.fitting.terminal_width, config.fitting.terminal_height) == (80, 24)
+    assert (config.host_config.terminal_width, config.host_config.terminal_height) == (80, 24)
     assert shown(msgspec.structs.replace(DB, config=config), "{{json .HostConfig.Annotations}}") == '{"a":"b"}'
 
 

@@ -28,7 +28,7 @@ ASKED = {
 def test_limits_round_trip() -> None:
     config = with_limits(ContainerConfig(task=TaskSpec()), JsonObject(ASKED))
     assert config.task.limits == Resources(memory_bytes=64 * MB, pids=50)
-    assert config.fitting.swappiness == 0
+    assert config.host_config.swappiness == 0
     shown = limits_document(config)
     assert {name: shown[name] for name in ASKED} == ASKED
 

@@ -267,7 +267,7 @@ def test_container_request_from_docker_run() -> None:
     assert asked.config.restart == RestartRule(RestartKind.ON_FAILURE, 3)
     assert asked.config.task.limits.nano_cpus == 500_000_000
     assert asked.config.task.networks == ()
-    assert asked.config.fitting == HostConfig(cpu_shares=512)
+    assert asked.config.host_config == HostConfig(cpu_shares=512)
     assert asked.warnings == ("a parent cgroup (HostConfig.CgroupParent) has no effect here",)
     assert json.loads(asked.config.given)["ExposedPorts"] == {"80/tcp": {}}
 
@@ -396,7 +396,7 @@ def test_invalid_request_names_the_field(body: object, sentence: str) -> None:
 def test_shared_namespaces_and_links_are_parsed() -> None:
     host = {"PidMode": "container:db", "IpcMode": "container:db", "Links": ["/db:/web/store", "mq"]}
     config = parse_container_request(JsonObject({"HostConfig": host})).config
-    assert config.fitting == HostConfig(pid_of="db", ipc_of="db")
+    assert config.host_config == HostConfig(pid_of="db", ipc_of="db")
     assert config.task.networks == (NetworkAttachment(target="bridge", links=("db:store", "mq:mq")),)
     donor = parse_container_request(JsonObject({"HostConfig": {"IpcMode": "shareable", "ShmSize": 4096}})).config
     (memory,) = donor.task.container.mounts

@@ -19,7 +19,7 @@ from swarmpy.model.firewall import FirewallSettings, PortRule, route_rules
 from swarmpy.model.mesh import MeshConfig, MeshPeer
 from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.worker.firewall import host as host_module
-from swarmpy.worker.firewall import kept, plan
+from swarmpy.worker.firewall import other_programs, plan
 from swarmpy.worker.firewall.controller import CHECK_INTERVAL_S, FirewallController
 from swarmpy.worker.firewall.host import FirewallHost
 from swarmpy.worker.firewall.plan import HostListener
@@ -35,7 +35,7 @@ SSH = "2222/tcp: kept open for sshd"
 
 @pytest.fixture(autouse=True)
 def short_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(kept, "UNUSED_S", 8 * CHECK_INTERVAL_S)  # an hour would take 360 passes
+    monkeypatch.setattr(other_programs, "UNUSED_S", 8 * CHECK_INTERVAL_S)  # an hour would take 360 passes
 
 
 def user_rule(action: str, port: int, source: str = "") -> UfwRule:
@@ -133,7 +133,7 @@ class Host(FirewallHost):
 
     async def wait_long(self, **endpoints) -> set[str]:
         await self.sync(**endpoints)
-        await self.clock.advance(kept.UNUSED_S)
+        await self.clock.advance(other_programs.UNUSED_S)
         return await self.sync(**endpoints)
 
     async def leave(self) -> set[str]:
@@ -435,14 +435,19 @@ def test_a_kept_rule_that_the_user_has_changed_is_left_alone() -> None:
         return [rule, rule._replace(is_ipv6=True)]
 
     rule = user_rule("allow", 80)._replace(comment="kept open for nginx")
-    assert kept.changeable_rules(in_both_versions(rule)) == {PortRule.for_port("tcp", 80): kept.KeptRule("nginx")}
-    assert kept.changeable_rules([rule]) == {}  # a new comment would open the port for IPv6 again
+    assert other_programs.changeable_rules(in_both_versions(rule)) == {
+        PortRule.for_port("tcp", 80): other_programs.KeptOpenRule("nginx")
+    }
+    assert other_programs.changeable_rules([rule]) == {}  # a new comment would open the port for IPv6 again
     for change in ({"action": "limit"}, {"source": "192.0.2.1"}, {"comment": ""}, {"ports": ((22, 22),)}):
-        assert kept.changeable_rules(in_both_versions(rule._replace(**change))) == {}
+        assert other_programs.changeable_rules(in_both_versions(rule._replace(**change))) == {}
 
 
 def test_an_unusual_path_stays_out_of_the_comment() -> None:
-    assert kept.KeptRule.for_listener(PROXY._replace(executable="/it's/proxy")).comment == "kept open for docker-proxy"
+    assert (
+        other_programs.KeptOpenRule.for_listener(PROXY._replace(executable="/it's/proxy")).comment
+        == "kept open for docker-proxy"
+    )
 
 
 def test_without_a_recorded_executable_only_dockers_removal_is_known(monkeypatch: pytest.MonkeyPatch) -> None:

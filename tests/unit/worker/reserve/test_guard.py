@@ -28,7 +28,7 @@ class FakeNode:
 
     def start(self, name, used, reserved=0, **container):
         task = TaskSpec(container=ContainerSpec(**container), reservations=Resources(memory_bytes=reserved))
-        self.tasks[name] = SimpleNamespace(id=name, run=0, version=SimpleNamespace(task=task), fitting=HostConfig())
+        self.tasks[name] = SimpleNamespace(id=name, run=0, version=SimpleNamespace(task=task), host_config=HostConfig())
         self.used[name] = used
         self.has_tasks.set()
 

@@ -75,7 +75,7 @@ class _Metric(NamedTuple):
     noun: str
 
 
-class ReleaseJudge:
+class TrafficJudge:
     """Accumulates the requests of one release. Times are monotonic.
 
     Args:

@@ -5,10 +5,10 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from swarmpy.model.desired_slots import DesiredSlotState, desired_node_ids, desired_state_for_node
 from swarmpy.model.node import Node, NodeDescription, NodeSpec, Platform
 from swarmpy.model.spec import Placement
 from swarmpy.model.states import Availability, NodeState
-from swarmpy.model.wishes import DesiredSlotState, desired_node_ids, desired_state_for_node
 
 NODE = Node(
     id="n1",

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from scripts.bench.false_rollbacks import SimulatedRelease, seconds_until_failed
-from swarmpy.manager.analysis.judge import Contenders, ReleaseJudge
+from swarmpy.manager.analysis.traffic_verdict import Contenders, TrafficJudge
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.version_counts import VersionCounts
@@ -39,7 +39,7 @@ def run(lines):
         max_latency_s=float(limits.get("latency", 0)),
         promote_after_s=float(limits.get("promote", 0)),
     )
-    judge, output, last = ReleaseJudge(), [], AnalysisVerdict.PENDING
+    judge, output, last = TrafficJudge(), [], AnalysisVerdict.PENDING
     seconds = [options for duration, options in map(parse, lines[1:]) for _ in range(int(duration[:-1]))]
     for now_s, options in enumerate(seconds, 1):
         is_ready, is_alone = "unready" not in options, "alone" in options

@@ -42,14 +42,14 @@ _PATH: Final = r"/[\w/.+@-]{1,150}"
 _COMMENT: Final = re.compile(rf"{KEPT_COMMENT}(\S*)(?: \(({_PATH})\))?", re.ASCII)
 
 
-class KeptRule(NamedTuple):
+class KeptOpenRule(NamedTuple):
     """The program that a port is kept open for. `executable` is empty if it is unknown."""
 
     program: str
     executable: str = ""
 
     @classmethod
-    def for_listener(cls, listener: HostListener) -> KeptRule:
+    def for_listener(cls, listener: HostListener) -> KeptOpenRule:
         has_path = re.fullmatch(_PATH, listener.executable, re.ASCII) and not _serves_logins(listener.program)
         return cls(listener.program, listener.executable if has_path else "")
 
@@ -68,7 +68,7 @@ def describe(existing: Iterable[UfwRule]) -> tuple[str, ...]:
     return tuple(dict.fromkeys(f"{rule.ports[0][0]}/{rule.protocol} ({match[1]})" for rule, match in kept))
 
 
-def changeable_rules(existing: Sequence[UfwRule]) -> dict[PortRule, KeptRule]:
+def changeable_rules(existing: Sequence[UfwRule]) -> dict[PortRule, KeptOpenRule]:
     """Return the kept rules that no login needs, and that are still as the node wrote them, for both IP versions."""
     found = {}
     for rule in existing:
@@ -77,15 +77,15 @@ def changeable_rules(existing: Sequence[UfwRule]) -> dict[PortRule, KeptRule]:
             continue
         is_plain = rule.action == "allow" and rule.is_for_all_clients and 0 < port.first == port.last
         if is_plain and rule._replace(is_ipv6=not rule.is_ipv6) in existing:
-            found[port] = KeptRule(match[1], match[2] or "")
+            found[port] = KeptOpenRule(match[1], match[2] or "")
     return found
 
 
-def _other_programs(listeners: Iterable[HostListener]) -> dict[PortRule, KeptRule]:
+def _other_programs(listeners: Iterable[HostListener]) -> dict[PortRule, KeptOpenRule]:
     """Return the non-swarm program on each port. If a port has several, a program that serves logins is preferred."""
     others = sorted(listener for listener in listeners if not listener.is_own)
     others.sort(key=lambda listener: _serves_logins(listener.program))
-    return {_port_of(other): KeptRule.for_listener(other) for other in others}
+    return {_port_of(other): KeptOpenRule.for_listener(other) for other in others}
 
 
 def _port_of(listener: HostListener) -> PortRule:
@@ -103,14 +103,14 @@ def closed_on_leaving(ports: Iterable[PortRule], listeners: Iterable[HostListene
     return set(ports) - _other_programs(listeners).keys()
 
 
-class KeptChanges(NamedTuple):
+class KeptOpenChanges(NamedTuple):
     """The new comments of some kept rules, and the rules to delete."""
 
     comments: dict[PortRule, str]
     deleted: set[PortRule]
 
 
-class KeptPortTracker:
+class KeptOpenPortTracker:
     """Records when each kept port was last in use. A worker restart resets this, which only delays deletions.
 
     Attributes:
@@ -124,13 +124,13 @@ class KeptPortTracker:
 
     def step(
         self,
-        rules: Mapping[PortRule, KeptRule],
+        rules: Mapping[PortRule, KeptOpenRule],
         listeners: Collection[HostListener],
         *,
         removed: Set[PortRule],
         wanted: Set[PortRule],
         now_s: float,
-    ) -> KeptChanges:
+    ) -> KeptOpenChanges:
         """Take an observation of the host, and return the changes that the module's table calls for.
 
         Args:
@@ -141,7 +141,7 @@ class KeptPortTracker:
         self._used_at_s = _last_uses(self._used_at_s, rules, set(map(_port_of, listeners)), now_s)
         self._used_by_other_at_s = _last_uses(self._used_by_other_at_s, rules, others, now_s)
         self.abandoned = {port for port, at_s in self._used_by_other_at_s.items() if now_s - at_s >= UNUSED_S}
-        changes = KeptChanges({}, set())
+        changes = KeptOpenChanges({}, set())
         for port, rule in rules.items():
             if port in others:
                 if others[port] != rule:
