@@ -49,7 +49,10 @@ class SlotProgress(Model, frozen=True):
         """The slot, or the node for a global service."""
         return SlotId(self.slot) if self.slot else SlotId(node_id=self.node_id)
 
-    place = slot_id  # its former name
+    @property
+    def place(self) -> SlotId:
+        """The former name of `slot_id`."""
+        return self.slot_id
 
 
 class Progress(Model, frozen=True):

@@ -295,7 +295,15 @@ class Task(Model, frozen=True):
         """The store's index key for all tasks of the same slot or node, across job runs."""
         return f"{self.service_id}/{self.slot or self.pinned_to}"
 
-    place, place_key = slot_id, slot_key  # their former names
+    @property
+    def place(self) -> SlotId:
+        """The former name of `slot_id`."""
+        return self.slot_id
+
+    @property
+    def place_key(self) -> str:
+        """The former name of `slot_key`."""
+        return self.slot_key
 
     @property
     def is_wanted(self) -> bool:
@@ -312,7 +320,10 @@ class Task(Model, frozen=True):
         """Whether the task was rejected for a possibly transient error, so that another node may be tried."""
         return self.state is TaskState.REJECTED and bool(self.not_ready_reason)
 
-    gave_way = was_rejected_transiently  # its former name
+    @property
+    def gave_way(self) -> bool:
+        """The former name of `was_rejected_transiently`."""
+        return self.was_rejected_transiently
 
     @property
     def has_program_fault(self) -> bool:
