@@ -69,7 +69,7 @@ class NodeDescriber:
     async def report_changes(self, session: Session) -> None:
         """Have the session send the description again whenever it is outdated, until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._report_routes(session))
+            group.create_task(self.report_routes(session))
             group.create_task(self._report_firewall_problems(session))
             group.create_task(self._report_ufw(session))
             group.create_task(self._report_reboot_status(session))
@@ -93,17 +93,18 @@ class NodeDescriber:
                     session.resend_description("containerd responds again")
                     break
 
-    async def _report_routes(self, session: Session) -> None:
+    async def report_routes(self, session: Session) -> None:
         """Report newly routed subnets to the managers, so that they do not allocate them to task networks.
 
         Also report new addresses, which always appear together with a route, so that the PROXY protocol ports refuse
         connections from them.
         """
         async for _ in routes.watch_changes(self._clock):
-            new = frozenset(self._runtime.routed_subnets()) - self._reported_subnets
-            if new and session.connected_to:
+            if not self._reported_addresses:
+                continue  # the node has not been described yet
+            if new := frozenset(self._runtime.routed_subnets()) - self._reported_subnets:
                 session.resend_description(f"the machine has new routes to {', '.join(sorted(new))}")
-            elif self._reported_addresses and (new := frozenset(host_addresses()) - self._reported_addresses):
+            elif new := frozenset(host_addresses()) - self._reported_addresses:
                 self._reported_addresses |= new
                 session.resend_description(f"the machine has the new addresses {', '.join(sorted(new))}")
 

@@ -14,7 +14,10 @@ class FakeRuntime:
         self.rebooter = self
 
     async def describe(self):
-        return NodeDescription(hostname="node1", container_runtime=self.version)
+        return NodeDescription(hostname="node1", container_runtime=self.version, addresses=("192.0.2.1",))
+
+    def routed_subnets(self):
+        return ("198.51.100.0/24",)
 
     async def capabilities(self):
         return ()
@@ -31,4 +34,15 @@ async def test_node_is_described_again_once_a_restarting_containerd_responds():
     runtime.version = "containerd 1.7.24"
     await clock.advance(600)
     assert reasons == ["containerd responds again"]
+    watch.cancel()
+
+
+async def test_route_that_appears_while_a_session_is_being_opened_is_reported():
+    reasons = []
+    describer = NodeDescriber(FakeRuntime(), SimpleNamespace(report=None), FakeClock())
+    await describer.describe()
+    session = SimpleNamespace(connected_to="", resend_description=reasons.append)
+    watch = asyncio.create_task(describer.report_routes(session))
+    await settle()
+    assert reasons[0] == "the machine has new routes to 198.51.100.0/24"
     watch.cancel()
