@@ -98,7 +98,7 @@ from swarmpy.manager.raft.driver import RaftThread, RaftThreadConfig
 from swarmpy.manager.raft.log.crypt import StorageCipher
 from swarmpy.manager.raft.log.key_file import key_file_path
 from swarmpy.manager.raft.transport.outbound import TransportConfig
-from swarmpy.manager.raft.types import Entry, EntryKind, LeadershipStatus, LogMetadata, SnapshotMark
+from swarmpy.manager.raft.types import NO_MEMBER, Entry, EntryKind, LeadershipStatus, LogMetadata, SnapshotMark
 from swarmpy.manager.reboots.loop import RebootRunner
 from swarmpy.manager.recovery.recover import recover
 from swarmpy.manager.scheduler.loop import Scheduler
@@ -355,6 +355,10 @@ class Manager:
     def _set_leadership(self, leadership: LeadershipStatus) -> None:
         self._leader_tracker.set_leadership(leadership)
         self._supervisor.set_leadership(leadership)
+        if leadership.is_leader or leadership.leader_id == NO_MEMBER:
+            self._dispatcher.election.start()  # a leader's dispatcher ends the hold once it runs
+        else:
+            self._dispatcher.election.end()
 
     async def _admit(self, request: node_pb2.IssueCertificateRequest) -> node_pb2.IssueCertificateResponse:
         """Admit a node that contacted this manager's bootstrap port, forwarding the request to the leader if needed."""

@@ -16,6 +16,7 @@ from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed, preco
 from swarmpy.manager.dispatcher.assignments import TaskTemplateCache, tasks_with_new_restart_policy
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
+from swarmpy.manager.dispatcher.elections import ElectionHold
 from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases, moved_nodes
 from swarmpy.manager.dispatcher.heartbeats import OVERDUE_AFTER_PERIODS, HeartbeatTracker, heartbeat_period
 from swarmpy.manager.dispatcher.node_states import mark_down, mark_silent, resume_heartbeats, store_silences
@@ -91,6 +92,7 @@ class Dispatcher:
         self.endpoints = EndpointSet(store.view())
         self.watermark = AppliedRevisionTracker()
         self.templates = TaskTemplateCache()
+        self.election = ElectionHold(clock)
         self.reconnects = ReconnectTracker(clock)
         self.claims = VolumeClaimRecorder(store)
         self._edge = EdgeSet()
@@ -347,6 +349,7 @@ class Dispatcher:
                 # Until it reports, a live node's data plane may still send connections anywhere.
                 self.watermark.report(node.id, 0, ())
         self._watch = watch
+        self.election.end()
 
     def _end_all_sessions(self, error: SwarmError) -> None:
         for session in self._sessions.values():

@@ -97,6 +97,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         """Serve one worker until it disconnects, a newer session replaces this one, or this manager ends it."""
         name = self._peer(context)
         hello = await _read_hello(request_iterator)
+        await self._dispatcher.election.wait()
         session = await self._open_session(name, hello, context)
         try:
             await context.write(self._welcome(session, name))

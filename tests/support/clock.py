@@ -45,6 +45,9 @@ class FakeClock:
     def monotonic(self) -> float:
         return self._now_s
 
+    def has_sleepers(self) -> bool:
+        return any(not woken.done() for _, _, woken in self._sleepers)
+
     async def sleep(self, delay_s: float) -> None:
         if delay_s <= 0:
             await asyncio.sleep(0)
