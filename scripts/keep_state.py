@@ -7,7 +7,7 @@ read it, including default values; and `saved.snap`, a snapshot saved with the C
 `local.json`, the node's local volumes, images, networks and containers, and `unlock-key`, since autolock is on. From
 level 8 on the swarm has a mesh, and `backups/` is its backup target.
 
-`scripts/sample_state.py` creates the objects. No archive is written unless it has an instance of every stored type.
+`scripts/sample_state/` creates the objects. No archive is written unless it has an instance of every stored type.
 Needs root and the programs in `NEEDED`.
 """
 
@@ -29,7 +29,9 @@ from typing import Any, Final
 import msgspec
 
 from scripts.cluster import Namespaces, Node
-from scripts.sample_state import BACKUPS, NODE_FILES, populate, prepare_network
+from scripts.sample_state.nodes import NODE_FILES, PROGRAMS, prepare_network
+from scripts.sample_state.steps import populate
+from scripts.sample_state.volumes import BACKUPS
 from swarmpy import __version__
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY
 from swarmpy.manager.raft.log.crypt import AesGcmCipher
@@ -97,7 +99,7 @@ async def main(archive: Path) -> None:
 
 def _start_nodes(cluster: InstalledCluster) -> None:
     """Start the nodes from a release archive, so that they can be upgraded."""
-    release, programs = make_release(cluster.root / "release", __version__), _link_programs(cluster.root / "bin")
+    release, programs = make_release(cluster.root / "release", __version__), _link_programs(cluster.root / PROGRAMS)
     for name, settings in NODE_FILES.items():
         node = cluster.new_node(name=name)
         node.environ |= {"PATH": str(programs), "SWARMPY_CONTAINERD": ""}
@@ -176,7 +178,7 @@ def _check_coverage(state: StoreState) -> None:
         if unset:
             print(f"{kind.__name__} has only defaults in: {' '.join(unset)}")
     if missing := sorted(kind.__name__ for kind in stored - set(map(type, found))):
-        sys.exit(f"the state has no {', '.join(missing)}: create one in scripts/sample_state.py")
+        sys.exit(f"the state has no {', '.join(missing)}: create one in scripts/sample_state/")
 
 
 def _structs_in(value: object) -> Iterator[msgspec.Struct]:

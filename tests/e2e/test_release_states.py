@@ -11,7 +11,7 @@ import pytest
 
 from scripts.cluster import Cluster, Namespaces, Node, until
 from scripts.keep_state import LOCAL, NODE, ROWS, local_objects, read_unlock_key
-from scripts.sample_state import BACKED_UP
+from scripts.sample_state.volumes import BACKED_UP
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.config import ConfigSpec

@@ -1,0 +1,81 @@
+"""Services in states that take several steps to reach, such as a waiting update or an unfinished rebalance."""
+
+from __future__ import annotations
+
+import os
+import signal
+from typing import Final
+
+from scripts.cluster import Cluster, Node, until
+from scripts.sample_state.commands import CONTAINER, has_replicas, run_commands, while_paused
+from tests.support.managers import wait_for_tasks
+
+CREATE_REVIVED: Final = (
+    "service create -q --process --name revived --constraint node.hostname==node2 --update-monitor 1s"
+    " --restart-delay 1s --restart-max-attempts 5 -- /bin/sleep 100000"
+)
+CREATE_MEMBERS: Final = (
+    f"service create -d --name members {CONTAINER} --constraint node.hostname==node2 --replicas 3"
+    " --replicas-max-per-node 2 --mount source=member-{{.Task.Slot}},target=/data pause:1"
+)
+"""Creates a service whose third member cannot be scheduled, so that updates wait for that member."""
+CREATE_STUCK: Final = (
+    "service create -q --process --name stuck --replicas 4 --env NODE={{.Node.Hostname}} --update-monitor 1s"
+    " --update-order start-first --ready-cmd '[ $NODE = node2 ]' -- /bin/sleep 1000"
+)
+"""Creates a service whose tasks become ready only on node2, so that a move to another node never ends."""
+
+
+async def restart_without_manager(cluster: Cluster) -> None:
+    """Kill a task while the manager is suspended, so that its node restarts the task in place."""
+    node, worker = cluster.manager, cluster[1]
+    await run_commands(node, [CREATE_REVIVED])
+    ((task_id, pid),) = (await wait_for_tasks(cluster, "revived", 1)).items()
+    node.freeze("manager")
+    try:
+        os.kill(pid, signal.SIGKILL)
+        await until(lambda: "task_restarted_in_place" in worker.log(), what="node2 restarts the task")
+    finally:
+        node.thaw()
+
+    async def is_stored() -> bool:
+        task, _ = await node.client.tasks.get(task_id)
+        return task.local_restarts is not None
+
+    await until(is_stored, what="the restart is stored")
+
+
+async def wait_for_member(node: Node) -> None:
+    """Leave a service whose update waits for a member, after an earlier update that was told to proceed."""
+
+    async def is_waiting() -> bool:
+        return (await node.client.services.get("members")).service.member_wait is not None
+
+    async def has_proceeded() -> bool:
+        return not await is_waiting()
+
+    await run_commands(node, [CREATE_MEMBERS])
+    await until(lambda: has_replicas(node, {"members": "2/3"}), what="two members are running")
+    await node.cli("service", "update", "-d", "--env-add", "VERSION=2", "members")
+    await until(is_waiting, what="the update waits for a member")
+    await node.cli("service", "proceed", "members")
+    await until(has_proceeded, what="the update proceeds")
+    await until(lambda: has_replicas(node, {"members": "2/3"}), what="two members are running again")
+    await node.cli("service", "update", "-d", "--env-add", "VERSION=3", "members")
+    await until(is_waiting, what="the next update waits")
+
+
+async def begin_rebalance(node: Node) -> None:
+    await run_commands(node, (*while_paused("node1", [CREATE_STUCK]), "service rebalance -d stuck"))
+
+
+async def time_symptom(node: Node) -> None:
+    """Leave a pending verdict with a symptom. It lasts only ten minutes, so call this near the end."""
+    create = "service create -d --process --name unheard --publish 8085:8000 --constraint node.hostname==node2"
+    await run_commands(node, [f"{create} -- /bin/sleep 1000"])
+
+    async def is_timed() -> bool:
+        verdict = (await node.client.services.get("unheard")).service.verdict
+        return verdict is not None and bool(verdict.symptoms)
+
+    await until(is_timed, what="the closed port is a symptom")
