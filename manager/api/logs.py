@@ -22,6 +22,7 @@ from swarmpy.model.logs.search import LoggedTask, LogQuery
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, sanitize_text
+from swarmpy.suppress import suppress_code
 
 LAST_LINE_BYTES: Final = 300
 LAST_LINES_TIMEOUT_S: Final = 3.0
@@ -126,11 +127,8 @@ async def _poll(reader: LogReader) -> tuple[str, dispatcher_pb2.LogChunk] | None
 def find_service_or_task(view: StoreView, ref: str) -> Service | Task | None:
     """Return the service or else the task that `ref` names. Raises SwarmError if it is ambiguous or refused."""
     for find in (find_service, find_task):
-        try:
+        with suppress_code(Code.NOT_FOUND):
             return find(view, ref)
-        except SwarmError as error:
-            if error.code is not Code.NOT_FOUND:
-                raise
     return None
 
 

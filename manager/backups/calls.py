@@ -22,6 +22,7 @@ from swarmpy.model.backup_target import RepositoryAccess
 from swarmpy.restic.bucket import check_bucket_exists
 from swarmpy.restic.lock import RepositoryLock
 from swarmpy.restic.repository import Repository, Write, open_repository
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
@@ -202,9 +203,6 @@ class ResticCalls:
 
 async def _or_empty(listing: Awaitable[list[_T]]) -> list[_T]:
     """Return the result of a listing, or an empty list if the repository does not exist."""
-    try:
+    with suppress_code(Code.NOT_FOUND):
         return await listing
-    except SwarmError as error:
-        if error.code is Code.NOT_FOUND:
-            return []
-        raise
+    return []

@@ -15,6 +15,7 @@ from swarmpy.build.export import add_file
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.manifests import digest_of
 from swarmpy.registry.reference import parse_reference
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -95,12 +96,9 @@ class BaseImageProvider:
 
 async def find_local_image(client: Client, name: str, platform: str) -> ImageDetail | None:
     """Return the node's image of that name, or None if it has no usable one for `platform`."""
-    try:
+    with suppress_code(Code.NOT_FOUND, Code.FAILED_PRECONDITION):
         return await client.images.get(name, platform=platform)
-    except SwarmError as error:
-        if error.code in (Code.NOT_FOUND, Code.FAILED_PRECONDITION):
-            return None
-        raise
+    return None
 
 
 def with_full_history(config: bytes, layers: int) -> bytes:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -62,12 +63,9 @@ async def with_waits_printed(
     from swarmpy.aio.cancellation import race
 
     async def read() -> Sequence[Operation]:
-        try:
+        with suppress_code(Code.NOT_SUPPORTED):
             return await client.operations.list()
-        except SwarmError as error:
-            if error.code is not Code.NOT_SUPPORTED:
-                raise
-            return ()  # older managers have no waiting operations: they refuse an operation that is blocked
+        return ()  # older managers have no waiting operations: they refuse an operation that is blocked
 
     async def print_waits() -> T:
         follower = ProgressFollower(session)

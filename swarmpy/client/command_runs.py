@@ -15,13 +15,14 @@ from swarmpy.client.log_lines import LogBatch
 from swarmpy.client.running_tasks import RunningTask, is_running
 from swarmpy.client.selection import TaskFilter
 from swarmpy.client.tasks import Tasks
-from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.errors import Code, precondition
 from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.service import Service
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
@@ -105,11 +106,8 @@ class CommandRuns:
             yield job_id
         finally:
             removal = pb.RemoveServiceRequest(request_id=self._call.request_id(), ref=job_id)
-            try:
+            with suppress_code(Code.NOT_FOUND):  # `stack rm` may have been first
                 await run_to_completion(self._call(self._stub.RemoveService, removal))
-            except SwarmError as error:
-                if error.code is not Code.NOT_FOUND:  # `stack rm` may have been first
-                    raise
 
     async def _poll(self, job_id: str, on_wait: Callable[[str], None]) -> AsyncGenerator[tuple[Service, Task | None]]:
         """Yield a job and its newest task again and again, and report each new reason why that has no node."""

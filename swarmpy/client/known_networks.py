@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterable
 from dataclasses import replace
 
 from swarmpy.client.client import Client
@@ -14,10 +13,11 @@ from swarmpy.docker_json.network import (
     network_view_from_row,
     predefined_networks,
 )
-from swarmpy.errors import Code, SwarmError, invalid, not_found
+from swarmpy.errors import Code, invalid, not_found
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.container import Container
 from swarmpy.model.network import BRIDGE, Network, NetworkAddress, NetworkSpec, apply_config_network
+from swarmpy.suppress import suppress_code
 
 _UNAVAILABLE_FEATURE_CODES = (Code.FAILED_PRECONDITION, Code.NOT_SUPPORTED)
 
@@ -26,22 +26,12 @@ async def known_networks(client: Client) -> list[NetworkView]:
     """Return all networks. A worker node lists only the cluster networks that its containers are attached to."""
     local: list[NetworkView] = []
     joined: list[NetworkView] = []
-    with _suppress_unavailable_feature():  # the node may have no container runtime
+    with suppress_code(*_UNAVAILABLE_FEATURE_CODES):  # the node may have no container runtime
         found = await client.local_networks.known()
         local, joined = list(map(local_network_view, found.networks)), list(map(network_view_from_row, found.joined))
-    with _suppress_unavailable_feature():  # the node may not be a manager
+    with suppress_code(*_UNAVAILABLE_FEATURE_CODES):  # the node may not be a manager
         joined = [cluster_network_view(network) for network in await client.networks.list()]
     return [*local, *joined, *predefined_networks()]
-
-
-@contextmanager
-def _suppress_unavailable_feature() -> Iterator[None]:
-    """Suppress the errors which mean that this node lacks a feature or role."""
-    try:
-        yield
-    except SwarmError as error:
-        if error.code not in _UNAVAILABLE_FEATURE_CODES:
-            raise
 
 
 def find_network(known: list[NetworkView], ref: str) -> NetworkView:
@@ -67,19 +57,16 @@ async def with_addresses(client: Client, one: NetworkView) -> NetworkView:
     They are allocated on first request. A node without a container runtime has none.
     """
     if one.id == BRIDGE:
-        with _suppress_unavailable_feature():
+        with suppress_code(*_UNAVAILABLE_FEATURE_CODES):
             one = replace(one, network=await client.local_networks.get(BRIDGE))
     return one
 
 
 async def containers_here(client: Client) -> list[Container]:
     """Return this node's running containers; none if it cannot run any, such as a manager-only node."""
-    try:
+    with suppress_code(*_UNAVAILABLE_FEATURE_CODES):
         return await client.containers.list()
-    except SwarmError as error:
-        if error.code not in _UNAVAILABLE_FEATURE_CODES:
-            raise
-        return []
+    return []
 
 
 async def containers_on(client: Client, one: NetworkView) -> list[ContainerAttachment]:
@@ -90,7 +77,7 @@ async def containers_on(client: Client, one: NetworkView) -> list[ContainerAttac
         if addresses:
             found[container.id] = ContainerAttachment(id=container.id, name=container.name, addresses=addresses)
     if not one.is_own and not one.is_predefined:
-        with _suppress_unavailable_feature():
+        with suppress_code(*_UNAVAILABLE_FEATURE_CODES):
             found.update({row.id: row for row in await client.networks.containers(one.id)})
     return sorted(found.values(), key=lambda row: row.name)
 
@@ -101,7 +88,7 @@ async def dangling_networks(client: Client, known: Iterable[NetworkView]) -> set
     Predefined networks are never dangling.
     """
     joined = {network.id for container in await containers_here(client) for network in container.networks}
-    with _suppress_unavailable_feature():
+    with suppress_code(*_UNAVAILABLE_FEATURE_CODES):
         services = await client.services.list()
         joined |= {network.target for listed in services for network in listed.service.spec.task.networks}
     return {view.id for view in known if not view.is_predefined and view.id not in joined}

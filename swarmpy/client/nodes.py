@@ -10,10 +10,11 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import NodeFilter
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code
 from swarmpy.model.absence import node_absence
 from swarmpy.model.node import AbsenceCause, DrainImpact, Node, NodeAbsence, NodeSpec
 from swarmpy.rpc.convert import fill, from_proto, unpack
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
@@ -66,12 +67,9 @@ class Nodes:
         if spec is not None:
             request.spec.SetInParent()  # even if all its fields have their defaults
             fill(request.spec, spec)
-        try:
+        with suppress_code(Code.NOT_SUPPORTED):
             return tuple((await self._call(self._stub.GetNodeImpact, request, timeout_s)).warnings)
-        except SwarmError as error:
-            if error.code is not Code.NOT_SUPPORTED:
-                raise
-            return ()
+        return ()
 
     async def update(self, node: Node, spec: NodeSpec, *, timeout_s: float | None = None) -> Node:
         """Replace a node's spec. `node` is the object as last read.

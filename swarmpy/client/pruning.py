@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import Container
 from swarmpy.model.labels import PruneFilter
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client.containers import Containers
@@ -46,11 +47,7 @@ async def prune_local_networks(networks: LocalNetworks, selection: PruneFilter) 
     for network in (await networks.known()).networks:
         if network.spec.config_only or not selection.takes(network.spec.labels, network.created_at):
             continue
-        try:
+        with suppress_code(Code.FAILED_PRECONDITION, Code.NOT_FOUND):  # in use, or already removed
             await networks.remove(network.id)
-        except SwarmError as error:
-            if error.code not in (Code.FAILED_PRECONDITION, Code.NOT_FOUND):  # in use, or already removed
-                raise
-        else:
             removed.append(network.name)
     return removed

@@ -19,6 +19,7 @@ from swarmpy.client.tracker import ProgressTracker
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.service import Service
 from swarmpy.model.verdict import RECOVERY_WAIT_S
+from swarmpy.suppress import suppress_code
 from swarmpy.units import human_duration
 
 _QUEUE_SIZE: Final = 8  # a change may hold a megabyte
@@ -104,14 +105,9 @@ async def wait_for_verdict(
         for task in state.unknown_versions().values():
             state.learn((await client.tasks.get(task.id))[1])
         changes = client.watch(kinds=kinds, since=revision, service_id=service.id)
-        try:
+        with suppress_code(Code.COMPACTED):
             async with read_into_queue(changes, partial(client.services.get, service.id)) as queue:
-                progress = await _apply_changes(state, queue, show, deadline, until)
-        except SwarmError as error:
-            if error.code is not Code.COMPACTED:
-                raise
-        else:
-            return progress
+                return await _apply_changes(state, queue, show, deadline, until)
 
 
 class _ProgressDeadline:

@@ -13,9 +13,10 @@ from swarmpy.client.selection import TaskFilter
 from swarmpy.client.service_wait import COMPLETION_TIMEOUT_S as COMPLETION_TIMEOUT_S
 from swarmpy.client.service_wait import LEADER_CHECK_INTERVAL_S as LEADER_CHECK_INTERVAL_S
 from swarmpy.client.service_wait import PROGRESS_TIMEOUT_S, ServiceWait, Watches, changes_or_raise, read_into_queue
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code
 from swarmpy.model import features
 from swarmpy.model.task import Task
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.legacy.convergence import Convergence
@@ -81,7 +82,7 @@ async def tasks_gone(
     while wanted:
         tasks, revision = await snapshot()
         left = {task.id for task in tasks}
-        try:
+        with suppress_code(Code.COMPACTED):
             async with read_into_queue(client.watch(kinds=(ObjectKind.TASK,), since=revision), snapshot) as queue:
                 show(len(left))
                 while left:
@@ -89,10 +90,6 @@ async def tasks_gone(
                     _update_remaining(left, changes_or_raise(await queue.get()), wanted)
                     if len(left) != before:
                         show(len(left))
-        except SwarmError as error:
-            if error.code is not Code.COMPACTED:
-                raise
-        else:
             return
 
 

@@ -20,6 +20,7 @@ from swarmpy.spec_diff.diff import replaces_tasks
 from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.pull_policy import is_official, keeps_digest
 from swarmpy.stack.vanished_images import can_vanish
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -133,12 +134,9 @@ class KeptImages:
 
     async def _data_image(self, spec: ServiceSpec) -> str:
         """Return the image that last ran on the data which a new service would find."""
-        try:
+        with suppress_code(Code.NOT_SUPPORTED):
             return (await self._client.services.check(spec)).data_image
-        except SwarmError as error:
-            if error.code is not Code.NOT_SUPPORTED:
-                raise
-            return ""  # the managers run 0.2.0
+        return ""  # the managers run 0.2.0
 
     async def _with_local_digest(self, spec: ServiceSpec, deployed: Service | None) -> ServiceSpec:
         tag = spec.task.container.image

@@ -5,6 +5,7 @@ from __future__ import annotations
 from google.protobuf.field_mask_pb2 import FieldMask
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.containerd.api import images_pb2 as pb
 from swarmpy.worker.containerd.api.images_pb2_grpc import ImagesStub
 from swarmpy.worker.containerd.transport import (
@@ -32,11 +33,8 @@ class Images:
     async def put(self, image: ImageRecord) -> ImageRecord:
         """Create an image record, or update the existing one with that name."""
         for attempt in (self.create, self._update) * 2:
-            try:
+            with suppress_code(Code.ALREADY_EXISTS, Code.NOT_FOUND):
                 return await attempt(image)
-            except SwarmError as error:
-                if error.code not in (Code.ALREADY_EXISTS, Code.NOT_FOUND):
-                    raise
         # Both attempts raced with a concurrent delete of this name.
         raise SwarmError(
             Code.UNAVAILABLE, f"cannot tag image {image.name}: the tag is being modified concurrently; try again"

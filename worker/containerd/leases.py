@@ -6,7 +6,8 @@ from collections.abc import Mapping
 from datetime import UTC, datetime
 from typing import Final
 
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.containerd.api import leases_pb2 as pb
 from swarmpy.worker.containerd.api.leases_pb2_grpc import LeasesStub
 from swarmpy.worker.containerd.transport import SLOW_TIMEOUT_S, Transport, to_unix_time
@@ -40,11 +41,8 @@ class LeasesClient:
 
     async def ensure(self, lease_id: str, labels: Mapping[str, str] = NO_LABELS) -> Lease:
         """Create a lease if it does not exist."""
-        try:
+        with suppress_code(Code.ALREADY_EXISTS):
             return await self.create(lease_id, labels)
-        except SwarmError as error:
-            if error.code is not Code.ALREADY_EXISTS:
-                raise
         return Lease(lease_id, labels)
 
     async def list(self, *filters: str) -> tuple[Lease, ...]:

@@ -9,6 +9,7 @@ neither the cleanup nor the records.
 from __future__ import annotations
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.containerd.api import sandboxes_pb2 as pb
 from swarmpy.worker.containerd.api.sandboxes_pb2_grpc import StoreStub
 from swarmpy.worker.containerd.transport import Transport
@@ -25,11 +26,8 @@ class SandboxRecords:
     async def create(self, container_id: str) -> None:
         sandbox = pb.Sandbox(sandbox_id=container_id, runtime=pb.Sandbox.Runtime(name=RUNC), sandboxer="shim")
         request = pb.StoreCreateRequest(sandbox=sandbox)
-        try:
+        with suppress_code(Code.ALREADY_EXISTS, Code.NOT_SUPPORTED):
             await self._transport.call(self._stub.Create, request, f"create the sandbox record of {container_id}")
-        except SwarmError as error:
-            if error.code not in (Code.ALREADY_EXISTS, Code.NOT_SUPPORTED):
-                raise
 
     async def delete(self, container_id: str) -> None:
         request = pb.StoreDeleteRequest(sandbox_id=container_id)

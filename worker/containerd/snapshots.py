@@ -12,6 +12,7 @@ from google.protobuf.field_mask_pb2 import FieldMask
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import sync_file_system
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd.api import diff_pb2
 from swarmpy.worker.containerd.api import snapshots_pb2 as pb
@@ -130,11 +131,8 @@ class SnapshotsClient:
     async def cleanup(self) -> None:
         """Reclaim the space of removed snapshots now, for drivers that defer it."""
         request = pb.CleanupRequest(snapshotter=self.driver)
-        try:
+        with suppress_code(Code.NOT_SUPPORTED):
             await self._transport.call(self._stub.Cleanup, request, "clean up removed snapshots", SLOW_TIMEOUT_S)
-        except SwarmError as error:
-            if error.code is not Code.NOT_SUPPORTED:
-                raise
 
 
 class LayerDiffClient:

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.containerd.api import introspection_pb2, namespaces_pb2
 from swarmpy.worker.containerd.api.introspection_pb2_grpc import IntrospectionStub
 from swarmpy.worker.containerd.api.namespaces_pb2_grpc import NamespacesStub
@@ -29,11 +30,8 @@ class NamespacesClient:
 
     async def ensure(self, name: str) -> None:
         """Create a namespace if it does not exist."""
-        try:
+        with suppress_code(Code.ALREADY_EXISTS):
             await self.create(name)
-        except SwarmError as error:
-            if error.code is not Code.ALREADY_EXISTS:
-                raise
 
     async def list(self) -> tuple[str, ...]:
         """Return the names of all namespaces."""

@@ -26,7 +26,8 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.errors import Code, precondition
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 from swarmpy.worker.machine.tcp_probes import CLOSED_TASK_PORT
@@ -248,11 +249,8 @@ def syn_ack(source: tuple[str, int], destination: tuple[str, int]) -> bytes:
 @contextlib.contextmanager
 def _unless_removed() -> Iterator[None]:
     """Skip a block that fails because its task has ended and the namespace is gone."""
-    try:
+    with suppress_code(Code.NOT_FOUND):
         yield
-    except SwarmError as error:
-        if error.code is not Code.NOT_FOUND:
-            raise
 
 
 @contextlib.contextmanager

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING
 import structlog
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import IPV6, MessageType, NftBatch, NftSetElement
 from swarmpy.worker.machine.netfilter.sock import Netfilter
@@ -130,9 +131,6 @@ class Ipv6Egress:
         return next((row.comment for row in dump.tables(self._sock, IPV6) if row.name == self._table), None)
 
     def _keys(self, name: str) -> frozenset[bytes]:
-        try:
+        with suppress_code(Code.NOT_FOUND):
             return frozenset(element.key for element in dump.elements(self._sock, self._table, name, IPV6))
-        except SwarmError as error:
-            if error.code is not Code.NOT_FOUND:
-                raise
-            return frozenset()
+        return frozenset()

@@ -20,6 +20,7 @@ from swarmpy.model.states import Runtime
 from swarmpy.model.validate import validate_container
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.concurrency.shared_lock import SharedLock
@@ -144,12 +145,9 @@ class ContainerApi:
 
     async def writable_layer_bytes(self, container_id: str) -> int:
         """Return the size of a container's writable layer."""
-        try:
+        with suppress_code(Code.NOT_FOUND):
             return (await (await self.containers.images.open()).usage(container_id)).size_bytes
-        except SwarmError as error:
-            if error.code is Code.NOT_FOUND:
-                return 0
-            raise
+        return 0
 
     def is_live(self, container_id: str) -> bool:
         """Return whether a container's log may still grow."""

@@ -22,6 +22,7 @@ from swarmpy.manager.raft.log.disk import Disk, File
 from swarmpy.manager.raft.log.errors import LogFailedError, disk_full_error, invalid_append_error, is_disk_full
 from swarmpy.manager.raft.log.replay import AppendPosition, ReplayedLog, WalSegment, segment_name
 from swarmpy.manager.raft.types import NO_MEMBER, Entry, LogMetadata, PersistentRaftState, SnapshotMark
+from swarmpy.suppress import suppress_code
 
 DEFAULT_SEGMENT_BYTES: Final = 16 * 1024 * 1024
 CONTROL_RESERVE_BYTES: Final = 8 * fr.SECTOR_BYTES  # reserved for snapshot marks and votes when the disk is full
@@ -236,11 +237,8 @@ class WriteAheadLog:
     def preallocate_segment(self) -> None:
         """Preallocate the next segment once this one is half full; a full disk is not an error yet."""
         if self._spare is None and self._end.offset * 2 > self._segments[-1].size_bytes:
-            try:
+            with suppress_code(Code.RESOURCE_EXHAUSTED):
                 self._allocate(self._segment_bytes)
-            except SwarmError as error:
-                if error.code is not Code.RESOURCE_EXHAUSTED:
-                    raise
 
     def _allocate(self, size_bytes: int) -> PreallocatedWalSegment:
         self._check()

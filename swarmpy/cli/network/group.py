@@ -22,7 +22,7 @@ from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.filters import matches_labels, matches_name
 from swarmpy.docker_json.network import NetworkView, network_document, network_row, service_documents
-from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.errors import Code, invalid
 from swarmpy.model.network import (
     ENCRYPTED,
     INGRESS,
@@ -37,6 +37,7 @@ from swarmpy.model.subnets import clear_host_bits
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.networks import parse_links
 from swarmpy.parsing.pairs import parse_labels
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -260,12 +261,8 @@ def prune(session: Session, filters: Sequence[str], force: bool) -> None:
                 continue
             if not requested.takes(view.spec.labels, view.network.created_at):
                 continue
-            try:
+            with suppress_code(Code.FAILED_PRECONDITION, Code.NOT_FOUND):
                 await remove_network(client, view)
-            except SwarmError as error:
-                if error.code not in (Code.FAILED_PRECONDITION, Code.NOT_FOUND):
-                    raise
-            else:
                 removed.append(view.name)
         return removed
 

@@ -32,6 +32,7 @@ from swarmpy.model.rotation import issuing_digest
 from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.pairs import parse_labels
+from swarmpy.suppress import suppress_code
 from swarmpy.template.optional_fields import sorted_by_key
 
 if TYPE_CHECKING:
@@ -319,9 +320,6 @@ async def _services_with_ids(client: Client, ids: set[str]) -> list[Service]:
     listed = [service.service for service in await client.services.list()]
     services = [service for service in listed if service.id in ids]
     for job_id in ids & {service.hook_run.job_id for service in listed if service.hook_run is not None}:
-        try:
+        with suppress_code(Code.NOT_FOUND):
             services.append((await client.services.get(job_id)).service)
-        except SwarmError as error:
-            if error.code is not Code.NOT_FOUND:
-                raise
     return services

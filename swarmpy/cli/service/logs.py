@@ -22,6 +22,7 @@ from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.logs.search import MAX_CONTEXT_LINES
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, LogBatch, LogLine
@@ -228,10 +229,7 @@ async def _logs_from_older_leader(client: Client, ref: str, extent: dict[str, An
 
 
 async def _service_and_slot(client: Client, task_id: str) -> tuple[str, str]:
-    try:
+    with suppress_code(Code.NOT_FOUND):
         task, _ = await client.tasks.get(task_id)
         return (await client.services.get(task.service_id)).service.name, str(task.slot_id)
-    except SwarmError as error:
-        if error.code is not Code.NOT_FOUND:
-            raise
-        return "", ""
+    return "", ""

@@ -28,7 +28,8 @@ from swarmpy.cli.system.restart_haproxy import restart_haproxy
 from swarmpy.cli.system.shutdown import shutdown
 from swarmpy.cli.volume.group import ls as list_volumes
 from swarmpy.cli.volume.group import remove_unused as remove_unused_volumes
-from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.errors import Code, invalid
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -140,14 +141,11 @@ def prune(ctx: click.Context, every: bool, volumes: bool, force: bool, filters: 
         return 0
     prune_filter = parse_prune_filters(filters, session.now())
     freed_bytes, failed = remove_stopped(session, prune_filter, node)
-    try:
+    with suppress_code(Code.FAILED_PRECONDITION):  # only managers can prune swarm networks
         if node is None:
             ctx.invoke(prune_networks, force=True, filters=filters)
         else:
             _remove_local_networks(session, prune_filter, node)
-    except SwarmError as error:
-        if error.code is not Code.FAILED_PRECONDITION:  # only managers can prune swarm networks
-            raise
     if volumes:
         freed_bytes += remove_unused_volumes(session, prune_filter, every=False, node=node)
     freed_bytes += remove_unused_images(session, prune_filter, every=every, node=node)

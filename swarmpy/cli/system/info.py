@@ -15,6 +15,7 @@ from swarmpy.cli.output.formats import show_objects
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import NodeRole, NodeState, enum_name
+from swarmpy.suppress import suppress_code
 from swarmpy.template.values import as_json
 
 if TYPE_CHECKING:
@@ -114,11 +115,8 @@ async def _docker_info(session: Session, client: Client, node: NodeInfo, swarm: 
     from swarmpy.docker_json.node_info import info_document
 
     containers, images = [], 0
-    try:
+    with suppress_code(Code.NOT_SUPPORTED, Code.FAILED_PRECONDITION, Code.UNAVAILABLE):
         containers, images = await client.containers.list(every=True), len(await client.images.list())
-    except SwarmError as error:
-        if error.code not in (Code.NOT_SUPPORTED, Code.FAILED_PRECONDITION, Code.UNAVAILABLE):
-            raise
     cluster, nodes = swarm or (None, [])
     machine, state_dir = await _machine(session, client)
     document = info_document(node, containers, images, cluster, nodes, machine, session.now())

@@ -13,7 +13,7 @@ import msgspec
 
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.shared_volumes import with_labels
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code
 from swarmpy.model import features
 from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.mounts import writable_mounts
@@ -27,6 +27,7 @@ from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
 from swarmpy.shipping.project_files import printable
 from swarmpy.stack.discovery import is_marked_for_a_proxy, mounts_docker_socket
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -43,12 +44,9 @@ if TYPE_CHECKING:
 async def fetch_adoption(client: Client, cluster: Cluster, stack: str) -> Adoption | None:
     if cluster.feature_level < features.ADOPTIONS:
         return None
-    try:
+    with suppress_code(Code.NOT_SUPPORTED):
         return await client.adoptions.get(stack)
-    except SwarmError as error:
-        if error.code is not Code.NOT_SUPPORTED:
-            raise
-        return None
+    return None
 
 
 def path_key(source: str, directory: Path) -> str:

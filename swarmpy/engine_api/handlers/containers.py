@@ -47,6 +47,7 @@ from swarmpy.model.volume import LocalVolume
 from swarmpy.parsing.images import replace_tag, with_tag
 from swarmpy.reasons import COMMAND_REASONS
 from swarmpy.registry.platforms import Platform, parse_platform, rank_platform
+from swarmpy.suppress import suppress_code
 
 _CHANGE_KINDS: Final = {"A": 1, "C": 0, "D": 2}
 _NO_ID_ALIAS_API_VERSION: Final = (1, 45)
@@ -79,12 +80,9 @@ async def _visible_volumes(volumes: Volumes) -> Sequence[LocalVolume]:
 
     The response then omits only their host paths.
     """
-    try:
+    with suppress_code(Code.PERMISSION_DENIED):
         return await volumes.list()
-    except SwarmError as error:
-        if error.code is not Code.PERMISSION_DENIED:
-            raise
-        return ()
+    return ()
 
 
 async def create(call: ApiCall) -> web.Response:

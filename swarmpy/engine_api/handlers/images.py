@@ -37,6 +37,7 @@ from swarmpy.model.image import NAMELESS, LocalImage
 from swarmpy.model.labels import PRUNE_FILTERS
 from swarmpy.parsing.images import is_repository, replace_tag, with_tag, without_tag
 from swarmpy.registry.reference import matches_pattern
+from swarmpy.suppress import suppress_code
 from swarmpy.units import is_whole_number
 
 AUTH_HEADER: Final = "X-Registry-Auth"
@@ -79,11 +80,8 @@ async def shared_sizes(call: ApiCall, images: Iterable[LocalImage]) -> tuple[int
     """Return total and shared image sizes as `shared_bytes` does, skipping images that were removed meanwhile."""
     details = []
     for image in images:
-        try:
+        with suppress_code(Code.NOT_FOUND):
             details.append(await call.client.images.get(image.id))
-        except SwarmError as error:
-            if error.code is not Code.NOT_FOUND:
-                raise
     return shared_bytes(details)
 
 

@@ -39,6 +39,7 @@ from swarmpy.model.container import Container, ContainerNetwork
 from swarmpy.model.labels import PRUNE_FILTERS
 from swarmpy.model.network import BRIDGE, NONE, PREDEFINED
 from swarmpy.reasons import Reason
+from swarmpy.suppress import suppress_code
 
 _log = structlog.get_logger()
 FILTERS: Final = ("dangling", "driver", "id", "label", "name", "scope", "type")
@@ -231,11 +232,7 @@ async def prune(call: ApiCall) -> web.Response:
             or not requested.takes(view.spec.labels, view.network.created_at)
         ):
             continue
-        try:
+        with suppress_code(Code.FAILED_PRECONDITION, Code.NOT_FOUND):
             await remove_network(call.client, view)
-        except SwarmError as error:
-            if error.code not in (Code.FAILED_PRECONDITION, Code.NOT_FOUND):
-                raise
-        else:
             removed.append(view.name)
     return json_response({"NetworksDeleted": removed})

@@ -13,9 +13,10 @@ from swarmpy.docker_json.node import node_document, with_all_drivers
 from swarmpy.engine_api import queries
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.errors import replace_error
-from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.errors import Code, invalid
 from swarmpy.model.node import Node
 from swarmpy.model.states import Availability, NodeRole, enum_name
+from swarmpy.suppress import suppress_code
 
 FILTERS: Final = ("id", "label", "membership", "name", "node.label", "role")
 _ACCEPTED: Final = "accepted"
@@ -44,12 +45,9 @@ async def list_nodes(call: ApiCall) -> web.Response:
 
 async def _root_certificates(call: ApiCall) -> tuple[RootCertificate, ...]:
     """Return the cluster's root certificates, or none on a worker, which may not read them."""
-    try:
+    with suppress_code(Code.FAILED_PRECONDITION):
         return (await call.client.cluster.get()).roots
-    except SwarmError as error:
-        if error.code is not Code.FAILED_PRECONDITION:
-            raise
-        return ()
+    return ()
 
 
 async def _path_node(call: ApiCall) -> Node:

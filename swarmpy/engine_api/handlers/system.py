@@ -22,6 +22,7 @@ from swarmpy.linux.host_info import read_machine_info
 from swarmpy.model.container import Container
 from swarmpy.model.image import LocalImage
 from swarmpy.model.node import RUNC
+from swarmpy.suppress import suppress_code
 
 _PING_HEADERS: Final = {
     "Content-Type": "text/plain; charset=utf-8",
@@ -68,12 +69,9 @@ async def info(call: ApiCall) -> web.Response:
 
 async def _containers_and_images(call: ApiCall) -> tuple[list[Container], list[LocalImage]]:
     """Return the node's containers and images; both are empty on a node without a container runtime."""
-    try:
+    with suppress_code(Code.FAILED_PRECONDITION):
         return await call.client.containers.list(every=True), await call.client.images.list()
-    except SwarmError as error:
-        if error.code is not Code.FAILED_PRECONDITION:
-            raise
-        return [], []
+    return [], []
 
 
 async def auth(call: ApiCall) -> web.Response:

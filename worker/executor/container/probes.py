@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.reasons import Reason
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
@@ -162,12 +163,9 @@ class ExecProber:
     async def _start(self, task_id: str, exec_id: str, process: dict[str, Any], fifos: tuple[str, str]) -> None:
         stdout, stderr = fifos
         while True:
-            try:
+            with suppress_code(Code.ALREADY_EXISTS):
                 await self._tasks.exec(task_id, exec_id, process, stdout=stdout, stderr=stderr)
                 break
-            except SwarmError as error:
-                if error.code is not Code.ALREADY_EXISTS:
-                    raise
             # The ID is left from a previous worker or the last probe: a busy shim may refuse to delete it right after
             # exit.
             await self._clean_up(task_id, exec_id)
@@ -200,7 +198,7 @@ class ExecProber:
 
     async def _kill(self, task_id: str, exec_id: str) -> bool:
         """Kill the command and return whether it was signalled. A command that was never started gets no signal."""
-        try:
+        with suppress_code(Code.FAILED_PRECONDITION):
             process = await self._tasks.get(task_id, exec_id)
             if process.status in ALIVE_STATUSES:
                 async with self._tasks.unpaused(task_id):  # frozen processes can neither exit nor reap
@@ -210,10 +208,7 @@ class ExecProber:
             if process.status is ProcessStatus.CREATED:
                 return False  # the command may be starting, and killing it would orphan its children to PID 1
             return await self._tasks.kill(task_id, signal.SIGKILL, exec_id=exec_id)
-        except SwarmError as error:
-            if error.code is Code.FAILED_PRECONDITION:
-                return False
-            raise
+        return False
 
 
 class _OutputCollector:

@@ -11,6 +11,7 @@ from weakref import WeakValueDictionary
 import structlog
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_tree_operation
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.protocols import (
@@ -160,8 +161,5 @@ class ContainerTeardown:
 
 async def ignore_not_found(call: Awaitable[object]) -> None:
     """Await a call and ignore a NOT_FOUND error."""
-    try:
+    with suppress_code(Code.NOT_FOUND):
         await call
-    except SwarmError as error:
-        if error.code is not Code.NOT_FOUND:
-            raise

@@ -11,7 +11,8 @@ from ipaddress import IPv4Network
 
 import structlog
 
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import MessageType, NftBatch, NftSetElement
 from swarmpy.worker.machine.netfilter.sock import Netfilter, NetfilterSocket
@@ -117,9 +118,6 @@ def _sync_table(sock: Netfilter, key: str, layout: MeshLayout, ports: GuardedPor
 
 
 def _read_keys(sock: Netfilter, table: str, name: str) -> frozenset[bytes]:
-    try:
+    with suppress_code(Code.NOT_FOUND):
         return frozenset(element.key for element in dump.elements(sock, table, name))
-    except SwarmError as error:
-        if error.code is not Code.NOT_FOUND:
-            raise
-        return frozenset()
+    return frozenset()

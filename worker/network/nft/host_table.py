@@ -11,6 +11,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import IPV4, NftBatch, NftSetElement
 from swarmpy.worker.machine.netfilter.expressions import interface
@@ -130,12 +131,9 @@ class HostNftTable:
 
     def _elements(self, name: str) -> Collection[NftSetElement]:
         """Return the elements of a set, or nothing if the table or set does not exist."""
-        try:
+        with suppress_code(Code.NOT_FOUND):
             return dump.elements(self._sock, self._table, name)
-        except SwarmError as error:
-            if error.code != Code.NOT_FOUND:
-                raise
-            return ()
+        return ()
 
     def _remember(self, publications: Iterable[HostPortForward], members: Members) -> None:
         self._is_known = True

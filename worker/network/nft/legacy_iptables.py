@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.suppress import suppress_code
 from swarmpy.worker.network.nft.openings import TASK_FORWARDING, FirewallOpening
 
 IN_USE: Final = Path("/proc/thread-self/net/ip_tables_names")
@@ -83,12 +84,9 @@ class LegacyIptables:
 
     def _program(self) -> Sequence[str] | None:
         for program in self._programs:
-            try:
+            with suppress_code(Code.NOT_FOUND):
                 if any("legacy" in word for line in self._run(program, "--version") for word in line):
                     return program
-            except SwarmError as error:
-                if error.code != Code.NOT_FOUND:
-                    raise
         return None
 
     def _run(self, program: Sequence[str], *args: str) -> list[list[str]]:
