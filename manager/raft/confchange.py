@@ -7,7 +7,7 @@ Everything here is pure, and an invalid `MembershipConfig` cannot be constructed
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import assert_never
 
@@ -22,7 +22,6 @@ from swarmpy.manager.raft.types import (
     MemberChange,
     MemberChangeKind,
     MembershipChangeEntry,
-    PeerStatus,
 )
 
 
@@ -170,15 +169,6 @@ def decode(data: bytes) -> MembershipChangeEntry:
             Code.CORRUPT,
             f"an entry of {len(data)} bytes is not a membership change that this version can decode: {error}",
         ) from error
-
-
-def describe(peers: Mapping[int, PeerStatus]) -> str:
-    """Return a line for each member, such as `2: StateProbe match=0 next=7 learner`, in order of their ids."""
-    return "".join(
-        f"{i}: State{peer.state.value.capitalize()} match={peer.match} next={peer.next}"
-        f"{' learner' if peer.is_learner else ''}{'' if peer.active else ' inactive'}\n"
-        for i, peer in sorted(peers.items())
-    )
 
 
 def _apply_changes(config: MembershipConfig, changes: Iterable[MemberChange]) -> MembershipConfig:

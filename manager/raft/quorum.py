@@ -74,19 +74,6 @@ class MajorityQuorum:
         open_votes = sum(i not in votes for i in self.ids)
         return VoteResult.PENDING if granted + open_votes >= self.quorum_size else VoteResult.LOST
 
-    def describe(self, acked: AckedIndexes) -> str:
-        """Draw a text chart of each voter's acknowledged index. A bar's length is the number of voters behind it."""
-        if not self.ids:
-            return "<empty majority quorum>"
-        look_up, width = _lookup(acked), len(self.ids)
-        known = {i: look_up(i) for i in self.ids}
-        lines = [" " * width + "    idx"]
-        for member_id, index in known.items():
-            behind = sum((other or 0) < (index or 0) for other in known.values())
-            bar = "?" if index is None else "x" * behind + ">"
-            lines.append(f"{bar:<{width + 1}} {index or 0:>5}    (id={member_id})")
-        return "\n".join(lines) + "\n"
-
 
 @dataclass(frozen=True, slots=True)
 class JointQuorum:
@@ -113,10 +100,6 @@ class JointQuorum:
         if VoteResult.LOST in results:
             return VoteResult.LOST
         return VoteResult.PENDING if VoteResult.PENDING in results else VoteResult.WON
-
-    def describe(self, acked: AckedIndexes) -> str:
-        """Draw the acknowledged indexes of both groups; see `MajorityQuorum.describe`."""
-        return MajorityQuorum(self.ids).describe(acked)
 
 
 def _lookup(acked: AckedIndexes) -> Callable[[int], int | None]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import dataclasses
 import enum
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import msgspec
 
@@ -22,7 +22,7 @@ from swarmpy.parsing.images import without_digest
 from swarmpy.reasons import Reason
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Awaitable, Callable, Mapping
     from contextlib import AbstractAsyncContextManager
 
     from swarmpy.client import Client
@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 LOOKUP_TIMEOUT_S: Final = 15.0
 """Timeout for a digest lookup. A timeout is not fatal, since the nodes may still reach the registry."""
-_NO_RESPONSE: Final = f"no response within {LOOKUP_TIMEOUT_S:g} s"
+T = TypeVar("T")
 
 
 class ResolveImagePolicy(enum.IntEnum):
@@ -205,14 +205,9 @@ class ServiceImageResolver:
     async def _index_manifests(self, image: str) -> Mapping[str, str]:
         """Return the platforms in a pinned image's index by digest; empty if there is no readable index."""
         if image not in self._manifests:
-            import asyncio
-
-            auth = await find_auth(self._listener, self._environ, image, needed=self._with_auth)
-            try:
-                async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                    self._manifests[image] = await self._query_manifests(image, auth)
-            except (SwarmError, TimeoutError):  # the image then counts as different from any other
-                self._manifests[image] = {}
+            found = await self._try_query(self._query_manifests, image)
+            # After an error, the image counts as different from any other.
+            self._manifests[image] = {} if isinstance(found, SwarmError) else found
         return self._manifests[image]
 
     def _needs_lookup(self, spec: ServiceSpec, before: ServiceSpec | None) -> bool:
@@ -257,16 +252,7 @@ class ServiceImageResolver:
         if "@" not in image or is_swarm_image(image) or self._policy is ResolveImagePolicy.NEVER:
             return None
         if image not in self._volumes:
-            import asyncio
-
-            auth = await find_auth(self._listener, self._environ, image, needed=self._with_auth)
-            try:
-                async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                    self._volumes[image] = await self._query_volumes(image, auth)
-            except SwarmError as error:
-                self._volumes[image] = error
-            except TimeoutError:
-                self._volumes[image] = SwarmError(Code.DEADLINE_EXCEEDED, _NO_RESPONSE)
+            self._volumes[image] = await self._try_query(self._query_volumes, image)
         return self._volumes[image]
 
     async def credentials(self, spec: ServiceSpec) -> RegistryAuth | None:
@@ -310,19 +296,24 @@ class ServiceImageResolver:
 
     async def _cached_query(self, tag: str, *, anonymous: bool = False) -> str | SwarmError:
         key = (tag, anonymous)
-        if key in self._lookups:
-            return self._lookups[key]
+        if key not in self._lookups:
+            self._lookups[key] = await self._try_query(self._query_registry, tag, anonymous=anonymous)
+        return self._lookups[key]
+
+    async def _try_query(
+        self, query: Callable[[str, RegistryAuth | None], Awaitable[T]], image: str, *, anonymous: bool = False
+    ) -> T | SwarmError:
+        """Run a registry query with the user's credentials and a timeout, and return its result or its error."""
         import asyncio
 
-        auth = None if anonymous else await find_auth(self._listener, self._environ, tag, needed=self._with_auth)
+        auth = None if anonymous else await find_auth(self._listener, self._environ, image, needed=self._with_auth)
         try:
             async with asyncio.timeout(LOOKUP_TIMEOUT_S):
-                self._lookups[key] = await self._query_registry(tag, auth)
+                return await query(image, auth)
         except SwarmError as error:
-            self._lookups[key] = error
+            return error
         except TimeoutError:
-            self._lookups[key] = SwarmError(Code.DEADLINE_EXCEEDED, _NO_RESPONSE)
-        return self._lookups[key]
+            return SwarmError(Code.DEADLINE_EXCEEDED, f"no response within {LOOKUP_TIMEOUT_S:g} s")
 
     async def _query_registry(self, tag: str, auth: RegistryAuth | None) -> str:
         """Have the node resolve a tag or, since users may not make it connect to a host, do so from this machine."""

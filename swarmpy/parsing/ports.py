@@ -40,7 +40,7 @@ def parse_publish(text: str) -> tuple[PortSpec, ...]:
     head, *rest = text.split(",")
     options = _parse_options(rest if "=" not in head else [head, *rest], text)
     if "=" not in head:
-        options = {**_parse_short_syntax(head, text), **options}
+        options = {**_parse_short_syntax(head), **options}
     if "target" not in options:
         raise invalid(f'invalid port "{text}": it has no target port')
     return build_port_specs(
@@ -166,7 +166,7 @@ def format_port(port: ServicePort) -> str:
     return f"{port.address or '*'}:{port.published}->{port.target}/{protocol_name(port)}"
 
 
-def _parse_short_syntax(head: str, text: str) -> dict[str, str]:
+def _parse_short_syntax(head: str) -> dict[str, str]:
     ports, slash, protocol = head.partition("/")
     parts = ports.rsplit(":", 2)
     options = {"target": parts[-1]}

@@ -178,7 +178,6 @@ async def test_snapshots(client: ContainerdConnection, driver: str) -> None:
     assert [one.name for one in await snapshots.list("labels.colour==red")] == ["above"]
     for key in ("look", "above", "layer-1"):
         await snapshots.remove(key)
-    await snapshots.cleanup()
     assert not await snapshots.exists("layer-1")
 
 

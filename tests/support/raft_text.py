@@ -152,3 +152,12 @@ class ProgressTracker:
         self._leader.configuration = config
         self._replicator.sync_members(max(last_index, 1))
         return {peer.member_id: peer for peer in self._replicator.statuses()}
+
+
+def peers_text(peers: Mapping[int, PeerStatus]) -> str:
+    """Return a line for each member, such as `2: StateProbe match=0 next=7 learner`, in order of their ids."""
+    return "".join(
+        f"{i}: State{peer.state.value.capitalize()} match={peer.match} next={peer.next}"
+        f"{' learner' if peer.is_learner else ''}{'' if peer.active else ' inactive'}\n"
+        for i, peer in sorted(peers.items())
+    )

@@ -12,7 +12,6 @@ from google.protobuf.field_mask_pb2 import FieldMask
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import sync_file_system
-from swarmpy.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd.api import diff_pb2
 from swarmpy.worker.containerd.api import snapshots_pb2 as pb
@@ -127,12 +126,6 @@ class SnapshotsClient:
         )
         operation = f"update the labels of snapshot {key}"
         return _snapshot_from_proto((await self._transport.call(self._stub.Update, request, operation)).info)
-
-    async def cleanup(self) -> None:
-        """Reclaim the space of removed snapshots now, for drivers that defer it."""
-        request = pb.CleanupRequest(snapshotter=self.driver)
-        with suppress_code(Code.NOT_SUPPORTED):
-            await self._transport.call(self._stub.Cleanup, request, "clean up removed snapshots", SLOW_TIMEOUT_S)
 
 
 class LayerDiffClient:

@@ -193,10 +193,6 @@ class ListenerManager:
         self.is_behind = True
         self._changed.set()
 
-    @property
-    def active(self) -> ListenerSpecs:
-        return self._active
-
     async def run(self) -> None:
         """Reconcile the listeners until cancelled."""
         while True:

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from swarmpy.client.containers import Containers
 
 _CHUNK_BYTES: Final = 256 * 1024
-_AHEAD: Final = 8
 _STDIO: Final = "-"
 
 

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import fnmatch
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from swarmpy.model import adoption as model
 from swarmpy.shipping.bind_mounts import BindMount, abbreviate, slug, volume_edit
-
-if TYPE_CHECKING:
-    pass
 
 _STACK_FILES: Final = ("*compose*.y*ml", ".env*")
 """Compose's own files in a project directory. They may differ between the node and this machine without being data."""

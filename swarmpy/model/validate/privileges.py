@@ -14,7 +14,6 @@ from swarmpy.model.spec import ContainerSpec, Isolation
 from swarmpy.model.states import NamespaceMode, enum_name
 from swarmpy.model.validate.checks import check_at_least
 
-_PATH: Final = re.compile(r"/[^/].*")
 _ACCESS: Final = frozenset("rwm")
 # Type `a` matches all devices whatever follows it, so only `a *:* rwm` is accepted.
 _RULE: Final = re.compile(r"[bc] (?:\d+|\*):(?:\d+|\*) [rwm]{1,3}|a \*:\* rwm", re.ASCII)

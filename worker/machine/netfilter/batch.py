@@ -60,8 +60,6 @@ class MessageType(enum.IntEnum):
     GET_RULE = 7
     DELETE_RULE = 8
     NEW_SET = 9
-    GET_SET = 10
-    DELETE_SET = 11
     NEW_ELEMENT = 12
     GET_ELEMENT = 13
     DELETE_ELEMENT = 14

@@ -44,7 +44,6 @@ class PacketMetadataKey(enum.IntEnum):
 
 class ConntrackKey(enum.IntEnum):
     STATE = 0
-    DIRECTION = 1
     STATUS = 2
     PROTOCOL = 10  # layer 4 protocol
     DESTINATION_PORT = 12  # this and the address need a direction

@@ -88,14 +88,13 @@ def allocate_addresses(
         if network is not None:
             previous_address = previous.address if previous is not None and previous.row.id == network.id else ""
             address = _allocate_address(
-                record, attachment, network, previous_address, others, last.get(network.id, ""), starts=starts
+                attachment, network, previous_address, others, last.get(network.id, ""), starts=starts
             )
             found[attachment.target] = TaskNetworkAttachment(row=to_network_row(network), address=address, own=True)
     return found
 
 
 def _allocate_address(
-    record: ContainerRecord,
     attachment: NetworkAttachment,
     network: Network,
     previous_address: str,

@@ -18,7 +18,7 @@ from swarmpy.manager.raft import confchange
 from swarmpy.manager.raft.confchange import MembershipConfig, MembershipConfigChanger
 from swarmpy.manager.raft.quorum import JointQuorum, MajorityQuorum
 from swarmpy.manager.raft.types import ConfState, JointConsensusMode, MemberChange, MembershipChangeEntry
-from tests.support.raft_text import TRANSITIONS, ProgressTracker, parse_changes
+from tests.support.raft_text import TRANSITIONS, ProgressTracker, parse_changes, peers_text
 from tests.support.scenario import check_scenario
 
 SCENARIOS = sorted((Path(__file__).parents[3] / "testdata" / "raft" / "confchange").glob("*.txt"))
@@ -43,7 +43,7 @@ class Session:
             return [str(error)]
         finally:
             self._last_index += 1
-        return [str(self._config), *confchange.describe(peers).splitlines()]
+        return [str(self._config), *peers_text(peers).splitlines()]
 
     def _change(self, words: list[str], changes: tuple[MemberChange, ...]) -> MembershipConfig:
         changer = MembershipConfigChanger(self._config)

@@ -37,7 +37,20 @@ def execute(line: str) -> list[str]:
     acked = {i: int(v) for i, v in zip(owners, _words(given.get("idx", "")), strict=True) if v != "_"}
     index = quorum.committed_index(acked)
     assert index == quorum.committed_index(acked.get), "a mapping and a function say the same"
-    return f"{quorum.describe(acked)}{'∞' if index == MAX_INDEX else index}".split("\n")
+    return f"{_chart(sorted(quorum.ids), acked)}{'∞' if index == MAX_INDEX else index}".split("\n")
+
+
+def _chart(voters: list[int], acked: Mapping[int, int]) -> str:
+    """Draw a text chart of each voter's acknowledged index. A bar's length is the number of voters behind it."""
+    if not voters:
+        return "<empty majority quorum>"
+    lines = [" " * len(voters) + "    idx"]
+    for voter in voters:
+        index = acked.get(voter, 0)
+        behind = sum(acked.get(other, 0) < index for other in voters)
+        bar = "x" * behind + ">" if voter in acked else "?"
+        lines.append(f"{bar:<{len(voters) + 1}} {index:>5}    (id={voter})")
+    return "\n".join(lines) + "\n"
 
 
 def _words(listed: str) -> list[str]:

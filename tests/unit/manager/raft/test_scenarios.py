@@ -37,7 +37,6 @@ import msgspec
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.raft import confchange
 from swarmpy.manager.raft.config import RaftCoreConfig
 from swarmpy.manager.raft.types import (
     ConfState,
@@ -49,7 +48,7 @@ from swarmpy.manager.raft.types import (
     PersistentRaftState,
 )
 from tests.support.raft_script import ScriptedCluster, ScriptedMember, format_error
-from tests.support.raft_text import TRANSITIONS, entry_text, message_text, parse_changes, parse_message
+from tests.support.raft_text import TRANSITIONS, entry_text, message_text, parse_changes, parse_message, peers_text
 from tests.support.scenario import check_scenario
 
 SCENARIOS = sorted((Path(__file__).parents[3] / "testdata" / "raft" / "core").glob("*.txt"))
@@ -221,7 +220,7 @@ class Session:
 
     def do_peers(self, member: str) -> list[str]:
         peers = {peer.member_id: peer for peer in self._member(member).core.peers()}
-        return confchange.describe(peers).splitlines()
+        return peers_text(peers).splitlines()
 
     def do_ignored(self, member: str) -> list[str]:
         return [f"{count} {why}" for why, count in sorted(self._member(member).core.ignored.items())]
