@@ -37,7 +37,7 @@ from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.registry_logins import RegistryLoginMonitor, find_denied_images, has_vanished
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
-from swarmpy.manager.analysis.loop import ReleaseAnalyzer
+from swarmpy.manager.analysis.loop import RolloutAnalyzer
 from swarmpy.manager.api.audit import AuditWriter
 from swarmpy.manager.api.deploy_writes import DeployWriter
 from swarmpy.manager.api.event_history import EventHistory
@@ -179,7 +179,7 @@ class Manager:
         self._events = EventHistory(self._store, clock, self._leader_tracker.read_barrier)
         self._stats = ClusterStats(self._store, clock)
         self._autoscaler = Autoscaler(self._store, clock, self._stats)
-        self._analyzer = ReleaseAnalyzer(self._store, clock, self._stats.history, self._stats.silent_nodes)
+        self._analyzer = RolloutAnalyzer(self._store, clock, self._stats.history, self._stats.silent_nodes)
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)

@@ -50,7 +50,7 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.alerts.delivery import AlertDelivery, NetworkSender
 from swarmpy.manager.alerts.loop import AlertLoop
-from swarmpy.manager.analysis.loop import ReleaseAnalyzer
+from swarmpy.manager.analysis.loop import RolloutAnalyzer
 from swarmpy.manager.api.adoptions import AdoptionsServicer, survey_through_tunnel
 from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.api.audit import AuditServicer, AuditWriter
@@ -158,7 +158,7 @@ class GrpcServers:
     alerts: AlertLoop
     alert_delivery: AlertDelivery
     autoscaler: Autoscaler
-    analyzer: ReleaseAnalyzer
+    analyzer: RolloutAnalyzer
     backup_calls: BackupCalls
     require_scheduler: Callable[[], Scheduler]
     health: Callable[[], node_pb2.HealthResponse]

@@ -252,7 +252,7 @@ PURE: Final = (
     "manager/policy/port_moves.py",
     "manager/policy/rebalance.py",
     "manager/policy/route_tasks.py",
-    "manager/policy/release_traffic.py",
+    "manager/policy/rollout_traffic.py",
     "manager/policy/restored_policy.py",
     "manager/policy/update_policy.py",
     "manager/scheduler/balance.py",

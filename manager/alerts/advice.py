@@ -20,8 +20,8 @@ from swarmpy.model.job import Run
 from swarmpy.model.members import member_names
 from swarmpy.model.node import Node
 from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.release_progress import failed_hook
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_progress import failed_hook
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route_status import CertificateStatus
 from swarmpy.model.run_once import RESTART_ADVICE
 from swarmpy.model.service import MemberWait, Service
@@ -285,7 +285,7 @@ def for_task_without_data(
         restore: how to restore the data; None if it has no backup.
         waits: the task does not start without the data.
     """
-    release = remedies.release_replica(_task_name(service, task))
+    abandon_data = remedies.abandon_data_of(_task_name(service, task))
     commands: tuple[Remedy, ...] = ()
     if node is None and restore is not None:
         fix, commands = restore.fix, restore.remedies
@@ -314,8 +314,8 @@ def for_task_without_data(
         fix = f"let node {node.name}, which has its data ({claim.label}), run it: {explain} shows what prevents that"
     if not waits:
         return IssueAdvice(found.cause, f"{fix}; on any other node it starts without that data", commands)
-    fix += f"; to start it without that data instead, a deployer can run {release.quoted}"
-    return IssueAdvice(found.cause, fix, (*commands, release))
+    fix += f"; to start it without that data instead, a deployer can run {abandon_data.quoted}"
+    return IssueAdvice(found.cause, fix, (*commands, abandon_data))
 
 
 def for_awaited_member(service: Service, wait: MemberWait) -> IssueAdvice:
@@ -367,8 +367,8 @@ def for_failed_update(service: Service, failed: Task | None, replaced: HistoryEn
     return IssueAdvice(cause, fix)
 
 
-def for_waiting_update(service: Service, action: ReleaseAction) -> IssueAdvice:
-    proceed, abort = (remedies.control_update(service.name, choice) for choice in (action, ReleaseAction.ABORT))
+def for_waiting_update(service: Service, action: RolloutAction) -> IssueAdvice:
+    proceed, abort = (remedies.control_update(service.name, choice) for choice in (action, RolloutAction.ABORT))
     return IssueAdvice(
         f"version {service.spec_version} is not fully rolled out, and will not be until someone decides",
         f"continue with {proceed.quoted}, or cancel with {abort.quoted}",

@@ -35,6 +35,7 @@ class AuxiliaryLoop(enum.Enum):
     REAPER = "stopped tasks are not deleted"
     REBALANCER = "tasks are not moved to new nodes"
     REGISTRY_LOGINS = "expired registry logins and vanished images of services are not reported"
+    # The rollout analysis. The name is part of the key, which alerts and mutes refer to.
     RELEASE_ANALYSIS = "updates with limits are not judged, and timed promotions wait"
     ROTATIONS = "rotations of the root certificate and the unlock key do not complete"
     REBOOTS = "reboots do not continue"

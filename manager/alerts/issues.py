@@ -48,8 +48,8 @@ from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.reboot import RebootStep
-from swarmpy.model.release_progress import awaited_action, awaits_hook
-from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
+from swarmpy.model.rollout_progress import awaited_action, awaits_hook
+from swarmpy.model.rollout_status import RolloutAction, RolloutRequest
 from swarmpy.model.route_status import CertificateState
 from swarmpy.model.run_once import find_stopped_task, may_run_once
 from swarmpy.model.service import Service, version_id
@@ -509,7 +509,7 @@ def _check_update(view: StoreView, service: Service, now: float) -> _Checks:
     status = service.update_status
     if action := awaited_action(service):
         yield Condition.UPDATE_FAILED
-        is_paused = action is ReleaseAction.RESUME
+        is_paused = action is RolloutAction.RESUME
         since = (service.release.paused_at if is_paused else service.release.since) or status.started_at
         if now - since >= FORGOTTEN_UPDATE_S:
             summary = (
@@ -536,7 +536,7 @@ def _check_update(view: StoreView, service: Service, now: float) -> _Checks:
 
 
 def _was_rolled_back_automatically(service: Service) -> bool:
-    was_aborted = service.release_request == ReleaseRequest(service.spec_version - 1, ReleaseAction.ABORT)
+    was_aborted = service.release_request == RolloutRequest(service.spec_version - 1, RolloutAction.ABORT)
     return service.previous_spec is None and not was_aborted  # a manual rollback keeps the previous spec
 
 

@@ -49,8 +49,11 @@ def _advice(view: StoreView, replica: str, claims: Sequence[VolumeClaim], now: f
         return IssueAdvice(
             f"{replica} waits: {causes}", f"wait for the {transfer.kind}: see `swarmpy volume transfers`"
         )
-    release = remedies.release_replica(replica)
-    steps = [*_steps(view, claims, now), (f"to start without that data, a deployer can run {release.quoted}", release)]
+    abandon_data = remedies.abandon_data_of(replica)
+    steps = [
+        *_steps(view, claims, now),
+        (f"to start without that data, a deployer can run {abandon_data.quoted}", abandon_data),
+    ]
     fix = "; or ".join(text for text, _ in steps)
     return IssueAdvice(f"{replica} waits: {causes}", fix, tuple(remedy for _, remedy in steps if remedy is not None))
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
-from swarmpy.model.release_progress import is_withheld
+from swarmpy.model.rollout_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task

@@ -1,1 +1,1 @@
-"""Release analysis: compares a new version's HTTP errors and latency with the old version's, and stores a verdict."""
+"""Rollout analysis: compares a new version's HTTP errors and latency with the old version's, and stores a verdict."""

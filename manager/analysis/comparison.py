@@ -106,7 +106,7 @@ class Comparison:
     """The test for one kind of bad request. `total` has all requests of both versions since the new one's first."""
 
     def __init__(self, before: Proportion) -> None:
-        """Start with the service's requests from just `before` the release, which may be none."""
+        """Start with the service's requests from just `before` the rollout, which may be none."""
         self.total = Window()
         self._strata: deque[Window] = deque(maxlen=_MAX_STRATA)
         self._is_open = False

@@ -15,7 +15,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.analysis.comparison import Proportion
 from swarmpy.manager.analysis.traffic_verdict import Contenders, TrafficJudge
-from swarmpy.manager.policy.release_traffic import is_under_analysis
+from swarmpy.manager.policy.rollout_traffic import is_under_analysis
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -24,7 +24,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import (
+from swarmpy.model.rollout_progress import (
     is_canary,
     is_held_for_verdict,
     is_withheld,
@@ -51,8 +51,8 @@ _STRENGTH: Final = (
 
 
 @dataclass(slots=True)
-class _Release:
-    """A release under analysis. `new` and `old` are the counts that the judge has not seen yet."""
+class _AnalyzedRollout:
+    """A rollout under analysis. `new` and `old` are the counts that the judge has not seen yet."""
 
     service: Service
     judge: TrafficJudge
@@ -60,8 +60,8 @@ class _Release:
     old: VersionCounts = _NO_COUNTS
 
 
-class ReleaseAnalyzer:
-    """Judges the releases that have limits, once a second. Counts are not stored, so a new leader starts over.
+class RolloutAnalyzer:
+    """Judges the rollouts that have limits, once a second. Counts are not stored, so a new leader starts over.
 
     Args:
         usage_history: returns a service's usage during the given number of seconds, oldest first.
@@ -79,30 +79,30 @@ class ReleaseAnalyzer:
         self._usage_history = usage_history
         self._silent_nodes = silent_nodes
         self._clock = clock
-        self._releases: dict[str, _Release] = {}
+        self._rollouts: dict[str, _AnalyzedRollout] = {}
 
     def receive(self, data: bytes) -> None:
         """Record a node's encoded `VersionReport`. Raises ValueError if it is invalid."""
         if len(data) > MAX_REPORT_BYTES:
             raise ValueError(f"the request counts have {len(data)} bytes, and the limit is {MAX_REPORT_BYTES}")
         for row in _DECODER.decode(data):
-            release = self._releases.get(row.service_id)
-            if release is None:
+            rollout = self._rollouts.get(row.service_id)
+            if rollout is None:
                 continue
-            if row.spec_version == release.service.spec_version:
-                release.new = add_counts(release.new, row)
-            elif row.spec_version not in release.service.release.unpromoted_versions:
-                release.old = add_counts(release.old, row)
+            if row.spec_version == rollout.service.spec_version:
+                rollout.new = add_counts(rollout.new, row)
+            elif row.spec_version not in rollout.service.release.unpromoted_versions:
+                rollout.old = add_counts(rollout.old, row)
 
     async def run(self) -> None:
-        """Judge releases until cancelled. It can be run again."""
+        """Judge rollouts until cancelled. It can be run again."""
         try:
             await keep_watching("release analysis", self._store, self._follow, SERVICES)
         except Exception as error:
             await self._withdraw_verdicts(error)
             raise
         finally:
-            self._releases.clear()
+            self._rollouts.clear()
 
     async def _withdraw_verdicts(self, failure: Exception) -> None:
         """Make the updates that depend on a verdict wait for a new one, since nothing watches their requests now."""
@@ -113,39 +113,39 @@ class ReleaseAnalyzer:
             raise ExceptionGroup("the analysis failed, and so did its last write", [failure, error]) from None
 
     async def _follow(self, watch: Watch) -> None:
-        self._releases.clear()
+        self._rollouts.clear()
         for service in self._store.view().all(SERVICES):
             self._track(service.id, service)
         due_s = self._clock.monotonic() + REPORT_INTERVAL_S
         while True:
-            commit = await next_or_deadline(watch, self._clock, due_s if self._releases else None)
+            commit = await next_or_deadline(watch, self._clock, due_s if self._rollouts else None)
             if commit is not None:
                 for change in commit.changes_to(SERVICES):
                     self._track(change.id, change.after)
                 continue
             due_s = self._clock.monotonic() + REPORT_INTERVAL_S
             silent_node = min((node.name for node in self._silent_nodes()), default="")
-            for release in list(self._releases.values()):
-                await self._step(release, silent_node)
+            for rollout in list(self._rollouts.values()):
+                await self._step(rollout, silent_node)
                 await asyncio.sleep(0)
 
     def _track(self, service_id: str, service: Service | None) -> None:
-        known = self._releases.get(service_id)
+        known = self._rollouts.get(service_id)
         if service is None or not is_under_analysis(service):
-            self._releases.pop(service_id, None)
+            self._rollouts.pop(service_id, None)
         elif known is not None and known.service.spec_version == service.spec_version:
             known.service = service
         else:
             points = self._usage_history(service, MAX_PERIOD_S)
-            self._releases[service_id] = _Release(
+            self._rollouts[service_id] = _AnalyzedRollout(
                 service, TrafficJudge(_errors(points[-1].usage if points else Usage()))
             )
 
-    async def _step(self, release: _Release, silent_node: str) -> None:
-        service, new, old = release.service, release.new, release.old
-        release.new = release.old = _NO_COUNTS
+    async def _step(self, rollout: _AnalyzedRollout, silent_node: str) -> None:
+        service, new, old = rollout.service, rollout.new, rollout.old
+        rollout.new = rollout.old = _NO_COUNTS
         contenders = find_contenders(self._store.view(), service, silent_node)
-        verdict, message = release.judge.step(service.spec.release, contenders, new, old, self._clock.monotonic())
+        verdict, message = rollout.judge.step(service.spec.release, contenders, new, old, self._clock.monotonic())
         if _is_stronger(verdict, service):
             log.info("release_judged", service=service.name, verdict=verdict.name.lower(), reason=message)
             analysis = Analysis(service.spec_version, verdict, message, self._clock.now())

@@ -1,4 +1,4 @@
-"""The verdict on one release, from its requests by version. Pure.
+"""The verdict on one rollout, from its requests by version. Pure.
 
 Comparing the new version's error ratio with the limit fails in both directions. One error in ten requests is 10 %, and
 means nothing. A database outage puts every version above the limit, and a rollback then only adds to the trouble. So a
@@ -8,7 +8,7 @@ version fails only if it is above the limit *and* worse than the old one in the 
     new version            old version   verdict
     30 % errors in 400     0.1 %         FAILED, as soon as the evidence suffices
     0.2 % errors in 3,000  0.1 %         PASSED, after `PASS_AFTER_S`
-    30 % errors in 400     30 %          not FAILED: the cause is not the release
+    30 % errors in 400     30 %          not FAILED: the cause is not the rollout
     no errors in 12        0.1 %         PENDING, then TOO_LITTLE_TRAFFIC after `TOO_LITTLE_AFTER_S`
 
 Failing is quick and passing is slow, because each second of a bad version costs requests, while a late pass costs only
@@ -27,9 +27,9 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from swarmpy.manager.analysis.comparison import Comparison, Proportion, Window
-from swarmpy.manager.policy.release_traffic import HANGING_AFTER_S
+from swarmpy.manager.policy.rollout_traffic import HANGING_AFTER_S
 from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.version_counts import VersionCounts
 from swarmpy.units import format_duration
 
@@ -76,10 +76,10 @@ class _Metric(NamedTuple):
 
 
 class TrafficJudge:
-    """Accumulates the requests of one release. Times are monotonic.
+    """Accumulates the requests of one rollout. Times are monotonic.
 
     Args:
-        errors_before: the service's last requests before the release. They are the baseline if the old version stops
+        errors_before: the service's last requests before the rollout. They are the baseline if the old version stops
             before any were counted by version, as with a single replica.
     """
 
@@ -91,7 +91,7 @@ class TrafficJudge:
         self._unknown = 0  # the new version's gRPC calls whose status could not be seen
 
     def step(
-        self, policy: ReleasePolicy, contenders: Contenders, new: VersionCounts, old: VersionCounts, now_s: float
+        self, policy: RolloutPolicy, contenders: Contenders, new: VersionCounts, old: VersionCounts, now_s: float
     ) -> Judgement:
         """Record the requests since the previous step, and return the verdict on everything so far."""
         if self._ready_s is None and contenders.is_ready:
@@ -110,24 +110,24 @@ class TrafficJudge:
         self._latency.add(now_s, _slow(new) if is_warm else _NO_REQUESTS, _slow(old), is_alone=is_alone)
         return self._judge(policy, contenders, now_s)
 
-    def _metrics(self, policy: ReleasePolicy) -> Iterator[_Metric]:
+    def _metrics(self, policy: RolloutPolicy) -> Iterator[_Metric]:
         if policy.max_error_ratio:
             yield _Metric(self._errors, policy.max_error_ratio, "errors")
         if policy.max_latency_s:
             yield _Metric(self._latency, MAX_SLOW_RATIO, f"slower than {format_duration(policy.max_latency_s)}")
 
-    def _hanging_metric(self, policy: ReleasePolicy, contenders: Contenders) -> Iterator[_Metric]:
+    def _hanging_metric(self, policy: RolloutPolicy, contenders: Contenders) -> Iterator[_Metric]:
         """Apply the error limit to requests that hang. Only a serving old version can rule out long polling."""
         if not policy.max_latency_s and not contenders.is_alone:
             noun = f"unanswered after {format_duration(HANGING_AFTER_S)}"
             yield _Metric(self._latency, policy.max_error_ratio, noun)
 
-    def _may_hide_errors(self, policy: ReleasePolicy) -> bool:
+    def _may_hide_errors(self, policy: RolloutPolicy) -> bool:
         """Return whether the new version would be above the error limit if all its unseen statuses were errors."""
         seen, limit = self._errors.total.new, policy.max_error_ratio
         return bool(limit and self._unknown) and seen.bad + self._unknown > limit * seen.total
 
-    def _judge(self, policy: ReleasePolicy, contenders: Contenders, now_s: float) -> Judgement:
+    def _judge(self, policy: RolloutPolicy, contenders: Contenders, now_s: float) -> Judgement:
         metrics, hanging = list(self._metrics(policy)), list(self._hanging_metric(policy, contenders))
         waited_s = 0.0 if self._ready_s is None else now_s - self._ready_s
         min_requests = MIN_REQUESTS_TO_FAIL if waited_s < MAX_WAIT_S else 1
@@ -159,7 +159,7 @@ class TrafficJudge:
         return Judgement(AnalysisVerdict.TOO_LITTLE_TRAFFIC, message)
 
 
-def _shortened(wait_s: float, policy: ReleasePolicy) -> float:
+def _shortened(wait_s: float, policy: RolloutPolicy) -> float:
     """Return a wait for a verdict that does not delay a timed promotion."""
     return min(wait_s, policy.promote_after_s or wait_s)
 

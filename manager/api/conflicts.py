@@ -11,8 +11,8 @@ from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.api.acme_dns import dns_conflicts
 from swarmpy.manager.api.data_versions import has_same_data
 from swarmpy.manager.api.networks import check_overlap
-from swarmpy.manager.api.release_checks import check_canary_endpoints
 from swarmpy.manager.api.rename_checks import rename_conflicts
+from swarmpy.manager.api.rollout_checks import check_canary_endpoints
 from swarmpy.manager.api.routes import edge_port_conflicts, route_conflicts
 from swarmpy.manager.api.secret_variables import variable_problems
 from swarmpy.manager.api.service_checks import port_conflicts

@@ -22,8 +22,8 @@ from swarmpy.manager.api.acme_dns import verify_new_dns_credentials
 from swarmpy.manager.api.configs_secrets import ConfigOrSecretKind, without_data
 from swarmpy.manager.api.payloads import encrypt_if_secret, read_plaintext, uses_object
 from swarmpy.manager.api.preconditions import check_version
-from swarmpy.manager.api.release_checks import promotion_warnings
 from swarmpy.manager.api.resolve import find_named
+from swarmpy.manager.api.rollout_checks import promotion_warnings
 from swarmpy.manager.api.routes import check_new_secret_data
 from swarmpy.manager.api.secret_variables import check_new_variable_data
 from swarmpy.manager.api.service_checks import check_feature_level

@@ -9,7 +9,7 @@ from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.helper_services import is_helper
-from swarmpy.model.release_progress import stable_version
+from swarmpy.model.rollout_progress import stable_version
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import FailureAction, TaskState, UpdateState
@@ -48,7 +48,9 @@ def format_names(noun: str, names: Sequence[str]) -> str:
 
 def _may_roll_back_to(service: Service, version: ServiceVersion) -> bool:
     """Return whether the service would automatically roll back to this version if its current update failed."""
-    if version.number == stable_version(service) != service.spec_version:  # a release, whatever its failure action
+    if (
+        version.number == stable_version(service) != service.spec_version
+    ):  # a staged rollout, whatever its failure action
         return True
     # An update that the orchestrator has not seen yet has state NONE.
     is_in_progress = service.update_status.state in (UpdateState.NONE, UpdateState.UPDATING)

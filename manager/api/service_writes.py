@@ -18,11 +18,11 @@ from swarmpy.manager.api.credentials import (
 )
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
-from swarmpy.manager.api.release_checks import (
+from swarmpy.manager.api.rename_checks import check_renames
+from swarmpy.manager.api.rollout_checks import (
     check_canary_endpoints,
     update_warnings,
 )
-from swarmpy.manager.api.rename_checks import check_renames
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.secret_variables import check_variables
 from swarmpy.manager.api.service_checks import check_ports, resolve_networks

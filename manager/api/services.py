@@ -21,13 +21,13 @@ from swarmpy.manager.api.deploy_records import amend_deploy_record
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.preconditions import check_version
-from swarmpy.manager.api.release_checks import (
+from swarmpy.manager.api.resolve import find_service
+from swarmpy.manager.api.restorable import check_undo_has_effect
+from swarmpy.manager.api.rollout_checks import (
     promotion_warnings,
     rollback_warnings,
 )
-from swarmpy.manager.api.releases import control_update
-from swarmpy.manager.api.resolve import find_service
-from swarmpy.manager.api.restorable import check_undo_has_effect
+from swarmpy.manager.api.rollouts import control_update
 from swarmpy.manager.api.service_checks import check_feature_level, service_warnings
 from swarmpy.manager.api.service_writes import (
     WriteOptions,
@@ -167,7 +167,7 @@ class ServicesApi:
         return service, [*promotion_warnings(service), *service_warnings(self._store.view(), service.spec)]
 
     async def control_update(self, ref: str, action: int, request_id: str) -> Service:
-        """Request a `ReleaseAction` for the service's update; see `releases.control_update`."""
+        """Request a `RolloutAction` for the service's update; see `rollouts.control_update`."""
         return await self._store.update(partial(control_update, ref, action, self._clock.now()), request_id=request_id)
 
     async def rebalance(self, ref: str, plan: Callable[[Service], RebalancePlan], request_id: str) -> Service:

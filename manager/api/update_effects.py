@@ -9,8 +9,8 @@ import msgspec
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features
 from swarmpy.model.job import ScheduleStatus, append_run, has_failed
-from swarmpy.model.release_progress import requested_action
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_progress import requested_action
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.schedule import next_run_after
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import ServiceSpec
@@ -57,7 +57,7 @@ def resume_update(view: StoreView, service: Service, before: ServiceSpec) -> Ser
 
     An update that the user has paused stays paused.
     """
-    if service.update_status.state in _RESUMED and requested_action(service) is not ReleaseAction.PAUSE:
+    if service.update_status.state in _RESUMED and requested_action(service) is not RolloutAction.PAUSE:
         state, message = _RESUMED[service.update_status.state]
         status = UpdateStatus(state=state, started_at=service.updated_at, message=message)
         service = msgspec.structs.replace(service, update_status=status)

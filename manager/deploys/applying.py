@@ -29,9 +29,9 @@ from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
 from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
-from swarmpy.model.release_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
-from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.renames import may_be_second_copy
+from swarmpy.model.rollout_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -210,7 +210,7 @@ def is_ready(state: DeployState, service: Service) -> bool:
     """Return whether all replicas run the current version. Dependents need not wait for its verdict."""
     if state.judge_current(service).result is DeployResult.SUCCEEDED:
         return True
-    if service.spec.mode.kind.is_job or awaited_action(service) is not ReleaseAction.NONE:
+    if service.spec.mode.kind.is_job or awaited_action(service) is not RolloutAction.NONE:
         return False
     view = state.view
     tasks = [task for task in view.find(TASKS, "service_id", service.id) if task.is_wanted]
@@ -220,9 +220,9 @@ def is_ready(state: DeployState, service: Service) -> bool:
 
 
 def _awaits_user(service: Service | None) -> bool:
-    if service is None or (action := awaited_action(service)) is ReleaseAction.NONE:
+    if service is None or (action := awaited_action(service)) is RolloutAction.NONE:
         return False
-    return action is ReleaseAction.RESUME or not awaits_verdict(service)
+    return action is RolloutAction.RESUME or not awaits_verdict(service)
 
 
 def _make_way(state: DeployState, name: str, spec: ServiceSpec) -> Step | None:

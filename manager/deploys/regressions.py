@@ -44,8 +44,8 @@ from swarmpy.model.deploy_run import (
 )
 from swarmpy.model.deploys import DeployResult, StackDeploy
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, SmokeTest, TargetPort
-from swarmpy.model.release import DEFAULT_DEADLINE_S
 from swarmpy.model.renames import has_same_command
+from swarmpy.model.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.service import Service
 from swarmpy.model.smoke_test import has_responded
 from swarmpy.model.states import NodeState, Runtime

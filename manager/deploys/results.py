@@ -72,7 +72,7 @@ def unfinished_predecessors(view: StoreView, deploy: StackDeploy) -> Iterator[St
 def superseded_spec(view: StoreView, deploy: StackDeploy, service: Service) -> ServiceSpec | None:
     """Return a service's spec from before the unfinished deploys that precede `deploy`; None if they did not change it.
 
-    A deploy takes over their changes, so that its undo returns every service to the same release.
+    A deploy takes over their changes, so that its undo returns every service to the same point in time.
     """
     unfinished = unfinished_predecessors(view, deploy)
     stored = [

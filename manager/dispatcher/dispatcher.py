@@ -17,7 +17,7 @@ from swarmpy.manager.dispatcher.assignments import TaskTemplateCache, tasks_with
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.dispatcher.elections import ElectionHold
-from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases, moved_nodes
+from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_rollouts, moved_nodes
 from swarmpy.manager.dispatcher.heartbeats import OVERDUE_AFTER_PERIODS, HeartbeatTracker, heartbeat_period
 from swarmpy.manager.dispatcher.node_states import mark_down, mark_silent, resume_heartbeats, store_silences
 from swarmpy.manager.dispatcher.orphans import OrphanedTaskScanner
@@ -370,7 +370,7 @@ class Dispatcher:
 
     def _handle_commit(self, commit: Commit) -> None:
         tasks = [task for node_id in moved_nodes(commit) for task in self._store.view().find(TASKS, "node_id", node_id)]
-        service_ids = {*changed_releases(commit), *self.endpoints.update_port_aliases(self.view, commit)}
+        service_ids = {*changed_rollouts(commit), *self.endpoints.update_port_aliases(self.view, commit)}
         tasks += (task for key in service_ids for task in self.view.find(TASKS, "service_id", key))
         self.endpoints.apply(commit, tasks)
         if self.endpoints.has_pending:

@@ -14,7 +14,7 @@ from swarmpy.manager.dispatcher.containers import container_backend, container_n
 from swarmpy.manager.dispatcher.mesh import mesh_config, mesh_peer
 from swarmpy.manager.dispatcher.tracked_rows import EndpointRowChangeTracker
 from swarmpy.manager.policy.port_moves import aliases_by_version, with_aliases
-from swarmpy.manager.policy.release_traffic import is_under_analysis, release_backend, traffic_settings
+from swarmpy.manager.policy.rollout_traffic import is_under_analysis, rollout_backend, traffic_settings
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
@@ -33,7 +33,7 @@ from swarmpy.model.hostnames import first_hostname, task_hostname
 from swarmpy.model.mounts import is_per_task
 from swarmpy.model.network import PREDEFINED, to_network_row
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_rolling_out, is_withheld
+from swarmpy.model.rollout_progress import is_rolling_out, is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import EndpointMode, MountType, NodeState
 from swarmpy.model.task import Task
@@ -145,8 +145,8 @@ def _reachability(node: Node | None) -> object:
     return node and (node.data_addr, node.is_off_mesh, node.state is NodeState.DOWN)
 
 
-def changed_releases(commit: Commit) -> list[str]:
-    """Return the IDs of the services whose release changes the backends of existing tasks in this commit."""
+def changed_rollouts(commit: Commit) -> list[str]:
+    """Return the IDs of the services whose rollout changes the backends of existing tasks in this commit."""
     changes = commit.changes_to(SERVICES)
     return [
         change.id
@@ -239,7 +239,7 @@ class EndpointSet:
 
     @property
     def has_analysis(self) -> bool:
-        """Whether a release is under analysis, for which nodes must report requests by version."""
+        """Whether a rollout is under analysis, for which nodes must report requests by version."""
         return bool(self._analyzed)
 
     @property
@@ -265,7 +265,7 @@ class EndpointSet:
 
         Args:
             moved_tasks: the tasks on its `moved_nodes`, and those of the services that
-                `changed_releases` and `update_port_aliases` return for it.
+                `changed_rollouts` and `update_port_aliases` return for it.
         """
         changed = self._apply_nodes(commit)
         for network_change in commit.changes_to(NETWORKS):
@@ -277,7 +277,7 @@ class EndpointSet:
             self._services_with_hostname.pop(service_change.id, None)
             if service is not None and service.spec.task.container.hostname:
                 self._services_with_hostname[service.id] = service
-            self._track_release(service_change.id, service)
+            self._track_rollout(service_change.id, service)
             self._autoscaled.discard(service_change.id)
             if service is not None and service.spec.follows_load:
                 self._autoscaled.add(service.id)
@@ -330,7 +330,7 @@ class EndpointSet:
             changed |= self._host_ports.put(task.id, self._host_ports_of(task))
         return changed
 
-    def _track_release(self, service_id: str, service: Service | None) -> None:
+    def _track_rollout(self, service_id: str, service: Service | None) -> None:
         self._releasing.pop(service_id, None)
         self._analyzed.discard(service_id)
         if service is not None and traffic_settings(service) is not None:
@@ -456,7 +456,7 @@ class EndpointSet:
         if aliases := self._port_aliases.get(task.service_id):
             backend = with_aliases(backend, aliases.get(task.spec_version, {}))
         service = self._releasing.get(task.service_id)
-        return backend if service is None else release_backend(service, task, backend)
+        return backend if service is None else rollout_backend(service, task, backend)
 
     def _host_ports_of(self, task: Task | None) -> TaskHostPorts | None:
         if task is None or not task.host_ports or not task.occupies_node:

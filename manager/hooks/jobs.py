@@ -14,9 +14,9 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.absence import rule_on_task
 from swarmpy.model.hook import HookRun, HookState, hook_job_name
 from swarmpy.model.job import Run
-from swarmpy.model.release import UpdateHook
-from swarmpy.model.release_progress import release_stage, requested_action
-from swarmpy.model.release_status import ReleaseAction, ReleaseStage
+from swarmpy.model.rollout import UpdateHook
+from swarmpy.model.rollout_progress import requested_action, rollout_stage
+from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import RunState, TaskState, UpdateOrder, VolumeAffinity
@@ -32,14 +32,14 @@ def is_running(service: Service) -> bool:
 def is_due(service: Service) -> bool:
     """Return whether the current version waits for a hook that has not been started."""
     has_hook = service.spec.release.before_update is not None
-    return has_hook and release_stage(service) is ReleaseStage.HOOK and service.hook_state is HookState.PENDING
+    return has_hook and rollout_stage(service) is RolloutStage.HOOK and service.hook_state is HookState.PENDING
 
 
 def can_start(view: StoreView, service: Service, now_s: float) -> bool:
     """Return whether to start the hook now. It waits for the previous one, so that two migrations never overlap."""
     if not is_due(service) or is_running(service) or service.update_status.state in PAUSED:
         return False
-    if requested_action(service) in (ReleaseAction.PAUSE, ReleaseAction.ABORT):  # the orchestrator has yet to act
+    if requested_action(service) in (RolloutAction.PAUSE, RolloutAction.ABORT):  # the orchestrator has yet to act
         return False
     if service.hook_run is None or (job := view.get(SERVICES, service.hook_run.job_id)) is None:
         return True

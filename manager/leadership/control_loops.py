@@ -25,7 +25,7 @@ log = structlog.get_logger()
 FIRST_RESTART_DELAY_S: Final = 1.0
 MAX_RESTART_DELAY_S: Final = 30.0
 RECOVERY_S: Final = 360.0
-"""How long a loop must run before its failure is over. The release analysis can take five minutes to reach a bug."""
+"""How long a loop must run before its failure is over. The rollout analysis can take five minutes to reach a bug."""
 MAX_UNREPORTED_RETRIES: Final = 10
 """How many failed writes in a row are put down to a leadership transfer, which rejects writes and may be aborted."""
 

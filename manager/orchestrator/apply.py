@@ -25,8 +25,8 @@ from swarmpy.model import features
 from swarmpy.model.history import MAX_VERSIONS
 from swarmpy.model.image_volumes import add_image_volumes
 from swarmpy.model.job import Run
-from swarmpy.model.release_status import ReleaseStatus
 from swarmpy.model.restart import exited_on_its_own
+from swarmpy.model.rollout_status import RolloutStatus
 from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import NodeState, RunState, TaskState, UpdateState
@@ -53,12 +53,14 @@ class ServiceChangePlan:
     groups: tuple[SlotActions, ...]
     status: UpdateStatus | None = None
     ended: tuple[Run, ...] = ()
-    release: ReleaseStatus | None = None
+    rollout_status: RolloutStatus | None = None
     verdict: VersionVerdict | None = None
 
     @property
     def changes_service(self) -> bool:
-        return self.status is not None or self.release is not None or self.verdict is not None or bool(self.ended)
+        return (
+            self.status is not None or self.rollout_status is not None or self.verdict is not None or bool(self.ended)
+        )
 
     def split(self) -> Iterator[ServiceChangePlan]:
         """Split the decision into parts that are cheap to copy per transaction.
@@ -107,8 +109,8 @@ def apply(
 def _changed_service(tx: Transaction, service: Service, decision: ServiceChangePlan, now: float) -> Service:
     if decision.verdict is not None:
         service = msgspec.structs.replace(service, verdict=decision.verdict)
-    if decision.release is not None:
-        service = msgspec.structs.replace(service, release=decision.release)
+    if decision.rollout_status is not None:
+        service = msgspec.structs.replace(service, release=decision.rollout_status)
     if decision.status is not None:
         moves = () if decision.status.state is UpdateState.COMPLETED else service.moves
         changed = msgspec.structs.replace(service, update_status=decision.status, moves=moves)

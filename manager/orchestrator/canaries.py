@@ -1,4 +1,4 @@
-"""The canaries of a release: which slots have one, whether they are ready, and whether they have failed.
+"""The canaries of a rollout: which slots have one, whether they are ready, and whether they have failed.
 
 The state is updated slot by slot, so that an event does not require a scan. A new leader rebuilds it from stored rows.
 """
@@ -16,8 +16,8 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.baseline import loopback_problem
 from swarmpy.manager.policy.update_policy import format_deadline, progress_deadline_s
 from swarmpy.model.failures import all_runs
-from swarmpy.model.release_progress import canary_count
 from swarmpy.model.restart import exited_on_its_own
+from swarmpy.model.rollout_progress import canary_count
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
@@ -120,7 +120,7 @@ class CanarySlots:
 
 
 def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
-    """Return the first canary that exited since the release was last updated or resumed, however long it had run."""
+    """Return the first canary that exited since the rollout was last updated or resumed, however long it had run."""
     revision = max(service.spec_revision, service.retry_revision)
     # Filter a task's earlier runs by time. They share the store version of the task's row, which keeps changing.
     runs = (run for run in all_runs(canaries) if run in canaries or run.status_at >= service.updated_at)

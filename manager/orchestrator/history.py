@@ -11,7 +11,7 @@ from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.absence import awaits_confirmation
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import stable_version
+from swarmpy.model.rollout_progress import stable_version
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import NodeState, TaskState
@@ -81,7 +81,7 @@ def expired_tasks(tasks: Sequence[Task], service: Service, limit: int, get_node:
 def unused_versions(
     service: Service | None, versions: Iterable[ServiceVersion], in_use: Collection[int]
 ) -> list[ServiceVersion]:
-    """Return the service versions that no task, active job run, release or rollback needs, oldest first.
+    """Return the service versions that no task, active job run, rollout or rollback needs, oldest first.
 
     Args:
         service: the service, or None if it was removed.

@@ -44,11 +44,11 @@ from swarmpy.model.failures import all_runs
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.job import Run
 from swarmpy.model.members import describe_wait
-from swarmpy.model.release import DEFAULT_DEADLINE_S
-from swarmpy.model.release_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
-from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.restart import exited_on_its_own, plan_restart, ready_duration_s, should_restart
 from swarmpy.model.retries import describe_given_up, has_given_up, is_retried
+from swarmpy.model.rollout import DEFAULT_DEADLINE_S
+from swarmpy.model.rollout_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.run_once import has_finished_a_batch, may_run_once, must_keep_running, restart_policy
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.slot_id import SlotId
@@ -140,7 +140,7 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
     if service.spec.mode.kind.is_job:
         return _judge_job(context, findings)
     if _is_updating(service):
-        if service.update_status.state.is_paused and requested_action(service) is not ReleaseAction.PAUSE:
+        if service.update_status.state.is_paused and requested_action(service) is not RolloutAction.PAUSE:
             reason = Reason.parse(stored.reason) if stored else Reason.NONE
             return failed_update(service, service.update_status, reason, context.now)
         return _verdict(service, _PENDING, context.now)

@@ -1,4 +1,4 @@
-"""The division of a slot's tasks during and after a release.
+"""The division of a slot's tasks during and after a rollout.
 
 A canary runs in a slot next to the slot's own task, and so does the old task after a blue-green switch. Each kind is
 planned on its own, so that the rules for restarts, drains and handovers never mistake one for the other's successor.
@@ -14,9 +14,9 @@ from typing import NamedTuple
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
-from swarmpy.model.release_progress import is_canary, is_retired
-from swarmpy.model.release_status import ReleaseStage
 from swarmpy.model.restart import exited_on_its_own
+from swarmpy.model.rollout_progress import is_canary, is_retired
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
@@ -46,8 +46,8 @@ class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than 
 
 def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
     """Divide a slot's tasks, given oldest first."""
-    release, current = service.release, _without_withdrawn(tasks)
-    if not release.spec_version or not tasks:
+    rollout_status, current = service.release, _without_withdrawn(tasks)
+    if not rollout_status.spec_version or not tasks:
         return SlotLanes(tasks, current)
     main: list[Task] = []
     canaries: list[Task] = []
@@ -55,7 +55,9 @@ def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
     for task in current:
         (canaries if is_canary(service, task) else retired if is_retired(service, task) else main).append(task)
     # A promoted canary succeeds even an old task that was restarted after the canary's creation.
-    approved = release.spec_version if release.stage is ReleaseStage.ROLLING else release.stable_version
+    approved = (
+        rollout_status.spec_version if rollout_status.stage is RolloutStage.ROLLING else rollout_status.stable_version
+    )
     main.sort(key=lambda task: task.spec_version >= approved)
     return SlotLanes(tasks, main, canaries, retired)
 
@@ -71,7 +73,7 @@ def _without_withdrawn(tasks: Sequence[Task]) -> Sequence[Task]:
 def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotPlan:
     """Replace a canary that exited or is lost, or stop one that must leave its node.
 
-    A stopped canary is not replaced here: the release starts the missing canaries, in whichever slots suit it.
+    A stopped canary is not replaced here: the rollout starts the missing canaries, in whichever slots suit it.
     """
     if not has_canary(canaries):
         return SlotPlan()
@@ -90,16 +92,16 @@ def has_canary(canaries: Sequence[Task]) -> bool:
 
 
 def stop_retired(context: ServiceContext, retired: Sequence[Task]) -> list[StopTask]:
-    """Stop abandoned canaries, and the old tasks of a blue-green release once they are no longer on standby."""
-    release = context.service.release
+    """Stop abandoned canaries, and the old tasks of a blue-green rollout once they are no longer on standby."""
+    rollout_status = context.service.release
     stops = []
     for task in retired:
         if not task.is_wanted:
             continue
-        if task.spec_version in release.unpromoted_versions:
+        if task.spec_version in rollout_status.unpromoted_versions:
             stops.append(StopTask(task.id, f"the release of version {task.spec_version} was abandoned"))
         elif context.disposition(task) is not NodeEffectOnTask.STAYS:
             stops.append(StopTask(task.id, context.eviction_reason(task)))
-        elif context.stage is not ReleaseStage.STANDBY:
-            stops.append(StopTask(task.id, f"replaced by version {release.min_serving_version}"))
+        elif context.stage is not RolloutStage.STANDBY:
+            stops.append(StopTask(task.id, f"replaced by version {rollout_status.min_serving_version}"))
     return stops

@@ -172,7 +172,7 @@ class Orchestrator:
         groups += [group async for group in _iter_yielding(step.groups)]
         self._queue.awaiting_data.update((service_id, slot) for slot in context.slots_awaiting_data)
         verdict = await self._judge(service, step)
-        decision = ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.release, verdict)
+        decision = ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.rollout_status, verdict)
         if groups or decision.changes_service:
             await self._write(decision, watch)
 
@@ -185,14 +185,16 @@ class Orchestrator:
         level = cluster_level(view)
         if level < (features.ALL_VERDICTS if service.spec.mode.kind.is_job else features.VERDICTS):
             return None
-        status, release = step.status or service.update_status, step.release or service.release
+        status, rollout_status = step.status or service.update_status, step.rollout_status or service.release
         if step.failure:
             return _storable(failed_update(service, status, step.failure, now, step.cause), level)
         # A user's abort leaves the verdict unchanged.
         if status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service):
             return None
         runs = with_outcomes(service.runs, step.ended)
-        context = self._context(msgspec.structs.replace(service, update_status=status, release=release, runs=runs))
+        context = self._context(
+            msgspec.structs.replace(service, update_status=status, release=rollout_status, runs=runs)
+        )
         findings, due_at = None, math.inf
         if needs_findings(context, is_suspect=is_suspect):
             was_good = service.current_verdict is None or service.current_verdict.is_proven

@@ -13,7 +13,7 @@ from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_first_task, plan_slot
 from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -54,7 +54,7 @@ def reconcile_slot(
     `members` is set for a service whose replicas are members.
     """
     is_held = desired.state is DesiredSlotState.HELD
-    if context.awaits_release_start:
+    if context.awaits_first_stage:
         if progress is not None:
             progress.record(context, slot, tasks, SlotPlan() if is_held else None)
         return SlotReconcileResult(slot)
@@ -77,15 +77,15 @@ def reconcile_slot(
     else:
         plan = SlotPlan()
     if lanes.canaries or lanes.retired:
-        plan = _with_release_lanes(context, lanes, plan)
-    if progress is not None and (not is_new or context.stage is not ReleaseStage.NONE or context.monitors_new_slots):
+        plan = _with_rollout_lanes(context, lanes, plan)
+    if progress is not None and (not is_new or context.stage is not RolloutStage.NONE or context.monitors_new_slots):
         progress.record(context, slot, tasks, plan)
     if (ruling_at := context.next_ruling_at(tasks)) is not None:
         plan.wake(ruling_at)
     return SlotReconcileResult(slot, (lanes.to_actions(slot, plan),) if plan.actions else (), plan.waits, plan.wake_at)
 
 
-def _with_release_lanes(context: ServiceContext, lanes: SlotLanes, main: SlotPlan) -> SlotPlan:
+def _with_rollout_lanes(context: ServiceContext, lanes: SlotLanes, main: SlotPlan) -> SlotPlan:
     """Return the plan for a slot's own tasks, combined with those for its canaries and retired tasks."""
     canary = plan_canary_lane(context, lanes.canaries)
     actions = [*main.actions, *canary.actions, *stop_retired(context, lanes.retired)]

@@ -18,11 +18,11 @@ from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.runs import JobSlotCounts, JobSlotStage, job_stage
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, has_result, is_free, plan_first_task
-from swarmpy.manager.orchestrator.stages import plan_release, plan_start
+from swarmpy.manager.orchestrator.stages import plan_stage, plan_start
 from swarmpy.manager.orchestrator.updater import UpdatePlan, switch_slot
 from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.job import Run
-from swarmpy.model.release_status import ReleaseStatus
+from swarmpy.model.rollout_status import RolloutStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState
@@ -46,7 +46,7 @@ class ServiceReconcileStep:
     wake_at: float | None = None
     is_over: bool = False
     follows: bool = False
-    release: ReleaseStatus | None = None
+    rollout_status: RolloutStatus | None = None
     failure: Reason = Reason.NONE
     cause: str = ""
 
@@ -104,12 +104,12 @@ class UpdateProgressTracker:
     def next_step(
         self, context: ServiceContext, get_tasks: SlotTasksLookup, members: MemberGuard | None = None
     ) -> ServiceReconcileStep:
-        if context.awaits_release_start:
+        if context.awaits_first_stage:
             plan = plan_start(context, [get_tasks(slot) for slot in self._held])
         elif members is not None and not context.stage.is_gated:
             plan = self._plan_members(context, members)
         else:
-            plan = plan_release(context, self.rollout, self._canaries)
+            plan = plan_stage(context, self.rollout, self._canaries)
         groups = chain(self._switch(context, plan.switch, get_tasks), self._resize_canaries(context, plan, get_tasks))
         return ServiceReconcileStep(
             groups,
@@ -117,7 +117,7 @@ class UpdateProgressTracker:
             wake_at=plan.wake_at,
             is_over=plan.is_over,
             follows=True,
-            release=plan.release,
+            rollout_status=plan.rollout_status,
             failure=plan.failure,
             cause=plan.cause,
         )
@@ -130,7 +130,7 @@ class UpdateProgressTracker:
                 rollout.put(slot, SlotUpdateStatus(SlotUpdatePhase.WAITING), context.now)
             elif members.is_or_was_held(slot):
                 rollout.mark_waiting(slot, context.now)
-        plan = plan_release(context, rollout, self._canaries)
+        plan = plan_stage(context, rollout, self._canaries)
         return plan if plan.is_over else replace(plan, switch=tuple(members.select(plan.switch, rollout)))
 
     def _switch(

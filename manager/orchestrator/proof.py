@@ -26,8 +26,8 @@ from swarmpy.manager.policy.served_ports import required_ports, served_by_task
 from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
 from swarmpy.model.deploys import first_monitor_s
 from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.release_progress import is_update_open
 from swarmpy.model.restart import exited_on_its_own, ready_duration_s
+from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.run_once import has_finished_a_batch
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId

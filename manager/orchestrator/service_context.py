@@ -24,9 +24,9 @@ from swarmpy.model.absence import UNAFFECTED, Ruling, SlotData, TaskFate, rule_o
 from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_canary, is_retired, is_update_open, release_stage, requested_action
-from swarmpy.model.release_status import ReleaseAction, ReleaseStage
 from swarmpy.model.required_capabilities import blocking_faults
+from swarmpy.model.rollout_progress import is_canary, is_retired, is_update_open, requested_action, rollout_stage
+from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Placement, TaskSpec
@@ -93,7 +93,7 @@ class ServiceContext:
             is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
         """
         self.service = service
-        self.stage = release_stage(service)
+        self.stage = rollout_stage(service)
         self._is_gated = self.stage.is_gated
         self.now = now
         self.since = since
@@ -155,28 +155,28 @@ class ServiceContext:
         """Whether the update to the present spec is paused."""
         status = self.service.update_status
         is_current = status.started_at == self.service.updated_at
-        return (status.state in PAUSED and is_current) or requested_action(self.service) is ReleaseAction.PAUSE
+        return (status.state in PAUSED and is_current) or requested_action(self.service) is RolloutAction.PAUSE
 
     @property
-    def has_release_stages(self) -> bool:
-        """Whether the service's release policy asks for more than a rolling update."""
+    def has_rollout_stages(self) -> bool:
+        """Whether the service's rollout policy asks for more than a rolling update."""
         spec = self.service.spec
         return not spec.mode.kind.is_job and (
             spec.release.has_canary or spec.release.has_limits or spec.release.before_update is not None
         )
 
     @cached_property
-    def awaits_release_start(self) -> bool:
-        """Whether the first stage of the current version's release has yet to be chosen. No slot changes until then.
+    def awaits_first_stage(self) -> bool:
+        """Whether the first stage of the current version's rollout has yet to be chosen. No slot changes until then.
 
         A policy that is added after an update has begun applies from the next version on.
         """
         service = self.service
         if service.release.spec_version == service.spec_version:
             return False
-        if service.release.stage is not ReleaseStage.NONE:
+        if service.release.stage is not RolloutStage.NONE:
             return True
-        if not self.has_release_stages or service.update_status.state is not UpdateState.NONE or service.moves:
+        if not self.has_rollout_stages or service.update_status.state is not UpdateState.NONE or service.moves:
             return False
         return service.spec_version > 1 or service.spec.release.before_update is not None
 
@@ -191,7 +191,7 @@ class ServiceContext:
         return 0 if found is None or found.number == service.spec_version else found.number
 
     def stage_end(self, duration_s: float) -> float:
-        """Return the wall-clock time at which the release's stage has lasted this long, under whichever leaders."""
+        """Return the wall-clock time at which the rollout's stage has lasted this long, under whichever leaders."""
         since = self.service.release.since
         return (since if since <= self.now + JUMP_THRESHOLD_S else self.since) + duration_s
 
@@ -337,7 +337,7 @@ class ServiceContext:
         """Return whether the task must be replaced, because its template has changed or it must move to another node.
 
         If only the placement changed, the task stays as long as its node is still eligible. No task is outdated until
-        a release has been approved.
+        a rollout has been approved.
         """
         if self._is_gated:
             return False
@@ -383,7 +383,7 @@ class ServiceContext:
     def desired_version(self, iteration: int) -> int:
         """Return the version number for new tasks. A job run keeps the version it started with.
 
-        Until a release is approved, that is the stable version: 0 for a new service, which gets no task yet.
+        Until a rollout is approved, that is the stable version: 0 for a new service, which gets no task yet.
         """
         if self._is_gated:
             return self.service.release.stable_version

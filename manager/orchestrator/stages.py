@@ -1,6 +1,6 @@
-"""The stages of a release, and what may interrupt any update: a pause, an abort or a failed analysis. Pure.
+"""The stages of a rollout, and what may interrupt any update: a pause, an abort or a failed analysis. Pure.
 
-A release puts gates in front of the rolling update of `updater.py`. Stages that its policy lacks are skipped:
+A staged rollout puts gates in front of the rolling update of `updater.py`. Stages that its policy lacks are skipped:
 
     HOOK -+-> CANARY -> AWAITING_PROMOTION -+-----------> ROLLING
           |                                 +-> STANDBY --^  ^        (blue-green)
@@ -18,7 +18,7 @@ promotion that is `stable_version`, so an old task that crashes is restarted as 
 
 An abort before ROLLING therefore replaces no task: it restores the spec and stops the canary. The hook's result, the
 verdict and the user's request each have their own field and writer; this module only reads them. A verdict that is
-missing counts as pending, so a timed promotion waits while nothing is judging the release.
+missing counts as pending, so a timed promotion waits while nothing is judging the rollout.
 
 Slots are always planned against the stored stage. A change of stage is therefore a step of its own: it writes only the
 service, and that write triggers the next pass over the slots.
@@ -40,8 +40,8 @@ from swarmpy.manager.orchestrator.updater import UpdatePlan, plan_update
 from swarmpy.manager.policy.update_policy import PAUSED, is_rollback
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.hook import HookState
-from swarmpy.model.release_progress import STANDBY_S, describe_release, is_retired, is_update_open, requested_action
-from swarmpy.model.release_status import ReleaseAction, ReleaseStage, ReleaseStatus
+from swarmpy.model.rollout_progress import STANDBY_S, describe_rollout, is_retired, is_update_open, requested_action
+from swarmpy.model.rollout_status import RolloutAction, RolloutStage, RolloutStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import FailureAction, UpdateState
@@ -59,35 +59,39 @@ def plan_start(context: ServiceContext, slots: Sequence[Sequence[Task]]) -> Upda
         slots: the tasks of each slot that should have a task.
     """
     service, stored = context.service, context.service.release
-    release = replace(stored, spec_version=service.spec_version, stage=ReleaseStage.NONE, since=0.0, paused_at=0.0)
-    if stored.stage is ReleaseStage.STANDBY and slots and all(_has_standby(context, tasks) for tasks in slots):
+    rollout_status = replace(
+        stored, spec_version=service.spec_version, stage=RolloutStage.NONE, since=0.0, paused_at=0.0
+    )
+    if stored.stage is RolloutStage.STANDBY and slots and all(_has_standby(context, tasks) for tasks in slots):
         # Switch the traffic back in one write, like the promotion.
-        release = replace(release, min_serving_version=0, unpromoted_versions=_plus(stored, stored.spec_version))
-        return UpdatePlan(release=release, is_over=True)
+        rollout_status = replace(
+            rollout_status, min_serving_version=0, unpromoted_versions=_plus(stored, stored.spec_version)
+        )
+        return UpdatePlan(rollout_status=rollout_status, is_over=True)
     if is_rollback(service):
-        return UpdatePlan(release=release, is_over=True)
+        return UpdatePlan(rollout_status=rollout_status, is_over=True)
     is_new = not stored.stable_version if stored.stage.is_gated else service.spec_version == 1 and not any(slots)
     stable = stored.stable_version if stored.stage.is_gated else context.previous_version
-    release = replace(release, stable_version=stable, rollback_reason="")
+    rollout_status = replace(rollout_status, stable_version=stable, rollback_reason="")
     # A return to the stable template, or a change of placement alone, brings nothing new to try.
-    if not (is_new or (stable and context.has_other_template(stable))) or not context.has_release_stages:
-        return UpdatePlan(release=release, is_over=True)
+    if not (is_new or (stable and context.has_other_template(stable))) or not context.has_rollout_stages:
+        return UpdatePlan(rollout_status=rollout_status, is_over=True)
     if stable:  # new tasks will have this version, so it must not count as retired
-        unpromoted = tuple(number for number in release.unpromoted_versions if number != stable)
-        min_serving = min(release.min_serving_version, stable)
-        release = replace(release, unpromoted_versions=unpromoted, min_serving_version=min_serving)
+        unpromoted = tuple(number for number in rollout_status.unpromoted_versions if number != stable)
+        min_serving = min(rollout_status.min_serving_version, stable)
+        rollout_status = replace(rollout_status, unpromoted_versions=unpromoted, min_serving_version=min_serving)
     if service.spec.release.before_update is not None:
-        return _enter(context, release, ReleaseStage.HOOK)
-    return _enter(context, release, _stage_after_hook(service, release))
+        return _enter(context, rollout_status, RolloutStage.HOOK)
+    return _enter(context, rollout_status, _stage_after_hook(service, rollout_status))
 
 
-def plan_release(context: ServiceContext, rollout: RollingUpdateSlots, canaries: CanarySlots) -> UpdatePlan:
+def plan_stage(context: ServiceContext, rollout: RollingUpdateSlots, canaries: CanarySlots) -> UpdatePlan:
     """Decide the next step of the service's update, with or without stages."""
     plan = _plan_interruption(context)
     if plan is None:
-        if context.stage is ReleaseStage.NONE:
+        if context.stage is RolloutStage.NONE:
             return _plan_rolling(context, rollout)
-        if context.stage is ReleaseStage.HOOK:
+        if context.stage is RolloutStage.HOOK:
             plan = _plan_hook(context)
         elif context.stage.has_canaries:
             plan = _plan_canaries(context, canaries)
@@ -95,9 +99,9 @@ def plan_release(context: ServiceContext, rollout: RollingUpdateSlots, canaries:
             plan = _plan_rollout(context, rollout)
     if plan.status == context.service.update_status:
         plan = dataclasses.replace(plan, status=None)
-    if plan.status is None or plan.release is not None or context.stage is ReleaseStage.NONE:
+    if plan.status is None or plan.rollout_status is not None or context.stage is RolloutStage.NONE:
         return plan
-    return dataclasses.replace(plan, release=_release_after(context, plan.status))
+    return dataclasses.replace(plan, rollout_status=_rollout_status_after(context, plan.status))
 
 
 def _plan_rolling(context: ServiceContext, rollout: RollingUpdateSlots) -> UpdatePlan:
@@ -115,26 +119,26 @@ def _plan_rolling(context: ServiceContext, rollout: RollingUpdateSlots) -> Updat
 
 def _plan_interruption(context: ServiceContext) -> UpdatePlan | None:
     """Handle an abort, a failed analysis, a pause, or the end of a pause; None if there is none of these."""
-    service, release, status = context.service, context.service.release, context.service.update_status
-    action = requested_action(service) if is_update_open(service) else ReleaseAction.NONE
-    if action is ReleaseAction.ABORT:
+    service, rollout_status, status = context.service, context.service.release, context.service.update_status
+    action = requested_action(service) if is_update_open(service) else RolloutAction.NONE
+    if action is RolloutAction.ABORT:
         return _roll_back(context, "aborted by request", Reason.NONE)
-    is_judged = context.stage is not ReleaseStage.NONE and service.spec.release.has_limits and not status.completed_at
+    is_judged = context.stage is not RolloutStage.NONE and service.spec.release.has_limits and not status.completed_at
     if is_judged and service.analysis is not None and service.analysis_verdict is AnalysisVerdict.FAILED:
         return _roll_back(context, service.analysis.message, Reason.ANALYSIS_FAILED)
-    if action is ReleaseAction.PAUSE:
+    if action is RolloutAction.PAUSE:
         state, name = (
             (UpdateState.ROLLBACK_PAUSED, "rollback") if is_rollback(service) else (UpdateState.PAUSED, "update")
         )
         paused = replace(status, state=state, started_at=service.updated_at, message=f"{name} paused by request")
         return UpdatePlan(status=paused, is_over=True)
-    if context.stage is ReleaseStage.NONE:
+    if context.stage is RolloutStage.NONE:
         return None
     if context.is_paused:
         return UpdatePlan(is_over=True)
-    if release.paused_at:
-        since = release.since + max(0.0, context.now - release.paused_at)
-        return UpdatePlan(release=replace(release, since=since, paused_at=0.0), is_over=True)
+    if rollout_status.paused_at:
+        since = rollout_status.since + max(0.0, context.now - rollout_status.paused_at)
+        return UpdatePlan(rollout_status=replace(rollout_status, since=since, paused_at=0.0), is_over=True)
     return None
 
 
@@ -160,12 +164,12 @@ def _plan_canaries(context: ServiceContext, canaries: CanarySlots) -> UpdatePlan
     start, stop = canaries.resize(service)
     if start or stop or not canaries.are_ready:
         # Also when canaries are added or replaced later: no promotion happens until they are ready.
-        status = _in_progress(replace(service, release=replace(service.release, stage=ReleaseStage.CANARY)))
+        status = _in_progress(replace(service, release=replace(service.release, stage=RolloutStage.CANARY)))
         wake_at = canaries.next_deadline(service)
         return UpdatePlan(status=status, wake_at=wake_at, start_canaries=tuple(start), stop_canaries=tuple(stop))
-    if context.stage is ReleaseStage.CANARY:
-        return _enter(context, service.release, ReleaseStage.AWAITING_PROMOTION)
-    if requested_action(service) is ReleaseAction.PROMOTE:
+    if context.stage is RolloutStage.CANARY:
+        return _enter(context, service.release, RolloutStage.AWAITING_PROMOTION)
+    if requested_action(service) is RolloutAction.PROMOTE:
         return _promote(context)
     due_at = context.stage_end(policy.promote_after_s) if policy.promote_after_s else None
     if due_at is None or context.now < due_at:
@@ -179,10 +183,10 @@ def _promote(context: ServiceContext) -> UpdatePlan:
     """Approve the current version. For blue-green, this one write switches all endpoints."""
     service = context.service
     unpromoted = tuple(number for number in service.release.unpromoted_versions if number != service.spec_version)
-    release = replace(service.release, unpromoted_versions=unpromoted)
+    rollout_status = replace(service.release, unpromoted_versions=unpromoted)
     if service.spec.release.is_blue_green:
-        return _enter(context, replace(release, min_serving_version=service.spec_version), ReleaseStage.STANDBY)
-    return _enter(context, release, ReleaseStage.ROLLING)
+        return _enter(context, replace(rollout_status, min_serving_version=service.spec_version), RolloutStage.STANDBY)
+    return _enter(context, rollout_status, RolloutStage.ROLLING)
 
 
 def _plan_rollout(context: ServiceContext, rollout: RollingUpdateSlots) -> UpdatePlan:
@@ -192,11 +196,11 @@ def _plan_rollout(context: ServiceContext, rollout: RollingUpdateSlots) -> Updat
     status = plan.status or service.update_status
     if status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_STARTED):
         return plan
-    if context.stage is ReleaseStage.ROLLING:
+    if context.stage is RolloutStage.ROLLING:
         if status.state is UpdateState.UPDATING:
-            status = replace(status, message=describe_release(service))
+            status = replace(status, message=describe_rollout(service))
         return dataclasses.replace(plan, status=status)
-    if context.stage is ReleaseStage.STANDBY:
+    if context.stage is RolloutStage.STANDBY:
         end_at = context.stage_end(STANDBY_S)
         if context.now < end_at:
             return UpdatePlan(plan.switch, _in_progress(service), min(end_at, plan.wake_at or end_at))
@@ -204,7 +208,7 @@ def _plan_rollout(context: ServiceContext, rollout: RollingUpdateSlots) -> Updat
         switch = _first_batch(service, rollout, plan.switch)
         if switch or plan.wake_at is not None or rollout.slots(SlotUpdatePhase.DONE):  # or no task can be judged
             return UpdatePlan(switch, _in_progress(service), plan.wake_at)
-    return _enter(context, service.release, ReleaseStage.ROLLING)
+    return _enter(context, service.release, RolloutStage.ROLLING)
 
 
 def _first_batch(service: Service, rollout: RollingUpdateSlots, switch: Sequence[SlotId]) -> tuple[SlotId, ...]:
@@ -217,43 +221,45 @@ def _first_batch(service: Service, rollout: RollingUpdateSlots, switch: Sequence
     return (*sorted(idle), *[slot for slot in switch if slot not in idle][:capacity])
 
 
-def _stage_after_hook(service: Service, release: ReleaseStatus) -> ReleaseStage:
+def _stage_after_hook(service: Service, rollout_status: RolloutStatus) -> RolloutStage:
     policy = service.spec.release
-    if release.stable_version and policy.has_canary:
-        return ReleaseStage.CANARY
-    return ReleaseStage.FIRST_BATCH if release.stable_version and policy.has_limits else ReleaseStage.ROLLING
+    if rollout_status.stable_version and policy.has_canary:
+        return RolloutStage.CANARY
+    return RolloutStage.FIRST_BATCH if rollout_status.stable_version and policy.has_limits else RolloutStage.ROLLING
 
 
-def _enter(context: ServiceContext, release: ReleaseStatus, stage: ReleaseStage) -> UpdatePlan:
+def _enter(context: ServiceContext, rollout_status: RolloutStatus, stage: RolloutStage) -> UpdatePlan:
     service = context.service
-    if stage is ReleaseStage.CANARY:
-        release = replace(release, unpromoted_versions=_plus(release, service.spec_version))
-    release = replace(release, stage=stage, since=context.now)
-    return UpdatePlan(status=_in_progress(replace(service, release=release)), release=release, is_over=True)
+    if stage is RolloutStage.CANARY:
+        rollout_status = replace(rollout_status, unpromoted_versions=_plus(rollout_status, service.spec_version))
+    rollout_status = replace(rollout_status, stage=stage, since=context.now)
+    return UpdatePlan(
+        status=_in_progress(replace(service, release=rollout_status)), rollout_status=rollout_status, is_over=True
+    )
 
 
-def _release_after(context: ServiceContext, status: UpdateStatus) -> ReleaseStatus | None:
-    """Return what the release must record when its update gets this status, if anything."""
-    release = context.service.release
-    if status.state in PAUSED and not release.paused_at:
-        return replace(release, paused_at=context.now)
+def _rollout_status_after(context: ServiceContext, status: UpdateStatus) -> RolloutStatus | None:
+    """Return what the rollout must record when its update gets this status, if anything."""
+    rollout_status = context.service.release
+    if status.state in PAUSED and not rollout_status.paused_at:
+        return replace(rollout_status, paused_at=context.now)
     if status.state is UpdateState.ROLLBACK_STARTED:
-        return replace(release, rollback_reason=status.message)
+        return replace(rollout_status, rollback_reason=status.message)
     if status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED):
-        return replace(release, stage=ReleaseStage.NONE, stable_version=release.spec_version, since=0.0)
+        return replace(rollout_status, stage=RolloutStage.NONE, stable_version=rollout_status.spec_version, since=0.0)
     return None
 
 
 def _roll_back(context: ServiceContext, reason: str, failure: Reason) -> UpdatePlan:
     """Restore the stable spec, or pause if there is none."""
     service = context.service
-    is_new = context.stage is not ReleaseStage.NONE and not service.release.stable_version
+    is_new = context.stage is not RolloutStage.NONE and not service.release.stable_version
     if is_new or not context.previous_version:
         return _pause(service, reason, failure)
     message = f"update rolled back: {reason}"
     status = UpdateStatus(state=UpdateState.ROLLBACK_STARTED, started_at=service.updated_at, message=message)
-    release = None if context.stage is ReleaseStage.NONE else replace(service.release, rollback_reason=reason)
-    return UpdatePlan(status=status, release=release, is_over=True, failure=failure)
+    rollout_status = None if context.stage is RolloutStage.NONE else replace(service.release, rollback_reason=reason)
+    return UpdatePlan(status=status, rollout_status=rollout_status, is_over=True, failure=failure)
 
 
 def _pause(service: Service, reason: str, failure: Reason) -> UpdatePlan:
@@ -262,7 +268,7 @@ def _pause(service: Service, reason: str, failure: Reason) -> UpdatePlan:
 
 
 def _in_progress(service: Service) -> UpdateStatus:
-    return UpdateStatus(state=UpdateState.UPDATING, started_at=service.updated_at, message=describe_release(service))
+    return UpdateStatus(state=UpdateState.UPDATING, started_at=service.updated_at, message=describe_rollout(service))
 
 
 def _awaits_verdict(service: Service) -> bool:
@@ -282,6 +288,6 @@ def _has_standby(context: ServiceContext, tasks: Sequence[Task]) -> bool:
     )
 
 
-def _plus(release: ReleaseStatus, number: int) -> tuple[int, ...]:
-    """Return the release's unpromoted versions with one more."""
-    return (*release.unpromoted_versions, number)[-MAX_UNPROMOTED_VERSIONS:]
+def _plus(rollout_status: RolloutStatus, number: int) -> tuple[int, ...]:
+    """Return the rollout's unpromoted versions with one more."""
+    return (*rollout_status.unpromoted_versions, number)[-MAX_UNPROMOTED_VERSIONS:]

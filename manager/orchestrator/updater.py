@@ -48,7 +48,7 @@ from swarmpy.manager.policy.update_policy import (
     is_rollback,
     progress_deadline_s,
 )
-from swarmpy.model.release_status import ReleaseStatus
+from swarmpy.model.rollout_status import RolloutStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import FailureAction, TaskState, UpdateState
@@ -61,7 +61,7 @@ class UpdatePlan:
     """The next step of a rolling update.
 
     It has the slots to update now, any new status, the wall-clock time of the next check, and whether the update is
-    done. A release may also change its own status, and start or stop canaries in some slots. `failure` is set if the
+    done. A rollout may also change its own status, and start or stop canaries in some slots. `failure` is set if the
     status pauses the update or rolls it back because the version is bad, and `cause` is then its message without
     Docker's preamble.
     """
@@ -70,7 +70,7 @@ class UpdatePlan:
     status: UpdateStatus | None = None
     wake_at: float | None = None
     is_over: bool = False
-    release: ReleaseStatus | None = None
+    rollout_status: RolloutStatus | None = None
     start_canaries: tuple[SlotId, ...] = ()
     stop_canaries: tuple[SlotId, ...] = ()
     failure: Reason = Reason.NONE

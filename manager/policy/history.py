@@ -19,7 +19,7 @@ from swarmpy.model.allowlist.changes import with_fields
 from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VERSIONS, HistoryEntry, VersionOutcome
 from swarmpy.model.hook import HookState
 from swarmpy.model.live_settings import apply_live_change
-from swarmpy.model.release_progress import describe_release, is_rolling_out, is_update_open
+from swarmpy.model.rollout_progress import describe_rollout, is_rolling_out, is_update_open
 from swarmpy.model.service import Service, SourceRevision, VersionOrigin, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RunState
@@ -38,7 +38,7 @@ _RUN_OUTCOMES: Final = {
 
 def keeps_history(view: StoreView) -> bool:
     """Return whether all managers can store history."""
-    return cluster_level(view) >= features.RELEASES
+    return cluster_level(view) >= features.STAGED_ROLLOUTS
 
 
 def spec_size_bytes(spec: ServiceSpec) -> int:
@@ -192,5 +192,5 @@ def _outcome(service: Service) -> tuple[VersionOutcome, str]:
     if status.state in PAUSED:
         return VersionOutcome.PAUSED, status.message
     if is_rolling_out(service):
-        return VersionOutcome.IN_PROGRESS, describe_release(service)
+        return VersionOutcome.IN_PROGRESS, describe_rollout(service)
     return VersionOutcome.COMPLETED, ""

@@ -14,7 +14,7 @@ from swarmpy.model.backup import BackupStatus, BackupWork
 from swarmpy.model.backup_target import BackupTarget
 from swarmpy.model.issues import Remedy
 from swarmpy.model.node import Node
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.states import enum_name
 from swarmpy.model.volume_transfer import VolumeTransfer
 
@@ -50,8 +50,8 @@ def proceed(service: str) -> Remedy:
     return Remedy(("service", "proceed", service), "stop members although others are missing, which can cost a quorum")
 
 
-def control_update(service: str, action: ReleaseAction) -> Remedy:
-    description = "cancel the update" if action is ReleaseAction.ABORT else "continue the update"
+def control_update(service: str, action: RolloutAction) -> Remedy:
+    description = "cancel the update" if action is RolloutAction.ABORT else "continue the update"
     return Remedy(("service", enum_name(action), service), description)
 
 
@@ -69,7 +69,7 @@ def accept_half_initialized(service: str) -> Remedy:
     return Remedy(("service", "acknowledge", service), "accept the data as it is")
 
 
-def release_replica(replica: str) -> Remedy:
+def abandon_data_of(replica: str) -> Remedy:
     return Remedy(("service", "abandon-data", replica), f"start {replica} without its data", gives_up_data=True)
 
 

@@ -9,12 +9,12 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.payloads import file_references, split_payload_id
-from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.restrictions import describe_undo, keep_restrictions
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.route_claims import claims_of_others, without_conflicting_routes
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, FileReference, ServiceSpec
-from swarmpy.model.validate.release import check_release
+from swarmpy.model.validate.rollout import check_rollout_policy
 
 
 def automatic_rollback_spec(view: StoreView, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, list[str]]:
@@ -49,7 +49,7 @@ def newest_payload(view: StoreView, reference: FileReference) -> str:
     return "" if row is None else row.payload
 
 
-def keep_safeguards(before: ServiceSpec, failed: ReleasePolicy) -> tuple[ServiceSpec, str]:
+def keep_safeguards(before: ServiceSpec, failed: RolloutPolicy) -> tuple[ServiceSpec, str]:
     """Return the spec to restore, and a note on the settings of the failed update that it lacks, if any.
 
     The canary, limits and deadline that the update set are kept, so that they protect the next attempt too. Its hook is
@@ -64,7 +64,7 @@ def keep_safeguards(before: ServiceSpec, failed: ReleasePolicy) -> tuple[Service
         before_update=earlier.before_update,
     )
     spec, notes = replace(before, release=policy), []
-    if policy != earlier and any(check_release(spec)):
+    if policy != earlier and any(check_rollout_policy(spec)):
         spec = before
         notes.append("the update's canary and limits were not kept, because the restored version cannot have them")
     if failed.before_update not in (None, earlier.before_update):

@@ -10,7 +10,7 @@ from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.release_progress import is_withheld
+from swarmpy.model.rollout_progress import is_withheld
 from swarmpy.model.route_status import RouteStatus
 from swarmpy.model.service import Service
 from swarmpy.model.states import ModeKind, NodeState

@@ -10,8 +10,8 @@ from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.model import features
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.live_settings import apply_live_change
-from swarmpy.model.release import DEFAULT_DEADLINE_S
-from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.rollout import DEFAULT_DEADLINE_S
+from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import TaskState, UpdateState

@@ -40,8 +40,8 @@ from swarmpy.model.members import has_members, member_names
 from swarmpy.model.node import Capability, Node, turn_key
 from swarmpy.model.operation import OperationKind
 from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.release_progress import is_canary, is_retired, release_stage
 from swarmpy.model.required_capabilities import program_uses
+from swarmpy.model.rollout_progress import is_canary, is_retired, rollout_stage
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RestartCondition, UpdateState
 from swarmpy.model.task import Task
@@ -278,7 +278,7 @@ class Turn:
         """Yield the updates that a drain could make fail. One that waits for a person could take days."""
         for service, _ in tasks_by_service(self.view, self.node):
             is_rolling = service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
-            if is_rolling and not release_stage(service).is_gated:
+            if is_rolling and not rollout_stage(service).is_gated:
                 yield f"waits for the update of {service.name} to end"
 
     def _moves(self) -> Iterator[str]:

@@ -59,7 +59,7 @@ from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import release_stage
+from swarmpy.model.rollout_progress import rollout_stage
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
 from swarmpy.model.task import Task
@@ -439,7 +439,7 @@ class Scheduler:
         service = self._store.view().get(SERVICES, version.service_id)
         if service is None:
             return False
-        return active_policy(service).order is UpdateOrder.START_FIRST or release_stage(service).has_canaries
+        return active_policy(service).order is UpdateOrder.START_FIRST or rollout_stage(service).has_canaries
 
     async def _assign(
         self, version_id: str, requirements: NodeRequirements, placement: PlacementResult, warnings: Mapping[str, str]

@@ -246,7 +246,7 @@ SERVICE_HISTORY: Final[Table[HistoryEntry]] = Table(
     "earlier version",
     HistoryEntry,
     Scope.SERVICE,
-    features.RELEASES,
+    features.STAGED_ROLLOUTS,
     (_by("service_id"),),
     is_derived=True,
 )
@@ -256,7 +256,7 @@ DEPLOY_RECORDS: Final[Table[DeployRecord]] = Table(
     "deploy record",
     DeployRecord,
     Scope.CUSTOM,
-    features.RELEASES,
+    features.STAGED_ROLLOUTS,
     (_by("stack"),),
     is_derived=True,
 )

@@ -61,7 +61,7 @@ class Case:
     """A deploy.
 
     Args:
-        release: the release of the code that the project then serves, if that changes.
+        code_version: the version of the code that the project then serves, if that changes.
         before: edits with which a new stack is deployed first. They are reverted after the case.
         prune: whether to deploy with `--prune`.
         compared_with: an earlier change of the project. The route must be down no longer than it was then.
@@ -71,7 +71,7 @@ class Case:
     change: str
     kind: Kind
     edits: Sequence[Edit]
-    release: int = 0
+    code_version: int = 0
     before: Sequence[Edit] = ()
     prune: bool = False
     compared_with: str = ""
@@ -288,7 +288,7 @@ CASES: Final = (
         [_NO_METRICS_PORT, Edit('\n      - "8017:9100"', "")],
         before=[_METRICS_PORT, Edit('- "8007:8000"', '- "8007:8000"\n      - "8017:9100"')],
     ),
-    Case("django", "code", Kind.GOOD, [Edit("release 1", "release 2", _URLS)], release=2),
+    Case("django", "code", Kind.GOOD, [Edit("release 1", "release 2", _URLS)], code_version=2),
     Case(
         "django",
         "long-migration",
@@ -308,7 +308,7 @@ CASES: Final = (
     ),
     Case("celery", "variable", Kind.GOOD, [_VARIABLE]),
     Case("celery", "rabbitmq-tag", Kind.GOOD, [Edit("rabbitmq:3", "rabbitmq:3.10")]),
-    Case("express", "code", Kind.GOOD, [Edit("release 1", "release 2", "server.js")], release=2),
+    Case("express", "code", Kind.GOOD, [Edit("release 1", "release 2", "server.js")], code_version=2),
     Case("mongo", "variable", Kind.GOOD, [_VARIABLE]),
     Case("pg-latest", "setting", Kind.GOOD, [_add("db", "command: postgres -c max_connections=200")]),
     Case("redis", "setting", Kind.GOOD, [Edit("--appendonly yes", "--appendonly yes --maxmemory 100mb")]),

@@ -26,8 +26,8 @@ class Deployment:
         site = engine.site
         directory, transcript = site.home / project.name, site.output / f"{project.name}.txt"
         self.shell = replace(engine.shells["laptop"], directory=directory, transcript=transcript)
-        self.release = 1
-        """The release of the code that the project should serve."""
+        self.code_version = 1
+        """The version of the code that the project should serve."""
         self._endpoint = Endpoint(self.shell, site.network.address(1), project.port)
         self._keys = map(key_name, itertools.count())
         self._key = next(self._keys)
@@ -68,6 +68,6 @@ class Deployment:
             checks[name] = f"lost {len(lost)} of {len(self._stored[name])} keys" if lost else ""
         if self.project.has_version:
             served = await self._endpoint.get("/version")
-            checks["code"] = "" if served == f"release {self.release}" else f"serves {served}"
+            checks["code"] = "" if served == f"release {self.code_version}" else f"serves {served}"
         self._stored, self._key = found, next(self._keys)
         return checks

@@ -131,8 +131,8 @@ class _Stack:
         self._app.shell.note("=== a new stack")
         self._is_sound = False
         await self.remove()
-        release, self._app = self._app.release, Deployment(self._app.project, self._app.engine)
-        self._app.release, self._exists = release, True
+        code_version, self._app = self._app.code_version, Deployment(self._app.project, self._app.engine)
+        self._app.code_version, self._exists = code_version, True
         started_s = time.monotonic()
         output = await self._app.engine.deploy(self._app.shell)
         self._first_deploy = (time.monotonic() - started_s, output)
@@ -182,7 +182,7 @@ class _Stack:
                     outcome.problems.append(f"the old version of {', '.join(changed)} is not what runs")
 
     async def _run_good(self, case: Case, outcome: Outcome) -> None:
-        self._app.release = case.release or self._app.release
+        self._app.code_version = case.code_version or self._app.code_version
         before, rollbacks = await self._app.containers(), await self._rollbacks()
         async with self._requesting(outcome):
             await self._deploy(case, outcome)

@@ -46,19 +46,19 @@ async def _change_variable(app: Deployment) -> None:
 async def _move_public_tags(engine: Engine) -> None:
     for image in (image for image in IMAGES if not image.is_own):
         for tag in image.tags.split():
-            engine.site.registry.publish((image.successor or image) if tag == "latest" else image, tag, release=2)
+            engine.site.registry.publish((image.successor or image) if tag == "latest" else image, tag, build_number=2)
 
 
 async def _push_own_images(engine: Engine) -> None:
     for image in (image for image in IMAGES if image.is_own):
-        engine.site.registry.publish(image, "latest", release=2)
+        engine.site.registry.publish(image, "latest", build_number=2)
 
 
 async def _release(app: Deployment) -> None:
-    release, app.release = app.project.release, 2
-    if release.old:
-        app.edit(release.file, release.old, release.new)
-    await app.engine.deploy(app.shell, pull="" if release.old else release.service)
+    change, app.code_version = app.project.image_change, 2
+    if change.old:
+        app.edit(change.file, change.old, change.new)
+    await app.engine.deploy(app.shell, pull="" if change.old else change.service)
 
 
 async def _crash(app: Deployment) -> None:
@@ -107,10 +107,10 @@ def _has_variable(project: Project, before: _Containers, after: _Containers) -> 
 
 def _has_new_image(project: Project, before: _Containers, after: _Containers) -> Checks:
     old, new = (
-        {container.image_id for container in side if container.service == project.release.service}
+        {container.image_id for container in side if container.service == project.image_change.service}
         for side in (before, after)
     )
-    return {"image": "" if new - old else f"{project.release.service} runs its old image"}
+    return {"image": "" if new - old else f"{project.image_change.service} runs its old image"}
 
 
 FIRST_DEPLOY: Final = Event("deploy", "deploy for the first time", _deploy)

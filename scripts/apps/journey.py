@@ -226,9 +226,9 @@ class _Journey:
 
     async def _start_compose(self) -> None:
         laptop, registry = self._laptop, self._host.swarm.site.registry
-        registry.publish(MIGRATING_APP, "1", release=1)
+        registry.publish(MIGRATING_APP, "1", build_number=1)
         if (image := _PROXIES.get(self._proxy)) is not None:
-            registry.publish(image, image.tags, release=1)
+            registry.publish(image, image.tags, build_number=1)
         for name, source in (*((name, name) for name in _SITES), ("proxy", self._proxy)):
             shutil.copytree(DATA / "journey" / source, laptop.directory / name)
         (laptop.directory / "proxy/.env").write_text(f"ACME_DIRECTORY={self._directory_url}\n")

@@ -12,7 +12,7 @@ from scripts.apps.images import DATA
 
 
 @dataclass(frozen=True)
-class Release:
+class ImageChange:
     """The change that gives a service a new image: an edit of one of the project's files, or else a push."""
 
     service: str
@@ -29,14 +29,14 @@ class Project:
         port: the published port, which no other project has.
         probes: the clients that store and read its data, by the name of their check.
         database: the service with the data, which only its own changes should restart.
-        has_version: whether `/version` returns the release of its code.
+        has_version: whether `/version` returns the version of its code.
     """
 
     name: str
     summary: str
     port: int
     probes: Mapping[str, probes.Probe]
-    release: Release
+    image_change: ImageChange
     database: str = ""
     has_version: bool = False
 
@@ -53,7 +53,7 @@ PROJECTS: Final = (
         "PostgreSQL with a health check and a long import",
         5433,
         _ROWS,
-        Release("db", "postgres:15", "postgres:15-bookworm"),
+        ImageChange("db", "postgres:15", "postgres:15-bookworm"),
         database="db",
     ),
     Project(
@@ -61,7 +61,7 @@ PROJECTS: Final = (
         "Django, built, with a migration, PostgreSQL, nginx and uploads",
         8002,
         _NOTES | {"uploads": probes.Http("/uploads", "/media/")},
-        Release("web", "release 1", "release 2", "app/notes/urls.py"),
+        ImageChange("web", "release 1", "release 2", "app/notes/urls.py"),
         database="db",
         has_version=True,
     ),
@@ -70,28 +70,34 @@ PROJECTS: Final = (
         "WordPress with MariaDB",
         8001,
         {"data": probes.WordPressPosts(), "uploads": probes.WordPressUploads()},
-        Release("wordpress", "wordpress:6", "wordpress:6.1"),
+        ImageChange("wordpress", "wordpress:6", "wordpress:6.1"),
         database="db",
     ),
-    Project("celery", "Celery with RabbitMQ", 8003, _NOTES, Release("web"), database="rabbitmq", has_version=True),
+    Project("celery", "Celery with RabbitMQ", 8003, _NOTES, ImageChange("web"), database="rabbitmq", has_version=True),
     Project(
         "express",
         "Node, built, with its source mounted, a log there, and Redis",
         3000,
         _NOTES,
-        Release("app", "release 1", "release 2", "server.js"),
+        ImageChange("app", "release 1", "release 2", "server.js"),
         database="redis",
         has_version=True,
     ),
     Project(
-        "mongo", "MongoDB and its API, without `restart`", 8004, _NOTES, Release("api"), database="db", has_version=True
+        "mongo",
+        "MongoDB and its API, without `restart`",
+        8004,
+        _NOTES,
+        ImageChange("api"),
+        database="db",
+        has_version=True,
     ),
     Project(
         "pg-built",
         "an image built from PostgreSQL's, without `volumes`",
         5434,
         _ROWS,
-        Release("db", "text text", "text text NOT NULL", "schema.sql"),
+        ImageChange("db", "text text", "text text NOT NULL", "schema.sql"),
         database="db",
     ),
     Project(
@@ -99,7 +105,7 @@ PROJECTS: Final = (
         "PostgreSQL without a tag, while a new major version appears",
         5432,
         _ROWS,
-        Release("db", "image: postgres", "image: postgres:17"),
+        ImageChange("db", "image: postgres", "image: postgres:17"),
         database="db",
     ),
     Project(
@@ -107,7 +113,7 @@ PROJECTS: Final = (
         "Redis 8 without `volumes`",
         6379,
         {"data": probes.Redis()},
-        Release("redis", "redis:8", "redis:8.8"),
+        ImageChange("redis", "redis:8", "redis:8.8"),
         database="redis",
     ),
     Project(
@@ -115,7 +121,7 @@ PROJECTS: Final = (
         "Prometheus with its configuration mounted",
         9090,
         {"data": probes.Prometheus()},
-        Release("prometheus", ":latest", ":v2.42.0"),
+        ImageChange("prometheus", ":latest", ":v2.42.0"),
         database="prometheus",
     ),
     Project(
@@ -123,7 +129,7 @@ PROJECTS: Final = (
         "Mosquitto, which writes its passwords to its mounted configuration",
         1883,
         {"data": probes.Mqtt()},
-        Release("mosquitto", "mosquitto:2", "mosquitto:2.0"),
+        ImageChange("mosquitto", "mosquitto:2", "mosquitto:2.0"),
         database="mosquitto",
     ),
     Project(
@@ -131,7 +137,7 @@ PROJECTS: Final = (
         "Node-RED",
         1880,
         {"data": probes.NodeRed()},
-        Release("node-red", ":latest", ":3.1"),
+        ImageChange("node-red", ":latest", ":3.1"),
         database="node-red",
     ),
     Project(
@@ -139,12 +145,12 @@ PROJECTS: Final = (
         "SQLite in a volume, and code under the image's VOLUME",
         8007,
         _NOTES,
-        Release("app"),
+        ImageChange("app"),
         database="app",
         has_version=True,
     ),
-    Project("guestbook", "SQLite among the container's own files", 8006, _NOTES, Release("app"), has_version=True),
-    Project("flask", "SQLite in the mounted source", 8005, _NOTES, Release("app", "python:3", "python:3.11")),
+    Project("guestbook", "SQLite among the container's own files", 8006, _NOTES, ImageChange("app"), has_version=True),
+    Project("flask", "SQLite in the mounted source", 8005, _NOTES, ImageChange("app", "python:3", "python:3.11")),
 )
 """All projects. The slowest come first, since only a few are deployed at a time."""
 DEPLOY_PROJECTS: Final = (
@@ -154,6 +160,6 @@ DEPLOY_PROJECTS: Final = (
         "a backend without ports behind the stack's own nginx, and a worker without `restart`; only for --part deploys",
         8008,
         _NOTES,
-        Release("app", "python:3", "python:3.11"),
+        ImageChange("app", "python:3", "python:3.11"),
     ),
 )

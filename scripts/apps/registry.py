@@ -29,17 +29,18 @@ class Registry:
     def publish_all(self) -> None:
         for image in IMAGES:
             for tag in image.tags.split():
-                self.publish(image, tag, release=1)
+                self.publish(image, tag, build_number=1)
 
-    def publish(self, image: Image, tag: str, release: int) -> None:
+    def publish(self, image: Image, tag: str, build_number: int) -> None:
         """Point a tag at a build of an image. Each tag and release has its own digest."""
         repository = self._storage / "repositories" / (image.name if "/" in image.name else f"library/{image.name}")
-        contents: list[Path | bytes] = [*map(layer_file, image.layer.chain), _top_layer(image, release)]
+        contents: list[Path | bytes] = [*map(layer_file, image.layer.chain), _top_layer(image, build_number)]
         layers = [self._add(repository / "_layers", content, "layer.v1.tar") for content in contents]
         config = {
             "architecture": self._architecture,
             "os": "linux",
-            "config": _container_config(image) | {"Labels": {"org.opencontainers.image.version": f"{tag}-{release}"}},
+            "config": _container_config(image)
+            | {"Labels": {"org.opencontainers.image.version": f"{tag}-{build_number}"}},
             "rootfs": {"type": "layers", "diff_ids": [layer["digest"] for layer in layers]},
             "history": [{"created": "2025-01-01T00:00:00Z"}] * len(layers),
         }
@@ -81,8 +82,8 @@ def _files(image: Image) -> dict[str, bytes]:
     return read_tree(DATA / "images" / image.files) if image.files else {}
 
 
-def _top_layer(image: Image, release: int) -> bytes:
-    version = {"app/static/version" if image.is_own else "etc/image-version": f"release {release}".encode()}
+def _top_layer(image: Image, build_number: int) -> bytes:
+    version = {"app/static/version" if image.is_own else "etc/image-version": f"release {build_number}".encode()}
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w") as archive:
         for name, data in (_files(image) | version).items():

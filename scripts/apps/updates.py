@@ -59,8 +59,8 @@ class UpdateSuite:
 
     async def _run(self) -> None:
         with new_site(self.output / "swarmpy") as site:
-            for release in (1, 2):
-                site.registry.publish(MIGRATING_APP, str(release), release)
+            for build_number in (1, 2):
+                site.registry.publish(MIGRATING_APP, str(build_number), build_number)
             async with running_swarmpy(site, self.sources) as engine:
                 wiki = _Wiki(engine)
                 steps = (wiki.list_moved_tag, wiki.fail_migration, wiki.go_back, wiki.upgrade, wiki.go_back)
@@ -97,7 +97,7 @@ class _Wiki:
     async def list_moved_tag(self, commands: Sequence[Command]) -> str:
         listing = ("swarmpy", "stack", "outdated", "--format", "json")
         _require(not await self.shell.run(*listing), "a tag is listed before any has moved")
-        self._site.registry.publish(POSTGRES_17, "17", release=2)
+        self._site.registry.publish(POSTGRES_17, "17", build_number=2)
         await self._type(commands)
         row = json.loads(await self.shell.run(*listing))
         _require((row["Name"], row["Status"]) == ("wiki_db", "outdated"), f"it lists {row}")

@@ -1,10 +1,10 @@
-"""Failed requests during canary and blue-green releases, and the time to roll back a release that answers 500.
+"""Failed requests during canary and blue-green rollouts, and the time to roll back a version that answers 500.
 
     python -m scripts.bench release [--only failures|bad] [--requests 200000] [--seconds 60]
 
 nginx tasks serve a route and an HTTP port on three nodes. `failures` repeats each operation while wrk loads both, until
 enough requests were sent. `bad` sends 100 requests a second to each of two services, one through its route and one
-through its port, and releases a version that passes its health check with a 5 % canary. Needs wrk, nginx and haproxy.
+through its port, and rolls out a version that passes its health check with a 5 % canary. Needs wrk, nginx and haproxy.
 """
 
 from __future__ import annotations
@@ -33,9 +33,9 @@ from scripts.cluster import Cluster, until
 from swarmpy.client import Client, TaskFilter
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_progress import release_stage
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_progress import rollout_stage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
@@ -54,8 +54,8 @@ TARGET, PUBLISHED, HTTP_PORT, HTTPS_PORT = 8000, 8001, 8080, 8443
 REPLICAS: Final = 3
 REQUESTS_PER_S: Final = 100
 TIMEOUT_S: Final = 90.0
-CANARY: Final = ReleasePolicy(canary_tasks=1, canary_weight=0.05, max_error_ratio=0.02)
-BLUE_GREEN: Final = ReleasePolicy(canary_ratio=1, max_error_ratio=0.02)
+CANARY: Final = RolloutPolicy(canary_tasks=1, canary_weight=0.05, max_error_ratio=0.02)
+BLUE_GREEN: Final = RolloutPolicy(canary_ratio=1, max_error_ratio=0.02)
 SERVER: Final = NGINX.replace(
     'return 200 "hello";', 'location = /healthz { return 200; } location / { return $STATUS "hi"; }'
 )
@@ -101,11 +101,11 @@ async def wait_for(client: Client, name: str, is_done: Callable[[Service], bool]
         service = (await client.services.get(name)).service
         return service if is_done(service) else None
 
-    return await until(poll, what=f"the release of {name} advances", deadline_s=TIMEOUT_S)
+    return await until(poll, what=f"the rollout of {name} advances", deadline_s=TIMEOUT_S)
 
 
 async def wait_until_settled(client: Client, name: str) -> None:
-    """Wait until no release is in progress, and exactly the service's replicas are running."""
+    """Wait until no staged rollout is in progress, and exactly the service's replicas are running."""
 
     async def poll() -> bool:
         service = (await client.services.get(name)).service
@@ -113,18 +113,18 @@ async def wait_until_settled(client: Client, name: str) -> None:
             task for task in await client.tasks.list(TaskFilter(service_ids=(service.id,))) if not task.state.is_stopped
         ]
         is_complete = len(live) == service.spec.mode.replicas and all(task.is_endpoint for task in live)
-        return is_complete and release_stage(service) is ReleaseStage.NONE
+        return is_complete and rollout_stage(service) is RolloutStage.NONE
 
     await until(poll, what=f"{name} has settled", deadline_s=TIMEOUT_S)
 
 
-async def start_canary(client: Client, policy: ReleasePolicy) -> None:
+async def start_canary(client: Client, policy: RolloutPolicy) -> None:
     await client.services.modify("web", lambda spec: replace(spec, task=new_template(), release=policy))
-    await wait_for(client, "web", lambda service: release_stage(service) is ReleaseStage.AWAITING_PROMOTION)
+    await wait_for(client, "web", lambda service: rollout_stage(service) is RolloutStage.AWAITING_PROMOTION)
     await asyncio.sleep(1)  # let the canary take requests
 
 
-async def promote(client: Client, policy: ReleasePolicy = CANARY) -> None:
+async def promote(client: Client, policy: RolloutPolicy = CANARY) -> None:
     await start_canary(client, policy)
     await client.services.promote("web")
 
@@ -190,7 +190,7 @@ async def count_failures(cluster: Cluster, name: str, port: int, seconds: int) -
     return sum(not request.result() for request in sent)
 
 
-async def release_bad_version(cluster: Cluster, name: str, port: int, seconds: int) -> None:
+async def roll_out_bad_version(cluster: Cluster, name: str, port: int, seconds: int) -> None:
     client, started_s = cluster.client, time.monotonic()
     async with asyncio.TaskGroup() as group:
         load = group.create_task(count_failures(cluster, name, port, seconds))
@@ -203,19 +203,19 @@ async def release_bad_version(cluster: Cluster, name: str, port: int, seconds: i
     report(f"release_bad_{name}_failed", 100 * load.result() / requests, None, "%", failed=load.result(), of=requests)
 
 
-async def measure_bad_release(cluster: Cluster, args: argparse.Namespace) -> None:
+async def measure_bad_version(cluster: Cluster, args: argparse.Namespace) -> None:
     await create(cluster, "route", PUBLISHED + 1)
     await create(cluster, "port", PUBLISHED + 2)
     async with asyncio.TaskGroup() as group:
-        group.create_task(release_bad_version(cluster, "route", HTTP_PORT, args.seconds))
-        group.create_task(release_bad_version(cluster, "port", PUBLISHED + 2, args.seconds))
+        group.create_task(roll_out_bad_version(cluster, "route", HTTP_PORT, args.seconds))
+        group.create_task(roll_out_bad_version(cluster, "port", PUBLISHED + 2, args.seconds))
     print("target: rolled back within 60 s, and under 1 % of a minute's requests failed")
 
 
 async def run(args: argparse.Namespace) -> None:
     spec = ClusterSpec(edge=EdgeSpec(http_port=HTTP_PORT, https_port=HTTPS_PORT))
     async with Cluster(workers=2, spec=spec) as cluster:
-        for name, measure in {"failures": measure_failures, "bad": measure_bad_release}.items():
+        for name, measure in {"failures": measure_failures, "bad": measure_bad_version}.items():
             if args.only in (None, name):
                 await measure(cluster, args)
 
@@ -224,7 +224,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--requests", type=int, default=200_000, help="minimum requests for each operation")
     parser.add_argument("--operations", nargs="+", choices=OPERATIONS, default=list(OPERATIONS))
-    parser.add_argument("--seconds", type=int, default=60, help="duration of the load during the bad release")
+    parser.add_argument("--seconds", type=int, default=60, help="duration of the load during the bad rollout")
     parser.add_argument("--only", choices=("failures", "bad"), help="run only one part")
     require({"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"})
     asyncio.run(run(parser.parse_args()))

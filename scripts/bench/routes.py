@@ -36,9 +36,9 @@ from scripts.cluster import Cluster, until
 from swarmpy.linux import proc
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_progress import release_stage
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_progress import rollout_stage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
@@ -50,7 +50,7 @@ TARGET, PUBLISHED, HTTP_PORT, HTTPS_PORT, PEER_PORT = 8000, 8001, 8080, 8443, 90
 ROUTE: Final = RouteSpec(host=HOST, port=TARGET, tls=TlsMode.SECRET, tls_secret="tls")
 OURS: Final = "swarmpy"
 RESTRICTED, RESTRICTED_HOST = "restricted", "restricted.test"
-CANARY: Final = ReleasePolicy(canary_tasks=1, canary_weight=0.5, max_error_ratio=0.02, max_latency_s=1.0)
+CANARY: Final = RolloutPolicy(canary_tasks=1, canary_weight=0.5, max_error_ratio=0.02, max_latency_s=1.0)
 
 NGINX: Final = """cat > nginx.conf <<END
 master_process off; daemon off; pid nginx.pid; error_log stderr; events { worker_connections 8192; }
@@ -227,7 +227,7 @@ async def start_restricted_canary(cluster: Cluster) -> None:
     await services.modify(RESTRICTED, lambda spec: replace(spec, task=service_spec(2).task, release=CANARY))
 
     async def awaits_promotion() -> bool:
-        return release_stage((await services.get(RESTRICTED)).service) is ReleaseStage.AWAITING_PROMOTION
+        return rollout_stage((await services.get(RESTRICTED)).service) is RolloutStage.AWAITING_PROMOTION
 
     await until(awaits_promotion, what="the canary gets requests", deadline_s=120)
 

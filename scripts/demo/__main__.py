@@ -159,7 +159,7 @@ def run_demo(cluster: Cluster, port: int, *, keep: bool) -> None:
         demo.scale,
         demo.kill_leader,
         demo.update,
-        demo.reject_bad_release,
+        demo.reject_bad_version,
         demo.deploy_stack,
         demo.serve_https,
     ]

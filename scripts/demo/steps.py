@@ -175,8 +175,8 @@ class Demo:
         cli = self.terminal.run(f"python examples/ask.py 6 http://{self.nodes[1].address}:{self.port}/")
         check(cli.count("version 2") == 6, "every replica runs version 2")
 
-    def reject_bad_release(self) -> None:
-        """Release a version that starts and listens, but fails every request."""
+    def reject_bad_version(self) -> None:
+        """Deploy a version that starts and listens, but fails every request."""
         self.terminal.narrate("Release a version that answers 500. One canary tries it, and the swarm rolls it back.")
         before = set(self.running("web").split())
         update = (

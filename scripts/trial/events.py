@@ -54,29 +54,29 @@ class Event:
     empties: str = ""
 
 
-async def release(production: Production) -> None:
+async def deploy_next_version(production: Production) -> None:
     """Deploy a new image with a migration."""
-    await production.deploy_shop(images.NEXT_RELEASE)
-    production.release = images.NEXT_RELEASE
-    await expect_release(production)
+    await production.deploy_shop(images.NEXT_IMAGE)
+    production.shop_image = images.NEXT_IMAGE
+    await expect_shop_image(production)
     await production.shop_sql("SELECT note FROM shop_order LIMIT 1")
 
 
 async def bad_migration(production: Production) -> None:
     """Deploy an image whose migration fails. No service may move to it."""
-    deploy = await production.deploy_shop(images.BROKEN_RELEASE, check=False)
+    deploy = await production.deploy_shop(images.BROKEN_IMAGE, check=False)
     if deploy.status == 0 or "contains null values" not in deploy.out + deploy.err:
         raise TrialError(f"the deploy did not report the migration's error: {deploy.err.strip()[-500:]}")
-    await expect_release(production)
+    await expect_shop_image(production)
 
 
-async def expect_release(production: Production) -> None:
+async def expect_shop_image(production: Production) -> None:
     """Raise unless the shop's services have the image of the last successful deploy."""
     for service in ("shop_web", "shop_worker", "shop_nightly"):
         spec = (await production.control_host.client.services.get(service)).service.spec
         found = {spec.task.container.image, *await production.running_images(service)}
-        if found != {production.release}:
-            raise TrialError(f"{service} has {', '.join(sorted(found))} instead of {production.release}")
+        if found != {production.shop_image}:
+            raise TrialError(f"{service} has {', '.join(sorted(found))} instead of {production.shop_image}")
 
 
 async def password_rotation(production: Production) -> None:
@@ -368,7 +368,7 @@ def _spare_host(production: Production) -> Node:
 
 
 EVENTS: Final = (
-    Event("release", release, keeps_serving=True),
+    Event("release", deploy_next_version, keeps_serving=True),
     Event("bad-migration", bad_migration, keeps_serving=True),
     Event("password-rotation", password_rotation, keeps_serving=True),
     Event("restart-with-member-away", restart_with_member_away, keeps_serving=True),

@@ -23,9 +23,9 @@ from scripts.cluster import ROOT
 
 EXAMPLE: Final = ROOT / "examples" / "production"
 BASE: Final = "production-base:12"
-FIRST_RELEASE: Final = "shop:1"
-NEXT_RELEASE: Final = "shop:2"
-BROKEN_RELEASE: Final = "shop:3"
+FIRST_IMAGE: Final = "shop:1"
+NEXT_IMAGE: Final = "shop:2"
+BROKEN_IMAGE: Final = "shop:3"
 
 _CACHE: Final = ROOT / ".cache" / "trial"
 _APT_SOURCES: Final = (Path("/etc/apt/sources.list"), Path("/etc/apt/sources.list.d/debian.sources"))
@@ -90,16 +90,16 @@ def write_archive(path: Path) -> None:
     """Write all images as an OCI layout, for `swarmpy image import`."""
     source = EXAMPLE / "shop" / "app"
     app = {f"app/{file.relative_to(source)}": file.read_bytes() for file in sorted(source.rglob("*.py"))}
-    releases = {
-        FIRST_RELEASE: app,
-        NEXT_RELEASE: app | _ADD_COLUMN,
-        BROKEN_RELEASE: app | _ADD_COLUMN | _ADD_REQUIRED_COLUMN,
+    versions = {
+        FIRST_IMAGE: app,
+        NEXT_IMAGE: app | _ADD_COLUMN,
+        BROKEN_IMAGE: app | _ADD_COLUMN | _ADD_REQUIRED_COLUMN,
     }
     with tarfile.open(path, "w") as archive:
         layout = _Layout(archive)
         base = layout.add_file(base_layer())
         manifests = [layout.add_image(BASE, [base], {})]
-        for name, files in releases.items():
+        for name, files in versions.items():
             layer = layout.add_blob(_tar(files), _LAYER)
             manifests.append(layout.add_image(name, [base, layer], {"WorkingDir": "/app", "User": "www-data"}))
         _add(archive, "oci-layout", b'{"imageLayoutVersion": "1.0.0"}')

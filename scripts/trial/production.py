@@ -43,7 +43,7 @@ class Production(Deployment):
         self.after_backups: list[AfterBackup] = []
         self._empty_starts: set[str] = set()
         self.data_host, self.control_host, self.spare_host = hosts.nodes
-        self.release = images.FIRST_RELEASE
+        self.shop_image = images.FIRST_IMAGE
         self.shop_overrides: tuple[Path, ...] = ()
         """Stack files that are merged into the shop's."""
         self._uploads = hosts.root / "uploads"
@@ -77,7 +77,7 @@ class Production(Deployment):
             values[name] = secrets.token_hex()
         for name, value in values.items():
             await self.cli("secret", "create", name, "-", stdin=value)
-        await asyncio.gather(self.deploy_postgres_ha("new"), self.deploy_shop(self.release))
+        await asyncio.gather(self.deploy_postgres_ha("new"), self.deploy_shop(self.shop_image))
         (database,) = await self.ready_tasks("shop_db")
         self.data_host = await self.host_of(database)
         self.control_host, self.spare_host = (node for node in self.hosts.nodes if node is not self.data_host)

@@ -64,7 +64,8 @@ if TYPE_CHECKING:
     from swarmpy.model.node import NodeSpec
     from swarmpy.model.operation import Operation, OperationKind
     from swarmpy.model.ping import PingResult, PingStatus
-    from swarmpy.model.release import ReleasePolicy, UpdateHook
+    from swarmpy.model.release import ReleasePolicy
+    from swarmpy.model.rollout import RolloutPolicy, UpdateHook
     from swarmpy.model.route import AcmeDnsSpec, EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
     from swarmpy.model.route_status import RouteListing
     from swarmpy.model.secret import SecretSpec
@@ -149,6 +150,7 @@ __all__ = [
     "Resources",
     "RestartPolicy",
     "Role",
+    "RolloutPolicy",
     "RootCertificate",
     "RouteListing",
     "RouteSpec",
@@ -203,7 +205,8 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.mesh": "MeshSpec",
     "swarmpy.model.network": "NetworkSpec",
     "swarmpy.model.node": "NodeSpec",
-    "swarmpy.model.release": "ReleasePolicy UpdateHook",
+    "swarmpy.model.release": "ReleasePolicy",
+    "swarmpy.model.rollout": "RolloutPolicy UpdateHook",
     "swarmpy.model.route": "AcmeDnsSpec EdgeSpec ProxyProtocolSpec RouteSpec TlsMode",
     "swarmpy.model.route_status": "RouteListing",
     "swarmpy.model.secret": "SecretSpec",

@@ -8,7 +8,7 @@ from typing import Any, Final
 import msgspec
 
 from swarmpy.model.base import Model
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState, enum_name
 
@@ -63,7 +63,7 @@ class Progress(Model, frozen=True):
     service, and `held_up` is the reason while no slot is making progress. For a job, `run` is the run number and `done`
     counts completed tasks.
 
-    `release` has lines on the stage of a release and on its analysis. `awaits` is set once nothing more will happen
+    `release` has lines on the stage of a rollout and on its analysis. `awaits` is set once nothing more will happen
     until the user promotes the canaries or resumes the update. `awaits_hook` is set until the before-update command has
     succeeded. `stopping` counts the tasks of removed replicas that are still running.
     """
@@ -80,7 +80,7 @@ class Progress(Model, frozen=True):
     held_up: str = ""
     run: int = 0
     release: tuple[str, ...] = ()
-    awaits: ReleaseAction = ReleaseAction.NONE
+    awaits: RolloutAction = RolloutAction.NONE
     awaits_hook: bool = False
     stopping: int = 0
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from swarmpy.client.progress import Progress
-from swarmpy.model.release_progress import is_withheld
+from swarmpy.model.rollout_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task

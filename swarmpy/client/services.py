@@ -268,7 +268,7 @@ class Services:
         Raises:
             SwarmError: FAILED_PRECONDITION if none is in progress.
         """
-        return await self._control_update(ref, types.RELEASE_ACTION_PAUSE, timeout_s)
+        return await self._control_update(ref, types.ROLLOUT_ACTION_PAUSE, timeout_s)
 
     async def resume(self, ref: str, *, timeout_s: float | None = None) -> Service:
         """Continue an update that was paused, by `pause` or by a failure.
@@ -276,7 +276,7 @@ class Services:
         Raises:
             SwarmError: FAILED_PRECONDITION if it is not paused.
         """
-        return await self._control_update(ref, types.RELEASE_ACTION_RESUME, timeout_s)
+        return await self._control_update(ref, types.ROLLOUT_ACTION_RESUME, timeout_s)
 
     async def promote(self, ref: str, *, timeout_s: float | None = None) -> Service:
         """Approve the canaries' version, so that it replaces the old one.
@@ -284,7 +284,7 @@ class Services:
         Raises:
             SwarmError: FAILED_PRECONDITION if there are no canaries, or they have failed or are still starting.
         """
-        return await self._control_update(ref, types.RELEASE_ACTION_PROMOTE, timeout_s)
+        return await self._control_update(ref, types.ROLLOUT_ACTION_PROMOTE, timeout_s)
 
     async def abort(self, ref: str, *, timeout_s: float | None = None) -> Service:
         """End the update in progress and restore the stable spec. Before promotion, only the canaries are stopped.
@@ -292,10 +292,10 @@ class Services:
         Raises:
             SwarmError: FAILED_PRECONDITION if no update is in progress, or there is no earlier version.
         """
-        return await self._control_update(ref, types.RELEASE_ACTION_ABORT, timeout_s)
+        return await self._control_update(ref, types.ROLLOUT_ACTION_ABORT, timeout_s)
 
     async def _control_update(
-        self, ref: str, action: types.ReleaseAction.ValueType, timeout_s: float | None
+        self, ref: str, action: types.RolloutAction.ValueType, timeout_s: float | None
     ) -> Service:
         request = pb.ControlUpdateRequest(request_id=self._call.request_id(), ref=ref, action=action)
         return from_proto((await self._call(self._stub.ControlUpdate, request, timeout_s)).service, Service)

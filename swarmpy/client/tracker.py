@@ -12,27 +12,28 @@ from msgspec.structs import replace
 from swarmpy.client.completion import run_progress, run_to_wait_for
 from swarmpy.client.exits import ExitHistory
 from swarmpy.client.progress import INITIALIZING, OUTDATED, Progress, SlotProgress, trouble
-from swarmpy.client.release_reports import awaits_verdict, hook_output, release_lines, rollback_message
 from swarmpy.client.results import Change
 from swarmpy.client.rollout import Rollout, is_stopping
+from swarmpy.client.rollout_reports import hook_output, rollback_message, rollout_lines
 from swarmpy.model.absence import node_absence
 from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.host_programs import describe_faults
 from swarmpy.model.members import describe_wait
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import (
+from swarmpy.model.required_capabilities import blocking_faults
+from swarmpy.model.retries import describe_given_up, is_retried
+from swarmpy.model.rollout_progress import (
     awaited_action,
     awaits_hook,
+    awaits_verdict,
     is_retired,
     is_rolling_out,
     is_update_open,
-    release_stage,
     requested_action,
+    rollout_stage,
 )
-from swarmpy.model.release_status import ReleaseAction, ReleaseStage
-from swarmpy.model.required_capabilities import blocking_faults
-from swarmpy.model.retries import describe_given_up, is_retried
+from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.run_once import has_finished_a_batch, restart_policy
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.slot_id import SlotId
@@ -67,7 +68,7 @@ class ProgressTracker:
         self._spec_version = service.spec_version
         self._rolled_out = service.spec if is_update_open(service) and not self._rollback else None
         self._submitted_at = service.updated_at
-        self._was_paused_by_hand = requested_action(service) is ReleaseAction.PAUSE
+        self._was_paused_by_hand = requested_action(service) is RolloutAction.PAUSE
         self._run = run_to_wait_for(service)
         self._removed = False
         self._earlier_verdict = service.current_verdict
@@ -197,10 +198,10 @@ class ProgressTracker:
             if self._is_slot_in_use(tasks)
         ]
         done = sum(slot.done for slot in shown)
-        # Canaries may be ready in every slot, and a release may be rolled back until its last stage has ended.
-        is_releasing = release_stage(self._service) is not ReleaseStage.NONE or awaits_hook(self._service)
+        # Canaries may be ready in every slot, and a rollout may be rolled back until its last stage has ended.
+        has_stage_left = rollout_stage(self._service) is not RolloutStage.NONE or awaits_hook(self._service)
         stopping = self._stopping_tasks({slot.slot_id for slot in shown})
-        converged = done == wanted == len(shown) and not is_releasing and not stopping and not self._keeps_old_tasks()
+        converged = done == wanted == len(shown) and not has_stage_left and not stopping and not self._keeps_old_tasks()
         note = self._service.allocation_problem or self._node_wait() or describe_wait(self._service)
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
         return Progress(
@@ -219,7 +220,7 @@ class ProgressTracker:
             held_up=note
             or trouble(shown)
             or (f"task {stopping[0].slot_id} has not stopped" if stopping and done == wanted else ""),
-            release=release_lines(self._service),
+            release=rollout_lines(self._service),
             awaits=self._awaited_action(has_all_slots=len(shown) >= wanted),
             awaits_hook=awaits_hook(self._service),
             stopping=len(stopping),
@@ -244,14 +245,14 @@ class ProgressTracker:
         """Whether the managers have yet to record the end of the update, even if its tasks are all running."""
         return is_rolling_out(self._service)
 
-    def _awaited_action(self, *, has_all_slots: bool) -> ReleaseAction:
+    def _awaited_action(self, *, has_all_slots: bool) -> RolloutAction:
         """Return the instruction that the update needs, once added replicas are up and the canaries are judged."""
         action = awaited_action(self._service)
-        if action is ReleaseAction.NONE or (action is ReleaseAction.PROMOTE and awaits_verdict(self._service)):
-            return ReleaseAction.NONE
+        if action is RolloutAction.NONE or (action is RolloutAction.PROMOTE and awaits_verdict(self._service)):
+            return RolloutAction.NONE
         added = (task for task in self._tasks.values() if task.is_wanted and task.created_at >= self._submitted_at)
         is_starting = any(not (task.is_endpoint or task.pending_reason or task.restarts) for task in added)
-        return action if has_all_slots and not is_starting else ReleaseAction.NONE
+        return action if has_all_slots and not is_starting else RolloutAction.NONE
 
     def _group_by_slot(self) -> tuple[dict[SlotId, list[Task]], int]:
         """Return the service's tasks grouped by slot or node, and the desired number of groups."""
@@ -400,7 +401,7 @@ class ProgressTracker:
         if self._removed:
             return f"service {self._service.name} was removed"
         if status.state.is_paused:
-            if self._was_paused_by_hand and awaited_action(self._service) is ReleaseAction.RESUME:
+            if self._was_paused_by_hand and awaited_action(self._service) is RolloutAction.RESUME:
                 return ""
             output = hook_output(self._service)
             return f"service {self._service.name}: {status.message or 'the update is paused'}{output}"

@@ -12,10 +12,10 @@ from swarmpy.dashboard import status
 from swarmpy.dashboard.time_zones import in_browser_zone
 from swarmpy.ids import short_id
 from swarmpy.model.access import Role
-from swarmpy.model.release_progress import is_canary
+from swarmpy.model.rollout_progress import is_canary
 from swarmpy.model.secret_variables import secret_variables
 from swarmpy.model.states import enum_name
-from swarmpy.parsing import autoscaling, backup, release
+from swarmpy.parsing import autoscaling, backup, rollout
 from swarmpy.parsing.images import without_digest
 from swarmpy.units import format_duration
 
@@ -109,7 +109,7 @@ FILTERS: Final[dict[str, Any]] = {
     "ports": summaries.format_published_ports,
     "rate": rate,
     "reason": summaries.task_status_reason,
-    "release_settings": release.format_settings,
+    "rollout_settings": rollout.format_settings,
     "role": status.node_role,
     "secret_variables": secret_variables,
     "shell": shlex.quote,

@@ -12,8 +12,8 @@ from swarmpy.model.failures import PATTERN_COUNT, SEPARATE_AFTER_S, recent_failu
 from swarmpy.model.history import HistoryEntry, VersionOutcome
 from swarmpy.model.job import Run
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import awaited_action, awaits_promotion, release_stage
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_progress import awaited_action, awaits_promotion, rollout_stage
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
@@ -54,8 +54,8 @@ _UPDATE_BADGES: Final = {
     UpdateState.ROLLBACK_PAUSED: Badge(BadgeColor.BAD, "Rollback paused"),
 }
 _AWAITING_BADGES: Final = {
-    ReleaseAction.PROMOTE: Badge(BadgeColor.BUSY, "Awaiting promotion"),
-    ReleaseAction.RESUME: Badge(BadgeColor.BUSY, "Paused by request"),
+    RolloutAction.PROMOTE: Badge(BadgeColor.BUSY, "Awaiting promotion"),
+    RolloutAction.RESUME: Badge(BadgeColor.BUSY, "Paused by request"),
 }
 _OUTCOME_COLORS: Final = {
     VersionOutcome.COMPLETED: BadgeColor.GOOD,
@@ -86,7 +86,7 @@ def update_badge(service: Service) -> Badge | None:
     """Return the badge of an update that is in progress or paused; None if there is none."""
     if action := awaited_action(service):
         return _AWAITING_BADGES[action]
-    if service.update_status.state is UpdateState.UPDATING and release_stage(service).has_canaries:
+    if service.update_status.state is UpdateState.UPDATING and rollout_stage(service).has_canaries:
         return Badge(BadgeColor.BUSY, "Canary")
     return _UPDATE_BADGES.get(service.update_status.state)
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from swarmpy.client import TaskFilter
-from swarmpy.client.release_reports import hook_output
+from swarmpy.client.rollout_reports import hook_output
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.deploy.rollout.failure import describe_serving, find_culprit, next_step, quote_task
 from swarmpy.deploy.rollout.status import format_count, one_off_hint

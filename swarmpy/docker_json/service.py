@@ -24,14 +24,14 @@ from swarmpy.docker_json.fragments import (
 from swarmpy.docker_json.service_extensions import (
     autoscaling_status_document,
     policy_documents,
-    release_status_document,
+    rollout_status_document,
     route_document,
 )
 from swarmpy.docker_json.timestamps import format_timestamp, format_timestamp_or_zero
 from swarmpy.model.job import Run
 from swarmpy.model.members import describe_wait
 from swarmpy.model.payloads import split_payload_id
-from swarmpy.model.release_progress import awaits_promotion, describe_release
+from swarmpy.model.rollout_progress import awaits_promotion, describe_rollout
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
     DEFAULT_ISOLATION,
@@ -83,7 +83,7 @@ def service_document(service: Service, subnets: Mapping[str, str] = _NO_SUBNETS)
         UpdateStatus=_update_status(service),
         ServiceStatus=None,
         JobStatus=_job_status(service),
-        ReleaseStatus=release_status_document(service),
+        ReleaseStatus=rollout_status_document(service),
         AutoscalingStatus=autoscaling_status_document(service),
     )
 
@@ -126,7 +126,7 @@ def _update_status(service: Service) -> Document | None:
     """
     status = service.update_status
     if awaits_promotion(service):
-        status = replace(status, state=UpdateState.PAUSED, message=describe_release(service))
+        status = replace(status, state=UpdateState.PAUSED, message=describe_rollout(service))
     elif service.member_wait is not None and not status.ended_at:
         status = replace(status, message=f"{status.message}: {describe_wait(service)}")
     if status.state is UpdateState.NONE or status.started_at != service.updated_at:

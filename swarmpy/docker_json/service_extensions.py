@@ -7,9 +7,9 @@ from swarmpy.docker_json.fragments import Document, to_nanoseconds
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.release import DEFAULT_HOOK_TIMEOUT_S, DEFAULT_RELEASE, ReleasePolicy, UpdateHook
-from swarmpy.model.release_progress import promotion_time, release_stage, stable_version
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout import DEFAULT_HOOK_TIMEOUT_S, DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
+from swarmpy.model.rollout_progress import promotion_time, rollout_stage, stable_version
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
@@ -22,8 +22,8 @@ from swarmpy.template.optional_fields import OmitEmptyDocument
 def policy_documents(spec: ServiceSpec) -> Document:
     """Return the `Release`, `Autoscaling` and `Backup` fields of a spec document, each only if the service uses it."""
     documents: Document = {}
-    if spec.release != DEFAULT_RELEASE:
-        documents["Release"] = _release_document(spec.release)
+    if spec.release != DEFAULT_ROLLOUT_POLICY:
+        documents["Release"] = _rollout_document(spec.release)
     if spec.autoscaling is not None:
         documents["Autoscaling"] = _autoscaling_document(spec.autoscaling)
     if spec.backup is not None:
@@ -31,7 +31,7 @@ def policy_documents(spec: ServiceSpec) -> Document:
     return documents
 
 
-def _release_document(policy: ReleasePolicy) -> Document:
+def _rollout_document(policy: RolloutPolicy) -> Document:
     hook = policy.before_update
     return OmitEmptyDocument(
         Deadline=to_nanoseconds(policy.deadline_s),
@@ -45,10 +45,10 @@ def _release_document(policy: ReleasePolicy) -> Document:
     )
 
 
-def parse_release_document(fields: JsonObject) -> ReleasePolicy:
+def parse_rollout_document(fields: JsonObject) -> RolloutPolicy:
     hook = fields.get_object("BeforeUpdate")
     timeout_s = hook.get_seconds("Timeout", DEFAULT_HOOK_TIMEOUT_S)
-    return ReleasePolicy(
+    return RolloutPolicy(
         deadline_s=fields.get_seconds("Deadline"),
         canary_tasks=fields.get_int("CanaryTasks"),
         canary_ratio=fields.get_float("CanaryRatio"),
@@ -157,10 +157,10 @@ def parse_route_document(row: JsonObject) -> RouteSpec:
     )
 
 
-def release_status_document(service: Service) -> Document | None:
-    """Return the stage of the release in progress, and the latest verdict and hook run, which may be older."""
-    stage, analysis, hook = release_stage(service), service.analysis, service.hook_run
-    if stage is ReleaseStage.NONE and analysis is None and hook is None:
+def rollout_status_document(service: Service) -> Document | None:
+    """Return the stage of the rollout in progress, and the latest verdict and hook run, which may be older."""
+    stage, analysis, hook = rollout_stage(service), service.analysis, service.hook_run
+    if stage is RolloutStage.NONE and analysis is None and hook is None:
         return None
     return OmitEmptyDocument(
         {"Stage": enum_name(stage), "StableVersion": stable_version(service)},

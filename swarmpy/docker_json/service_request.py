@@ -20,7 +20,7 @@ from swarmpy.docker_json.privileges import ignored_privileges, with_privileges
 from swarmpy.docker_json.service_extensions import (
     parse_autoscaling_document,
     parse_backup_document,
-    parse_release_document,
+    parse_rollout_document,
     parse_route_document,
 )
 from swarmpy.docker_json.spec_adjustments import adjust_spec
@@ -87,7 +87,7 @@ def _parse_unadjusted(body: JsonObject) -> ServiceSpec:
         rollback=_parse_update_config(body, "RollbackConfig"),
         endpoint=_parse_endpoint(body.get_object("EndpointSpec")),
         routes=tuple(map(parse_route_document, body.get_objects("Routes"))),
-        release=parse_release_document(body.get_object("Release")),
+        release=parse_rollout_document(body.get_object("Release")),
         autoscaling=parse_autoscaling_document(body.get_object("Autoscaling")),
         backup=parse_backup_document(body.get_object("Backup")),
         at_most_one=body.get_bool("AtMostOne"),

@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import precondition
-from swarmpy.model.release_progress import awaits_hook
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_progress import awaits_hook
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.states import UpdateOrder, enum_name
 from swarmpy.stack.order import all_dependencies, hook_dependencies
 from swarmpy.stack.plan import RESTART_TIMEOUT_S, DeployAction, DeployStep
@@ -122,7 +122,7 @@ class DependencyWaiter:
     async def _wait_until(self, is_met: Condition, name: str, dependency: str) -> None:
         progress = await self._watch(is_met, name, dependency)
         if progress.awaits and not is_met(progress):
-            state = "waits for promotion" if progress.awaits is ReleaseAction.PROMOTE else "has a paused update"
+            state = "waits for promotion" if progress.awaits is RolloutAction.PROMOTE else "has a paused update"
             raise precondition(
                 f"service {name} is held back because {progress.name}, which it depends on, {state}: run `swarmpy "
                 f"service {enum_name(progress.awaits)} {progress.name}`, and deploy again"

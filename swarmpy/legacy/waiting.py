@@ -35,7 +35,7 @@ class MonitoredWait(ServiceWait):
     ) -> None:
         policy = service.rollback_policy if rollback else service.update_policy
         self._client, self._monitor_s = client, policy.monitor_s if monitor_s is None else monitor_s
-        # Managers below feature level 10 complete a new service's release right after its hook, without monitoring it.
+        # Managers below feature level 10 complete a new service's rollout right after its hook, without monitoring it.
         min_uptime_s = self._monitor_s if service.created_at == service.updated_at else 0.0
         self.state = Convergence(service, rollback=rollback, now=now, min_uptime_s=min_uptime_s)
 

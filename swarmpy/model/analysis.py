@@ -6,7 +6,7 @@ from swarmpy.model.base import Model
 
 
 class AnalysisVerdict(enum.IntEnum):
-    """The result of a release analysis so far. Only FAILED is final: the analysis runs until the update ends."""
+    """The result of a rollout analysis so far. Only FAILED is final: the analysis runs until the update ends."""
 
     PENDING = 0
     PASSED = 1

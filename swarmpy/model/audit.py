@@ -12,7 +12,7 @@ OK: Final = "ok"
 class AuditTarget(Model, frozen=True):
     """An object that a call affected.
 
-    `action` is `create`, `update` or `remove` if the object changed, or a release's `pause`, `resume`, `promote` or
+    `action` is `create`, `update` or `remove` if the object changed, or a rollout's `pause`, `resume`, `promote` or
     `abort`. `keys` are the paths of the changed fields.
     """
 

@@ -11,8 +11,8 @@ from swarmpy.model.backup import BackupStatus, BackupWork
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.node import Node
 from swarmpy.model.reboot import RebootStep
-from swarmpy.model.release_progress import describe_release, release_stage
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout_progress import describe_rollout, rollout_stage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import peak_tasks
 from swarmpy.model.states import NodeState, TaskState, UpdateState, enum_name
@@ -165,7 +165,7 @@ def backup_events(before: BackupStatus, after: BackupStatus, at: float) -> Itera
 
 
 def service_events(before: Service, after: Service, at: float) -> Iterator[NodeEvent]:
-    """Yield the events for a service's new rollout state or release stage, and for job runs that ended."""
+    """Yield the events for a service's new rollout state or rollout stage, and for job runs that ended."""
     status = after.update_status
     if status.state not in (before.update_status.state, UpdateState.NONE):
         action = f"rollout: {enum_name(status.state)}"
@@ -174,11 +174,11 @@ def service_events(before: Service, after: Service, at: float) -> Iterator[NodeE
     if hook is not None and hook != before.hook_run:
         attributes = {"name": after.name, "version": str(hook.spec_version), "task": hook.task_id}
         yield _event("service", f"hook: {enum_name(hook.state)}", after.id, at, attributes, hook.message)
-    stage = release_stage(after)
+    stage = rollout_stage(after)
     is_new_stage = (stage, after.release.spec_version) != (before.release.stage, before.release.spec_version)
-    if stage is not ReleaseStage.NONE and is_new_stage:
+    if stage is not RolloutStage.NONE and is_new_stage:
         attributes = {"name": after.name, "version": str(after.spec_version)}
-        yield _event("service", f"release: {enum_name(stage)}", after.id, at, attributes, describe_release(after))
+        yield _event("service", f"release: {enum_name(stage)}", after.id, at, attributes, describe_rollout(after))
     if (analysis := after.analysis) is not None and analysis != before.analysis:
         attributes = {"name": after.name, "version": str(analysis.spec_version)}
         yield _event("service", f"analysis: {enum_name(analysis.verdict)}", after.id, at, attributes, analysis.message)

@@ -221,7 +221,7 @@ class Backend(Model, frozen=True):
         canary: the task runs a version that has not been promoted.
         canary_weight: on a canary, the share of the traffic for all canaries together; 0 shares by task count.
         standby: the canary gets none of the service's traffic; only the canaries' DNS name resolves to it.
-        analyzed_version: the task's version while a release of its service is under analysis, otherwise 0.
+        analyzed_version: the task's version while a rollout of its service is under analysis, otherwise 0.
         max_latency_s: the response time above which that analysis counts a request as slow; 0 for none.
         autoscaled: the task may have been added to relieve the others, so persistent HTTP connections are spread again.
         node_is_down: the task was kept although its node is down, and may be unreachable. It is used as a last resort.
@@ -261,7 +261,7 @@ class Neighbour(Model, frozen=True):
 
     With `is_named`, the task's own names (hostname, slot and ID) resolve to it even while it is no backend, because the
     members of a cluster need each other to become ready. It is false for a task that is stopping, or from which a
-    release withholds traffic.
+    rollout withholds traffic.
     """
 
     task_id: str

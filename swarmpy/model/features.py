@@ -109,8 +109,8 @@ ALERTS: Final = 7
 ROUTES: Final = 7
 """Minimum feature level for routes, their settings and their certificates."""
 
-RELEASES: Final = 7
-"""Minimum feature level for release policies, the state of a release, and service history."""
+STAGED_ROLLOUTS: Final = 7
+"""Minimum feature level for rollout policies, the stage of a rollout, and service history."""
 
 USERS: Final = 7
 """Minimum feature level for users, their tokens, the user port and the audit log."""

@@ -18,7 +18,7 @@ from swarmpy.model.access import NO_QUOTA, Grant, Quota
 from swarmpy.model.allowlist.changes import is_scaling
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind

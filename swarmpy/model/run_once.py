@@ -15,7 +15,7 @@ from collections.abc import Collection
 from typing import Final
 
 from swarmpy.model.deploys import first_monitor_s
-from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.service import Service
 from swarmpy.model.spec import RestartPolicy, ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime, TaskState

@@ -11,7 +11,7 @@ from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.job import Run, ScheduleStatus
 from swarmpy.model.mounts import is_kept_by_default, local_mounts, requires_its_node
 from swarmpy.model.network import NetworkAddress
-from swarmpy.model.release_status import ReleaseRequest, ReleaseStatus
+from swarmpy.model.rollout_status import RolloutRequest, RolloutStatus
 from swarmpy.model.spec import STACK_LABEL, EndpointSpec, Mount, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import UpdateState
 from swarmpy.model.update_defaults import pauses_for_new_image, safe_update_policy, with_safe_defaults
@@ -139,7 +139,7 @@ class Service(Model, frozen=True):
         `baseline` (feature level 11): whoever writes `spec_version`. A rollback clears it.
         `is_out_of_traffic` (feature level 11): the deploy loop, while it tests a stack without its pruned services.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
-        `analysis`: the leader's release analysis.
+        `analysis`: the leader's rollout analysis.
     """
 
     id: str
@@ -161,8 +161,8 @@ class Service(Model, frozen=True):
     retry_revision: int = 0
     analysis: Analysis | None = None
     autoscaled: ScalingDecision | None = None
-    release: ReleaseStatus = ReleaseStatus()
-    release_request: ReleaseRequest = ReleaseRequest()
+    release: RolloutStatus = RolloutStatus()
+    release_request: RolloutRequest = RolloutRequest()
     hook_run: HookRun | None = None
     origin: VersionOrigin | None = None
     member_wait: MemberWait | None = None

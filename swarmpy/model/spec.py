@@ -10,7 +10,7 @@ from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.base import Model
 from swarmpy.model.endpoints import AppProtocol, ServicePort, Transport
 from swarmpy.model.network import CONTAINER, PREDEFINED
-from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy
+from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.states import (
     ConcurrencyPolicy,
@@ -358,7 +358,7 @@ class ServiceSpec(Model, frozen=True):
     rollback: UpdateConfig = UpdateConfig()
     endpoint: EndpointSpec = EndpointSpec()
     routes: tuple[RouteSpec, ...] = ()
-    release: ReleasePolicy = DEFAULT_RELEASE
+    release: RolloutPolicy = DEFAULT_ROLLOUT_POLICY
     autoscaling: AutoscalingPolicy | None = None
     backup: BackupPolicy | None = None
     omitted: OmittedSettings | None = None

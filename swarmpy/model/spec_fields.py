@@ -25,7 +25,7 @@ import msgspec
 from swarmpy.model import spec
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.route import RouteSpec
 
 
@@ -312,7 +312,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("http2", "--route http2=false", ".http2", "DisableHTTP2", FREE, PRIVATE, level=8),
         Field("keep_redirects", "--route keep-redirects", ".keep_redirects", "KeepRedirects", FREE, PRIVATE, level=8),
     ),
-    ReleasePolicy: (
+    RolloutPolicy: (
         Field("deadline_s", "--update-deadline", ".deadline", "Deadline", FREE, PRIVATE, LIVE),
         Field("canary_tasks", "--update-canary", ".canary", "CanaryTasks", FREE, PRIVATE, LIVE),
         Field("canary_ratio", "--update-canary", ".canary", "CanaryRatio", FREE, PRIVATE, LIVE),

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_withheld
+from swarmpy.model.rollout_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import ModeKind, NodeState, TaskState

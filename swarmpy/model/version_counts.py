@@ -1,4 +1,4 @@
-"""HTTP request counts by service version, which nodes report every second while a release is under analysis."""
+"""HTTP request counts by service version, which nodes report every second while a rollout is under analysis."""
 
 from collections.abc import Iterable
 from typing import Annotated, Final

@@ -15,7 +15,7 @@ from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.masking import HIDDEN
 from swarmpy.model.payloads import WRITABLE_ARCHIVE, archives, split_payload_id
-from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.secret_variables import variable_name
 from swarmpy.model.spec import (
@@ -33,7 +33,7 @@ from swarmpy.model.template import target_ports, task_template
 from swarmpy.model.update_defaults import omitted_paths
 from swarmpy.parsing import autoscaling, backup
 from swarmpy.parsing.ports import format_port, protocol_name
-from swarmpy.parsing.release import format_settings
+from swarmpy.parsing.rollout import format_settings
 from swarmpy.parsing.routes import format_route
 from swarmpy.spec_diff.compose_keys import compose_key
 from swarmpy.spec_diff.equivalence import normalize_spec
@@ -121,7 +121,7 @@ def _flatten(value: object, field: str, networks: Mapping[str, str]) -> Iterator
     if isinstance(value, ContainerSpec) and (uploads := archives(value)):
         yield f"{_MOUNTS}{_UPLOADS}", tuple(_format_upload(target, parts) for target, parts in uploads.items())
         value = replace(value, secrets=tuple(secret for secret in value.secrets if not secret.archive_part))
-    if isinstance(value, ReleasePolicy):
+    if isinstance(value, RolloutPolicy):
         yield from ((f"{field}.{name}", (text,)) for name, text in format_settings(value).items())
         yield from _flatten(value.before_update, f"{field}.before_update", networks)
     elif isinstance(value, AutoscalingPolicy):

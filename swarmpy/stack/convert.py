@@ -58,7 +58,7 @@ from swarmpy.stack.service.extensions import (
     check_route_conflicts,
     parse_autoscaling,
     parse_backup,
-    parse_release,
+    parse_rollout_policy,
     parse_routes,
 )
 from swarmpy.stack.service.mode import force_stop_first, omitted_settings, parse_service_mode
@@ -282,7 +282,7 @@ def _convert_service(
         ),
         endpoint=replace_fields(EndpointSpec(ports=ports), mode=mode),
         routes=parse_routes(extension, path, context.data["secrets"], diagnostics),
-        release=parse_release(keys, path, source_keys, diagnostics),
+        release=parse_rollout_policy(keys, path, source_keys, diagnostics),
         autoscaling=parse_autoscaling(keys, path, diagnostics),
         backup=parse_backup(keys, path, diagnostics),
         omitted=omitted_settings(keys),

@@ -13,10 +13,10 @@ import msgspec
 
 from swarmpy.model.endpoints import published_ports_conflict
 from swarmpy.model.job import has_failed
-from swarmpy.model.release_progress import awaited_action
-from swarmpy.model.release_status import ReleaseAction
 from swarmpy.model.renames import contested_mounts, has_same_image, is_taken_over, may_be_second_copy
 from swarmpy.model.retries import has_given_up
+from swarmpy.model.rollout_progress import awaited_action
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.run_once import RESTART_ADVICE, find_stopped_task
 from swarmpy.model.service import Service
@@ -52,9 +52,9 @@ class DeployAction(enum.Enum):
 class DeployStep:
     """One deploy step. `service` is the current state, and `spec` the desired state.
 
-    `reason` explains a retry or a release, or why an unchanged service is down. A step that `frees_routes` is best left
-    to the managers, who can apply it together with the next service's step. A removal that `frees_data` must have
-    stopped the service's tasks before the next step starts.
+    `reason` explains a retry, why a port or route is given up, or why an unchanged service is down. A step that
+    `frees_routes` is best left to the managers, who can apply it together with the next service's step. A removal that
+    `frees_data` must have stopped the service's tasks before the next step starts.
     """
 
     action: DeployAction
@@ -181,7 +181,7 @@ def _retry_reason(service: Service, tasks: Collection[Task]) -> str:
         failed = has_failed(service.runs) and service.spec.mode.schedule is None
         return f"run {service.iteration} failed" if failed else ""
     if service.update_status.state.is_paused:
-        return "" if awaited_action(service) is ReleaseAction.RESUME else "its update is paused"
+        return "" if awaited_action(service) is RolloutAction.RESUME else "its update is paused"
     latest = {task.slot_id: task for task in sorted(tasks, key=lambda task: task.created_at)}
     occupied = {task.slot_id for task in tasks if task.is_wanted}
     lost = [slot for slot, task in latest.items() if slot not in occupied and has_given_up(task, service.spec.restart)]

@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from scripts.cluster import Cluster
 from scripts.cluster.polling import until
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_progress import release_stage
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_progress import rollout_stage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.spec import UpdateConfig
 from swarmpy.model.states import UpdateOrder, UpdateState
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
@@ -39,13 +39,13 @@ async def cluster() -> AsyncIterator[Cluster]:
 async def release(client, version, policy):
     service = (await client.services.get("web")).service
     await client.services.update(service, replace(with_env(service.spec, f"VERSION={version}"), release=policy))
-    await wait_for(client, UpdateState.UPDATING, ReleaseStage.AWAITING_PROMOTION)
+    await wait_for(client, UpdateState.UPDATING, RolloutStage.AWAITING_PROMOTION)
 
 
-async def wait_for(client, state, stage=ReleaseStage.NONE):
+async def wait_for(client, state, stage=RolloutStage.NONE):
     async def poll():
         service = (await client.services.get("web")).service
-        return (service.update_status.state, release_stage(service)) == (state, stage)
+        return (service.update_status.state, rollout_stage(service)) == (state, stage)
 
     await until(poll, what=f"web is {state.name} in stage {stage.name}")
 
@@ -72,7 +72,7 @@ async def test_blue_green_switches_all_traffic_and_an_abort_switches_it_back(clu
     client = cluster.client
     before = await served_versions(cluster)
     with load(cluster) as requests:
-        await release(client, "green", ReleasePolicy(canary_ratio=1.0))
+        await release(client, "green", RolloutPolicy(canary_ratio=1.0))
         assert await served_versions(cluster) == before
         await client.services.promote("web")
         await wait_for_versions(cluster, "green")
@@ -87,7 +87,7 @@ async def test_a_canary_outlives_its_leader_and_is_promoted_by_the_next(cluster)
     client = other_managers(cluster, leader)[0].client
     before = await served_versions(cluster)
     with load(cluster) as requests:
-        await release(client, "canary", ReleasePolicy(canary_tasks=1))
+        await release(client, "canary", RolloutPolicy(canary_tasks=1))
         leader.kill("manager")
         await wait_for_versions(cluster, "canary", *before)
         await client.services.promote("web")

@@ -31,7 +31,7 @@ from swarmpy.model.access_spec import AccessSpec
 from swarmpy.model.alerts import MuteKind
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import NetworkSpec
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import PortSpec
@@ -111,7 +111,7 @@ OBJECT_CALLS = {
         lambda t: {"service_id": t.service.id, "version": t.service.version, "spec": to_proto(t.service.spec)},
     ),
     "RestartService": (OPERATOR, by_ref("idle")),
-    "ControlUpdate": (OPERATOR, lambda t: {"ref": t.name("idle"), "action": ReleaseAction.RESUME}),
+    "ControlUpdate": (OPERATOR, lambda t: {"ref": t.name("idle"), "action": RolloutAction.RESUME}),
     "RebalanceService": (OPERATOR, by_ref("idle")),
     "ProceedService": (OPERATOR, by_ref("idle")),
     "AcknowledgeData": (OPERATOR, by_ref("idle")),

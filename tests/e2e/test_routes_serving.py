@@ -10,7 +10,7 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import EndpointSpec, UpdateConfig
@@ -96,7 +96,7 @@ async def test_requests_wait_through_a_bad_stop_first_update_and_its_rollback(sw
     good = replace(
         whoami_spec("wiki", published, replicas=1, http=True, update=update),
         routes=(RouteSpec(host="wiki.test", port=TARGET, tls=TlsMode.OFF),),
-        release=ReleasePolicy(deadline_s=WAIT_FOR_TASK_S + 4),
+        release=RolloutPolicy(deadline_s=WAIT_FOR_TASK_S + 4),
         rollback=UpdateConfig(monitor_s=0.1, failure_action=FailureAction.CONTINUE),
     )
     never_listens = replace(good.task, container=replace(good.task.container, command=("sleep", "600")))

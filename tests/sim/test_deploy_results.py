@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from swarmpy.manager.deploys.results import SILENCE_S
 from swarmpy.manager.store.tables import STACK_DEPLOYS
 from swarmpy.model.deploys import DeployResult
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.states import Availability, FailureAction
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.deploys import Deploy, history
@@ -95,9 +95,9 @@ async def test_a_rollout_that_another_deploy_replaces_is_superseded(world):
 
 @scenario
 async def test_a_canary_is_in_progress_until_it_is_aborted(world):
-    await deploy(world, image(1), release=ReleasePolicy(canary_tasks=1))
+    await deploy(world, image(1), release=RolloutPolicy(canary_tasks=1))
     assert await results(world, 100) == ["in progress"]
-    await world.cluster.call(OPERATOR, "ControlUpdate", ref=WEB, action=ReleaseAction.ABORT)
+    await world.cluster.call(OPERATOR, "ControlUpdate", ref=WEB, action=RolloutAction.ABORT)
     assert await results(world, 2) == ["rolled back"]
 
 

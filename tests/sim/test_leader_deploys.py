@@ -13,8 +13,8 @@ from swarmpy.model.access import NO_QUOTA, Grant, Quota, Role, Token
 from swarmpy.model.deploy_report import describe_changes
 from swarmpy.model.deploy_run import MAX_STAGED_SERVICES
 from swarmpy.model.deploys import DeployResult
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, OmittedSettings, ServiceMode
 from swarmpy.model.states import ModeKind
@@ -163,7 +163,7 @@ async def test_a_newer_deploy_supersedes_one_that_waits_and_takes_over_its_undo(
         )
 
     app = await deployed(world, *stack(1))
-    await app.start(*stack(2, release=ReleasePolicy(canary_tasks=1)))
+    await app.start(*stack(2, release=RolloutPolicy(canary_tasks=1)))
     await world.cluster.wait(60)
     assert app.latest.run.awaited == ("app_web",) and app.numbers["z"] == 1
     await app.deploy(*stack(3, "-crash"))
@@ -177,7 +177,7 @@ async def test_a_newer_deploy_supersedes_one_that_waits_and_takes_over_its_undo(
 async def test_an_undo_returns_to_the_release_before_the_superseded_ones(world, bad, attempts):
     app = await deployed(world, service("web", 1), service("worker", 1))
     for number in range(2, 2 + attempts):
-        await app.start(service("web", number, release=ReleasePolicy(canary_tasks=1)), service("worker", number))
+        await app.start(service("web", number, release=RolloutPolicy(canary_tasks=1)), service("worker", number))
         await world.cluster.wait(30)
     deploy = await app.deploy(*(service(name, 9, fate="-crash" if name == bad else "") for name in ("web", "worker")))
     assert deploy.result is ROLLED_BACK and app.numbers == {"web": 1, "worker": 1}
@@ -185,13 +185,13 @@ async def test_an_undo_returns_to_the_release_before_the_superseded_ones(world, 
 
 @scenario
 async def test_a_deploy_continues_after_a_promotion(world):
-    canary = {"release": ReleasePolicy(canary_tasks=1)}
+    canary = {"release": RolloutPolicy(canary_tasks=1)}
     app = await deployed(world, service("web", 1, **canary), service("z", 1, healthy=["web"]))
     await app.start(service("web", 2, **canary), service("z", 2, healthy=["web"]))
     await world.cluster.wait(60)
     waited = await run_command(world.cluster, "stack", "wait", APP)
     assert waited.status == 1 and "run `swarmpy service promote app_web`, and the managers continue it" in waited.output
-    await world.cluster.call(ADMIN, "ControlUpdate", ref="app_web", action=ReleaseAction.PROMOTE)
+    await world.cluster.call(ADMIN, "ControlUpdate", ref="app_web", action=RolloutAction.PROMOTE)
     assert (await app.finish()).result is SUCCEEDED and app.numbers == {"web": 2, "z": 2}
 
 
@@ -404,7 +404,7 @@ async def test_an_undo_leaves_a_service_whose_resolved_spec_was_unchanged(world)
 @scenario
 async def test_a_waiting_deploy_keeps_a_rotation(world):
     def stack(number):
-        web = service("web", number, release=ReleasePolicy(canary_tasks=1))
+        web = service("web", number, release=RolloutPolicy(canary_tasks=1))
         return web, with_secret(service("z", number, healthy=["web"]), first)
 
     first = await store_secret(world, b"1")
@@ -412,7 +412,7 @@ async def test_a_waiting_deploy_keeps_a_rotation(world):
     await app.start(*stack(2))
     await world.cluster.wait(40)
     second = await store_secret(world, b"2")
-    await world.cluster.call(ADMIN, "ControlUpdate", ref="app_web", action=ReleaseAction.PROMOTE)
+    await world.cluster.call(ADMIN, "ControlUpdate", ref="app_web", action=RolloutAction.PROMOTE)
     assert (await app.finish()).result is SUCCEEDED
     assert [one.payload for one in world.cluster.service("app_z").spec.task.container.secrets] == [second]
 

@@ -20,7 +20,7 @@ from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import Capability, Node, NodeSpec
 from swarmpy.model.ping import PingResult, PingStatus
 from swarmpy.model.reboot import RebootStep
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.spec import EndpointSpec, Placement, PortSpec, ServiceMode
 from swarmpy.model.states import ModeKind, NodeRole, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
@@ -115,7 +115,7 @@ async def test_no_member_stops_while_another_is_missing_unless_forced(world: Sho
 async def test_a_canary_that_awaits_promotion_survives_the_conversion(world: Shop) -> None:
     await world.start_canary()
     await convert(world)
-    assert world.cluster.service(WEB).release.stage is ReleaseStage.AWAITING_PROMOTION
+    assert world.cluster.service(WEB).release.stage is RolloutStage.AWAITING_PROMOTION
     assert sorted(process.image for process in world.cluster.serving(WEB)) == [shop.image(0)] * 2 + [shop.image(1)]
 
 

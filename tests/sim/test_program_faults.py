@@ -21,7 +21,7 @@ from swarmpy.model.deploys import DeployResult
 from swarmpy.model.hook import HookState
 from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.issues import Condition
-from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
     ContainerSpec,
@@ -266,7 +266,7 @@ async def test_a_global_service_keeps_its_task_on_the_node(world, fault):
 async def test_a_release_waits(world, fault, canaries):
     await world.start(app(2))
     await world.break_runtimes()
-    await world.update(release=ReleasePolicy(promote_after_s=10, **canaries))
+    await world.update(release=RolloutPolicy(promote_after_s=10, **canaries))
     await world.wait_out()
     await world.repair()
     await world.finish_update(1, 2)
@@ -293,7 +293,7 @@ async def test_a_rollback_waits(world, fault):
 async def test_a_hook_has_its_timeout_after_the_repair_under_any_leader(world, fault, sleep_s, outcome):
     await world.start(app())
     await world.break_runtimes()
-    await world.update(release=ReleasePolicy(before_update=UpdateHook(("sleep", str(sleep_s)), timeout_s=150)))
+    await world.update(release=RolloutPolicy(before_update=UpdateHook(("sleep", str(sleep_s)), timeout_s=150)))
     await world.wait_out(300)
     await world.repair()
     repaired_at = world.cluster.clock.now()

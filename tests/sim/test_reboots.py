@@ -13,7 +13,7 @@ from swarmpy.manager.upgrades import requests
 from swarmpy.model.issues import Condition
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.reboot import RebootStep
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.spec import Placement, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeState
 from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeArchive
@@ -197,7 +197,7 @@ async def test_a_canary_survives_the_reboot_of_its_node(world: Shop) -> None:
     await world.start_canary()
     await world.reboot(*NODE_NAMES)
     await world.finish()
-    assert world.cluster.service(WEB).release.stage is ReleaseStage.AWAITING_PROMOTION
+    assert world.cluster.service(WEB).release.stage is RolloutStage.AWAITING_PROMOTION
     assert sorted(process.image for process in world.cluster.serving(WEB)) == [shop.image(0)] * 2 + [shop.image(1)]
 
 

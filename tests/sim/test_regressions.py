@@ -12,8 +12,8 @@ from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.deploy_run import DeployEventKind
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.spec import EndpointSpec, OmittedSettings, PortSpec, ServiceMode, UpdateConfig
 from swarmpy.model.states import FailureAction, ModeKind, TaskState
 from swarmpy.model.verdict import VerdictState
@@ -297,12 +297,12 @@ async def test_an_undo_that_creates_a_service_again_reports_a_port_that_still_fa
 
 @scenario
 async def test_the_test_follows_the_promotion_of_a_canary(world):
-    canary = {"release": ReleasePolicy(canary_tasks=1)}
+    canary = {"release": RolloutPolicy(canary_tasks=1)}
     app = await deployed(world, backend("api", 1, **canary), proxy("api"))
     await app.start(backend("api", 2, 8001, **canary), proxy("api"))
     await world.cluster.wait(100)
     assert app.latest.run.awaited == ("app_api",)
-    await world.cluster.call(ADMIN, "ControlUpdate", ref="app_api", action=ReleaseAction.PROMOTE)
+    await world.cluster.call(ADMIN, "ControlUpdate", ref="app_api", action=RolloutAction.PROMOTE)
     assert (await app.finish()).result is ROLLED_BACK
 
 

@@ -31,9 +31,9 @@ from swarmpy.model.absence import JOB_WAIT_S
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.release import ReleasePolicy, UpdateHook
-from swarmpy.model.release_progress import is_withheld, release_stage
-from swarmpy.model.release_status import ReleaseAction, ReleaseStage
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.rollout_progress import is_withheld, rollout_stage
+from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
     ContainerSpec,
@@ -57,7 +57,7 @@ MIGRATE = UpdateHook(command=("migrate",), timeout_s=3600.0)
 HTTP = EndpointSpec(ports=(PortSpec(target=80, publish=False, app_protocol=AppProtocol.HTTP),))
 
 
-def web(image: str, policy: ReleasePolicy, *, replicas: int = 3, update: UpdateConfig | None = None) -> ServiceSpec:
+def web(image: str, policy: RolloutPolicy, *, replicas: int = 3, update: UpdateConfig | None = None) -> ServiceSpec:
     config = update or UpdateConfig()
     rollback = replace(config, failure_action=FailureAction.CONTINUE)
     task, mode = TaskSpec(container=ContainerSpec(image=image)), ServiceMode(replicas=replicas)
@@ -143,7 +143,7 @@ class Auditor:
         canaries = policy.canary_tasks or math.ceil(policy.canary_ratio * service.desired_replicas)
         self.max_canaries[image] = max(self.max_canaries[image], canaries)
         is_promoted = service.release_request == replace(
-            service.release_request, spec_version=service.spec_version, action=ReleaseAction.PROMOTE
+            service.release_request, spec_version=service.spec_version, action=RolloutAction.PROMOTE
         )
         if service.spec_version == 1 or not policy.has_canary or is_due or is_promoted:
             self.approved.add(image)
@@ -153,7 +153,7 @@ class Auditor:
     def _is_due(self) -> bool:
         """Return whether the canaries have waited long enough, and have passed any limits."""
         service, policy = self.service, self.service.spec.release
-        if not policy.promote_after_s or release_stage(service) is not ReleaseStage.AWAITING_PROMOTION:
+        if not policy.promote_after_s or rollout_stage(service) is not RolloutStage.AWAITING_PROMOTION:
             return False
         is_judged = policy.has_limits and service.desired_replicas
         has_passed = not is_judged or service.analysis_verdict is AnalysisVerdict.PASSED
@@ -218,7 +218,7 @@ class Simulation:
             service.id, service.version, replace(service.spec, mode=ServiceMode(replicas=replicas)), ""
         )
 
-    async def request(self, action: ReleaseAction) -> None:
+    async def request(self, action: RolloutAction) -> None:
         await self.api.control_update("web", action, "")
 
     async def judge(self, verdict: AnalysisVerdict) -> None:
@@ -236,7 +236,7 @@ class Simulation:
             await self.clock.advance(period_s)
         await self.cluster.settle()
 
-    def outcome(self) -> tuple[UpdateState, ReleaseStage, list[str]]:
+    def outcome(self) -> tuple[UpdateState, RolloutStage, list[str]]:
         """Return the state of the update, and the image of every task that has not stopped."""
         service = self.service
         alive = [task for task in self.cluster.tasks(service.id) if not task.state.is_stopped]
@@ -257,34 +257,34 @@ async def simulate(spec: ServiceSpec, leader_changes: Container[int]) -> AsyncIt
 
 
 async def promote_by_hand(simulation: Simulation) -> None:
-    await simulation.update(web("app:2", ReleasePolicy(canary_tasks=1, before_update=MIGRATE)))
+    await simulation.update(web("app:2", RolloutPolicy(canary_tasks=1, before_update=MIGRATE)))
     await simulation.wait(0.5, 0.5)
-    await simulation.request(ReleaseAction.PROMOTE)
+    await simulation.request(RolloutAction.PROMOTE)
 
 
 async def promote_blue_green_by_timer(simulation: Simulation) -> None:
-    await simulation.update(web("app:2", ReleasePolicy(canary_ratio=1.0, promote_after_s=20.0)))
+    await simulation.update(web("app:2", RolloutPolicy(canary_ratio=1.0, promote_after_s=20.0)))
 
 
 async def abort_after_the_switch(simulation: Simulation) -> None:
     await promote_blue_green_by_timer(simulation)
     await simulation.wait(21)
-    await simulation.request(ReleaseAction.ABORT)
+    await simulation.request(RolloutAction.ABORT)
 
 
 async def fail_the_analysis(simulation: Simulation) -> None:
-    await simulation.update(web("app:2", ReleasePolicy(max_error_ratio=0.02)))
+    await simulation.update(web("app:2", RolloutPolicy(max_error_ratio=0.02)))
     await simulation.wait(10)
     await simulation.judge(AnalysisVerdict.FAILED)
 
 
 async def fail_the_hook(simulation: Simulation) -> None:
-    await simulation.update(web("app:bad-hook", ReleasePolicy(before_update=MIGRATE)))
+    await simulation.update(web("app:bad-hook", RolloutPolicy(before_update=MIGRATE)))
     await simulation.wait(0.5)
 
 
 async def lose_the_hooks_node(simulation: Simulation) -> None:
-    await simulation.update(web("app:endless-hook", ReleasePolicy(before_update=MIGRATE)))
+    await simulation.update(web("app:endless-hook", RolloutPolicy(before_update=MIGRATE)))
     await simulation.wait(0.5, 0.5)
     (task,) = simulation.cluster.tasks(simulation.service.hook_run.job_id)
     simulation.auditor.checks_capacity = False
@@ -294,14 +294,14 @@ async def lose_the_hooks_node(simulation: Simulation) -> None:
 
 
 async def judge_after_the_timer(simulation: Simulation) -> None:
-    await simulation.update(web("app:2", ReleasePolicy(canary_tasks=1, promote_after_s=5.0, max_error_ratio=0.02)))
+    await simulation.update(web("app:2", RolloutPolicy(canary_tasks=1, promote_after_s=5.0, max_error_ratio=0.02)))
     await simulation.wait(10, 10)
     await simulation.judge(AnalysisVerdict.FAILED)
 
 
 async def crash_the_canary(simulation: Simulation) -> None:
     config = UpdateConfig(failure_action=FailureAction.ROLLBACK)
-    await simulation.update(web("app:crash", ReleasePolicy(canary_tasks=2), update=config))
+    await simulation.update(web("app:crash", RolloutPolicy(canary_tasks=2), update=config))
 
 
 @pytest.mark.parametrize(
@@ -321,11 +321,11 @@ async def test_leader_change_after_any_transaction_leads_to_the_same_end(
     story: Callable[[Simulation], Awaitable[None]], state: UpdateState, image: str
 ) -> None:
     async def run(leader_changes: Container[int]) -> int:
-        async with simulate(web("app:1", ReleasePolicy()), leader_changes) as simulation:
+        async with simulate(web("app:1", RolloutPolicy()), leader_changes) as simulation:
             simulation.auditor.checks_capacity = True
             await story(simulation)
             await simulation.wait(21, 31, 6)
-            assert simulation.outcome() == (state, ReleaseStage.NONE, [image] * 3), f"changes: {leader_changes}"
+            assert simulation.outcome() == (state, RolloutStage.NONE, [image] * 3), f"changes: {leader_changes}"
             return simulation.leadership.transactions
 
     transactions = await run(())
@@ -336,8 +336,8 @@ async def test_leader_change_after_any_transaction_leads_to_the_same_end(
 
 def random_spec(rng: random.Random, number: int, replicas: int, config: UpdateConfig, *, faults: bool) -> ServiceSpec:
     policy = rng.choice(
-        [ReleasePolicy(canary_tasks=rng.randint(1, 2)), ReleasePolicy(canary_ratio=rng.choice([0.4, 1.0, 1.0]))] * 2
-        + [ReleasePolicy()]
+        [RolloutPolicy(canary_tasks=rng.randint(1, 2)), RolloutPolicy(canary_ratio=rng.choice([0.4, 1.0, 1.0]))] * 2
+        + [RolloutPolicy()]
     )
     policy = replace(
         policy,
@@ -359,7 +359,7 @@ async def random_event(simulation: Simulation, rng: random.Random, number: int, 
         await simulation.update(random_spec(rng, number, spec.mode.replicas, spec.update, faults=faults))
     elif what == "request":
         try:
-            await simulation.request(ReleaseAction(rng.choices([1, 2, 3, 4], [1, 3, 6, 1])[0]))
+            await simulation.request(RolloutAction(rng.choices([1, 2, 3, 4], [1, 3, 6, 1])[0]))
         except SwarmError as error:
             if error.code is not Code.FAILED_PRECONDITION:
                 raise
@@ -383,7 +383,7 @@ async def test_random_releases_keep_the_invariants_and_converge(seed: int) -> No
     action = rng.choice(list(FailureAction))
     config = UpdateConfig(parallelism=rng.randint(1, 2), order=rng.choice(list(UpdateOrder)), failure_action=action)
     leader_changes = set(rng.sample(range(1000), 100))
-    async with simulate(web("app:0", ReleasePolicy(), replicas=4, update=config), leader_changes) as simulation:
+    async with simulate(web("app:0", RolloutPolicy(), replicas=4, update=config), leader_changes) as simulation:
         simulation.auditor.checks_capacity = not faults
         for number in range(1, 80):
             await random_event(simulation, rng, number, faults=faults)
@@ -392,8 +392,8 @@ async def test_random_releases_keep_the_invariants_and_converge(seed: int) -> No
                 await simulation.cluster.step()
         for name in NODE_NAMES:
             await simulation.cluster.change_node(name, state=NodeState.READY, availability=Availability.ACTIVE)
-        await simulation.update(web("app:last", ReleasePolicy(canary_tasks=1), replicas=4, update=config))
+        await simulation.update(web("app:last", RolloutPolicy(canary_tasks=1), replicas=4, update=config))
         await simulation.wait(1)
-        await simulation.request(ReleaseAction.PROMOTE)
+        await simulation.request(RolloutAction.PROMOTE)
         await simulation.wait(31, 6, 6)
-        assert simulation.outcome() == (UpdateState.COMPLETED, ReleaseStage.NONE, ["app:last"] * 4)
+        assert simulation.outcome() == (UpdateState.COMPLETED, RolloutStage.NONE, ["app:last"] * 4)

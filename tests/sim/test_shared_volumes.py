@@ -7,8 +7,8 @@ import random
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import VOLUME_TRANSFERS
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.rpc.convert import to_proto
@@ -65,9 +65,9 @@ async def test_the_canary_of_a_reader_runs_with_the_data(world: Shop) -> None:
     home, _ = await start_group(world)
     old = world.cluster.service(NGINX)
     task = replace(old.spec.task, container=replace(old.spec.task.container, image=image(1)))
-    spec = replace(old.spec, task=task, release=ReleasePolicy(canary_tasks=1))
+    spec = replace(old.spec, task=task, release=RolloutPolicy(canary_tasks=1))
     await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=to_proto(spec))
-    await world.until(lambda: world.cluster.service(NGINX).release.stage is ReleaseStage.AWAITING_PROMOTION)
+    await world.until(lambda: world.cluster.service(NGINX).release.stage is RolloutStage.AWAITING_PROMOTION)
     assert world.nodes_of(NGINX) == [home] * 3
 
 

@@ -13,7 +13,7 @@ from typing import Any, cast
 import msgspec
 
 from swarmpy.ids import new_id
-from swarmpy.manager.api.releases import control_update
+from swarmpy.manager.api.rollouts import control_update
 from swarmpy.manager.orchestrator.actions import Action
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
 from swarmpy.manager.orchestrator.history import creation_order
@@ -30,8 +30,8 @@ from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.job import append_run
-from swarmpy.model.release_progress import is_withheld
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_progress import is_withheld
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import ServiceSpec
@@ -141,7 +141,7 @@ class PlannerHarness:
         if changed:
             self._add_version(after)
 
-    def request(self, action: ReleaseAction, service_id: str = "web") -> None:
+    def request(self, action: RolloutAction, service_id: str = "web") -> None:
         """Pause, resume, promote or abort through the API's own code."""
         if not self.tables.all(CLUSTERS):
             self.tables.create(CLUSTERS, Cluster(id="cluster", feature_level=features.LEVEL))
@@ -206,7 +206,7 @@ class PlannerHarness:
         self.progress = None if step.is_over else progress
         groups = [*(group for look in looks for group in look.groups), *step.groups]
         wakes = [at for at in (*(look.wake_at for look in looks), step.wake_at) if at is not None]
-        return ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.release), min(
+        return ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.rollout_status), min(
             wakes, default=None
         )
 

@@ -2,31 +2,31 @@
 
 from msgspec.structs import replace
 
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseAction, ReleaseRequest, ReleaseStage, ReleaseStatus
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutAction, RolloutRequest, RolloutStage, RolloutStatus
 from swarmpy.model.service import UpdateStatus
 from swarmpy.model.states import UpdateState
 
 
-def with_canary(service, stage=ReleaseStage.AWAITING_PROMOTION, *, since=1.0, **policy):
+def with_canary(service, stage=RolloutStage.AWAITING_PROMOTION, *, since=1.0, **policy):
     """Return the service at version 2, whose canaries run next to version 1."""
     return replace(
         service,
-        spec=replace(service.spec, release=ReleasePolicy(**policy or {"canary_tasks": 1})),
+        spec=replace(service.spec, release=RolloutPolicy(**policy or {"canary_tasks": 1})),
         previous_spec=service.spec,
         spec_version=2,
         update_status=UpdateStatus(UpdateState.UPDATING, service.updated_at, message="update in progress"),
-        release=ReleaseStatus(2, stage, stable_version=1, since=since, unpromoted_versions=(2,)),
+        release=RolloutStatus(2, stage, stable_version=1, since=since, unpromoted_versions=(2,)),
     )
 
 
 def with_request(service, action):
-    return replace(service, release_request=ReleaseRequest(service.spec_version, action))
+    return replace(service, release_request=RolloutRequest(service.spec_version, action))
 
 
 def paused_by_hand(service):
     status = replace(service.update_status, state=UpdateState.PAUSED, message="update paused by the user")
-    return replace(with_request(service, ReleaseAction.PAUSE), update_status=status)
+    return replace(with_request(service, RolloutAction.PAUSE), update_status=status)
 
 
 def rolled_back(service, reason):
@@ -37,5 +37,5 @@ def rolled_back(service, reason):
         previous_spec=None,
         spec_version=3,
         update_status=UpdateStatus(UpdateState.ROLLBACK_COMPLETED, service.updated_at, message="rollback completed"),
-        release=ReleaseStatus(3, stable_version=1, rollback_reason=reason),
+        release=RolloutStatus(3, stable_version=1, rollback_reason=reason),
     )

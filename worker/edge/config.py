@@ -100,7 +100,7 @@ class ServerName(NamedTuple):
 
 
 class CounterTables(NamedTuple):
-    """The stick tables that count responses by server, for the analysis of a release."""
+    """The stick tables that count responses by server, for the analysis of a rollout."""
 
     fast: str = "fast_responses"
     grpc_error: str = "grpc_errors"

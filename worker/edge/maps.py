@@ -7,7 +7,7 @@
 | allow | route ID, address length and a prefix of the address, in hex | |
 | slots | route ID | the number of its backends |
 | waiting | ID of a route without a ready task | the service's ID if it expects a task, or `1` |
-| latency | ID of a route whose release has a latency limit | the limit (ms) |
+| latency | ID of a route whose rollout has a latency limit | the limit (ms) |
 | sticky | the cookie of a task that gets requests, and its route's ID | the name of the task's servers |
 | guards | lower-case `host/path/` and `host/`, for guarded hosts | route ID if that route is restricted, or `-` |
 | options | route ID, if it has any | `RouteOptions` |

@@ -1,4 +1,4 @@
-"""Conversion of HAProxy's counters into request counts by version, for releases under analysis. Pure.
+"""Conversion of HAProxy's counters into request counts by version, for rollouts under analysis. Pure.
 
 HAProxy has no latency histogram. It counts each server's responses that started within the limit, and a request is slow
 if it is not among them although it has ended or is older than the limit. That includes requests that hang.

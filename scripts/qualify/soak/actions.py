@@ -40,7 +40,7 @@ async def deploy(production: Production, step: Step) -> None:
     """Deploy whichever of the two good releases is not running now."""
     image = _other_release(production)
     await production.deploy_shop(image)
-    production.release = image
+    production.shop_image = image
 
 
 async def killed_deploy(production: Production, step: Step) -> None:
@@ -57,7 +57,7 @@ async def killed_deploy(production: Production, step: Step) -> None:
         await production.deploy_shop(image)
     elif latest.result is not DeployResult.SUCCEEDED:
         raise CommandError(f"the deploy did not succeed without its client: {latest.message}")
-    production.release = image
+    production.shop_image = image
 
 
 async def _shop_specs(production: Production) -> dict[str, ServiceSpec]:
@@ -76,14 +76,14 @@ async def _last_ended_deploy(production: Production) -> StackDeploy:
 
 
 def _other_release(production: Production) -> str:
-    return images.NEXT_RELEASE if production.release == images.FIRST_RELEASE else images.FIRST_RELEASE
+    return images.NEXT_IMAGE if production.shop_image == images.FIRST_IMAGE else images.FIRST_IMAGE
 
 
 async def bad_migration(production: Production, step: Step) -> None:
     """Deploy an image whose migration fails, and then a good one."""
-    _expect_failure(await production.deploy_shop(images.BROKEN_RELEASE, check=False), "contains null values")
+    _expect_failure(await production.deploy_shop(images.BROKEN_IMAGE, check=False), "contains null values")
     for service in ("shop_web", "shop_worker"):
-        if images.BROKEN_RELEASE in await production.running_images(service):
+        if images.BROKEN_IMAGE in await production.running_images(service):
             raise TrialError(f"{service} runs the image whose migration has failed")
     await deploy(production, step)
 

@@ -53,7 +53,7 @@ async def _set_backups(production: Production, service: str, schedule: str, keep
 
 async def _override_shop(production: Production, *files: Path) -> None:
     production.shop_overrides = files
-    await production.deploy_shop(production.release)
+    await production.deploy_shop(production.shop_image)
 
 
 def _write_override(directory: Path) -> Path:

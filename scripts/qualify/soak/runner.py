@@ -19,7 +19,7 @@ from scripts.qualify.soak.verdict import RECOVERY_S, Gauge, Symptom
 from scripts.trial import accounting
 from scripts.trial.accounting import Period
 from scripts.trial.deployment import CommandError, TrialError
-from scripts.trial.events import expect_release, host_of_shop_data
+from scripts.trial.events import expect_shop_image, host_of_shop_data
 from scripts.trial.load.records import LineReader
 from scripts.trial.production import Production
 from swarmpy.aio.exception_groups import unwrap_exception_group
@@ -225,7 +225,7 @@ class _Soak:
             self.report(Check.LOST_WRITE, f"acknowledged writes are missing: {dict(clients)}, such as {min(lost)}")
         await self._check_empty_starts()
         try:
-            await expect_release(production)
+            await expect_shop_image(production)
         except TrialError as error:
             self.report(Check.OPERATION, str(error))
 

@@ -1126,13 +1126,13 @@ class ControlUpdateRequest(_message.Message):
     ACTION_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
-    action: _types_pb2.ReleaseAction.ValueType
+    action: _types_pb2.RolloutAction.ValueType
     def __init__(
         self,
         *,
         request_id: _builtins.str = ...,
         ref: _builtins.str = ...,
-        action: _types_pb2.ReleaseAction.ValueType = ...,
+        action: _types_pb2.RolloutAction.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...

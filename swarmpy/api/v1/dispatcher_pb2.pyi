@@ -554,7 +554,7 @@ Global___StatsSample: _TypeAlias = StatsSample  # noqa: Y015
 
 @_typing.final
 class VersionSampling(_message.Message):
-    """Whether any release is under analysis, so that the worker should send a `VersionSample` every second."""
+    """Whether any rollout is under analysis, so that the worker should send a `VersionSample` every second."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -478,51 +478,51 @@ PUBLISH_MODE_INGRESS: PublishMode.ValueType  # 0
 PUBLISH_MODE_HOST: PublishMode.ValueType  # 1
 Global___PublishMode: _TypeAlias = PublishMode  # noqa: Y015
 
-class _ReleaseStage:
+class _RolloutStage:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ReleaseStageEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ReleaseStage.ValueType], _builtins.type):
+class _RolloutStageEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RolloutStage.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
-    RELEASE_STAGE_NONE: _ReleaseStage.ValueType  # 0
-    RELEASE_STAGE_HOOK: _ReleaseStage.ValueType  # 1
-    RELEASE_STAGE_CANARY: _ReleaseStage.ValueType  # 2
-    RELEASE_STAGE_AWAITING_PROMOTION: _ReleaseStage.ValueType  # 3
-    RELEASE_STAGE_STANDBY: _ReleaseStage.ValueType  # 4
-    RELEASE_STAGE_FIRST_BATCH: _ReleaseStage.ValueType  # 5
-    RELEASE_STAGE_ROLLING: _ReleaseStage.ValueType  # 6
+    ROLLOUT_STAGE_NONE: _RolloutStage.ValueType  # 0
+    ROLLOUT_STAGE_HOOK: _RolloutStage.ValueType  # 1
+    ROLLOUT_STAGE_CANARY: _RolloutStage.ValueType  # 2
+    ROLLOUT_STAGE_AWAITING_PROMOTION: _RolloutStage.ValueType  # 3
+    ROLLOUT_STAGE_STANDBY: _RolloutStage.ValueType  # 4
+    ROLLOUT_STAGE_FIRST_BATCH: _RolloutStage.ValueType  # 5
+    ROLLOUT_STAGE_ROLLING: _RolloutStage.ValueType  # 6
 
-class ReleaseStage(_ReleaseStage, metaclass=_ReleaseStageEnumTypeWrapper): ...
+class RolloutStage(_RolloutStage, metaclass=_RolloutStageEnumTypeWrapper): ...
 
-RELEASE_STAGE_NONE: ReleaseStage.ValueType  # 0
-RELEASE_STAGE_HOOK: ReleaseStage.ValueType  # 1
-RELEASE_STAGE_CANARY: ReleaseStage.ValueType  # 2
-RELEASE_STAGE_AWAITING_PROMOTION: ReleaseStage.ValueType  # 3
-RELEASE_STAGE_STANDBY: ReleaseStage.ValueType  # 4
-RELEASE_STAGE_FIRST_BATCH: ReleaseStage.ValueType  # 5
-RELEASE_STAGE_ROLLING: ReleaseStage.ValueType  # 6
-Global___ReleaseStage: _TypeAlias = ReleaseStage  # noqa: Y015
+ROLLOUT_STAGE_NONE: RolloutStage.ValueType  # 0
+ROLLOUT_STAGE_HOOK: RolloutStage.ValueType  # 1
+ROLLOUT_STAGE_CANARY: RolloutStage.ValueType  # 2
+ROLLOUT_STAGE_AWAITING_PROMOTION: RolloutStage.ValueType  # 3
+ROLLOUT_STAGE_STANDBY: RolloutStage.ValueType  # 4
+ROLLOUT_STAGE_FIRST_BATCH: RolloutStage.ValueType  # 5
+ROLLOUT_STAGE_ROLLING: RolloutStage.ValueType  # 6
+Global___RolloutStage: _TypeAlias = RolloutStage  # noqa: Y015
 
-class _ReleaseAction:
+class _RolloutAction:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
 
-class _ReleaseActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_ReleaseAction.ValueType], _builtins.type):
+class _RolloutActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RolloutAction.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
-    RELEASE_ACTION_NONE: _ReleaseAction.ValueType  # 0
-    RELEASE_ACTION_PAUSE: _ReleaseAction.ValueType  # 1
-    RELEASE_ACTION_RESUME: _ReleaseAction.ValueType  # 2
-    RELEASE_ACTION_PROMOTE: _ReleaseAction.ValueType  # 3
-    RELEASE_ACTION_ABORT: _ReleaseAction.ValueType  # 4
+    ROLLOUT_ACTION_NONE: _RolloutAction.ValueType  # 0
+    ROLLOUT_ACTION_PAUSE: _RolloutAction.ValueType  # 1
+    ROLLOUT_ACTION_RESUME: _RolloutAction.ValueType  # 2
+    ROLLOUT_ACTION_PROMOTE: _RolloutAction.ValueType  # 3
+    ROLLOUT_ACTION_ABORT: _RolloutAction.ValueType  # 4
 
-class ReleaseAction(_ReleaseAction, metaclass=_ReleaseActionEnumTypeWrapper): ...
+class RolloutAction(_RolloutAction, metaclass=_RolloutActionEnumTypeWrapper): ...
 
-RELEASE_ACTION_NONE: ReleaseAction.ValueType  # 0
-RELEASE_ACTION_PAUSE: ReleaseAction.ValueType  # 1
-RELEASE_ACTION_RESUME: ReleaseAction.ValueType  # 2
-RELEASE_ACTION_PROMOTE: ReleaseAction.ValueType  # 3
-RELEASE_ACTION_ABORT: ReleaseAction.ValueType  # 4
-Global___ReleaseAction: _TypeAlias = ReleaseAction  # noqa: Y015
+ROLLOUT_ACTION_NONE: RolloutAction.ValueType  # 0
+ROLLOUT_ACTION_PAUSE: RolloutAction.ValueType  # 1
+ROLLOUT_ACTION_RESUME: RolloutAction.ValueType  # 2
+ROLLOUT_ACTION_PROMOTE: RolloutAction.ValueType  # 3
+ROLLOUT_ACTION_ABORT: RolloutAction.ValueType  # 4
+Global___RolloutAction: _TypeAlias = RolloutAction  # noqa: Y015
 
 class _VerdictState:
     ValueType = _typing.NewType("ValueType", _builtins.int)
@@ -1859,7 +1859,7 @@ class UpdateHook(_message.Message):
 Global___UpdateHook: _TypeAlias = UpdateHook  # noqa: Y015
 
 @_typing.final
-class ReleasePolicy(_message.Message):
+class RolloutPolicy(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     DEADLINE_S_FIELD_NUMBER: _builtins.int
@@ -1897,7 +1897,7 @@ class ReleasePolicy(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ReleasePolicy: _TypeAlias = ReleasePolicy  # noqa: Y015
+Global___RolloutPolicy: _TypeAlias = RolloutPolicy  # noqa: Y015
 
 @_typing.final
 class AutoscalingPolicy(_message.Message):
@@ -2044,7 +2044,7 @@ class ServiceSpec(_message.Message):
     @_builtins.property
     def routes(self) -> _containers.RepeatedCompositeFieldContainer[Global___RouteSpec]: ...
     @_builtins.property
-    def release(self) -> Global___ReleasePolicy: ...
+    def release(self) -> Global___RolloutPolicy: ...
     @_builtins.property
     def autoscaling(self) -> Global___AutoscalingPolicy: ...
     @_builtins.property
@@ -2064,7 +2064,7 @@ class ServiceSpec(_message.Message):
         rollback: Global___UpdateConfig | None = ...,
         endpoint: Global___EndpointSpec | None = ...,
         routes: _abc.Iterable[Global___RouteSpec] | None = ...,
-        release: Global___ReleasePolicy | None = ...,
+        release: Global___RolloutPolicy | None = ...,
         autoscaling: Global___AutoscalingPolicy | None = ...,
         backup: Global___BackupPolicy | None = ...,
         omitted: Global___OmittedSettings | None = ...,
@@ -2437,7 +2437,7 @@ class UpdateStatus(_message.Message):
 Global___UpdateStatus: _TypeAlias = UpdateStatus  # noqa: Y015
 
 @_typing.final
-class ReleaseStatus(_message.Message):
+class RolloutStatus(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SPEC_VERSION_FIELD_NUMBER: _builtins.int
@@ -2449,7 +2449,7 @@ class ReleaseStatus(_message.Message):
     MIN_SERVING_VERSION_FIELD_NUMBER: _builtins.int
     ROLLBACK_REASON_FIELD_NUMBER: _builtins.int
     spec_version: _builtins.int
-    stage: Global___ReleaseStage.ValueType
+    stage: Global___RolloutStage.ValueType
     stable_version: _builtins.int
     since: _builtins.float
     paused_at: _builtins.float
@@ -2462,7 +2462,7 @@ class ReleaseStatus(_message.Message):
         self,
         *,
         spec_version: _builtins.int = ...,
-        stage: Global___ReleaseStage.ValueType = ...,
+        stage: Global___RolloutStage.ValueType = ...,
         stable_version: _builtins.int = ...,
         since: _builtins.float = ...,
         paused_at: _builtins.float = ...,
@@ -2476,21 +2476,21 @@ class ReleaseStatus(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ReleaseStatus: _TypeAlias = ReleaseStatus  # noqa: Y015
+Global___RolloutStatus: _TypeAlias = RolloutStatus  # noqa: Y015
 
 @_typing.final
-class ReleaseRequest(_message.Message):
+class RolloutRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     SPEC_VERSION_FIELD_NUMBER: _builtins.int
     ACTION_FIELD_NUMBER: _builtins.int
     spec_version: _builtins.int
-    action: Global___ReleaseAction.ValueType
+    action: Global___RolloutAction.ValueType
     def __init__(
         self,
         *,
         spec_version: _builtins.int = ...,
-        action: Global___ReleaseAction.ValueType = ...,
+        action: Global___RolloutAction.ValueType = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
@@ -2498,7 +2498,7 @@ class ReleaseRequest(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ReleaseRequest: _TypeAlias = ReleaseRequest  # noqa: Y015
+Global___RolloutRequest: _TypeAlias = RolloutRequest  # noqa: Y015
 
 @_typing.final
 class Service(_message.Message):
@@ -2568,9 +2568,9 @@ class Service(_message.Message):
     @_builtins.property
     def data_left_behind(self) -> Global___DataLeftBehind: ...
     @_builtins.property
-    def release(self) -> Global___ReleaseStatus: ...
+    def release(self) -> Global___RolloutStatus: ...
     @_builtins.property
-    def release_request(self) -> Global___ReleaseRequest: ...
+    def release_request(self) -> Global___RolloutRequest: ...
     @_builtins.property
     def analysis(self) -> Global___Analysis: ...
     @_builtins.property
@@ -2615,8 +2615,8 @@ class Service(_message.Message):
         moves: _abc.Iterable[Global___Move] | None = ...,
         data_left_behind: Global___DataLeftBehind | None = ...,
         retry_revision: _builtins.int = ...,
-        release: Global___ReleaseStatus | None = ...,
-        release_request: Global___ReleaseRequest | None = ...,
+        release: Global___RolloutStatus | None = ...,
+        release_request: Global___RolloutRequest | None = ...,
         analysis: Global___Analysis | None = ...,
         autoscaled: Global___ScalingDecision | None = ...,
         hook_run: Global___HookRun | None = ...,

@@ -24,14 +24,14 @@ class TaskDisplay:
         self._monitor_s = monitor_s
         self._seen: dict[str, str] = {}
         self._reasons: set[str] = set()
-        self._release: tuple[str, ...] = ()
+        self._stage_lines: tuple[str, ...] = ()
         self._bars: set[str] = set()
 
     def show(self, progress: Progress) -> None:
         for line in progress.release:
-            if line not in self._release:
+            if line not in self._stage_lines:
                 self._board.note(line)
-        self._release = progress.release
+        self._stage_lines = progress.release
         verifying = waiting_line(self._monitor_s) if progress.converged and not progress.verified else ""
         if self._board.is_live:
             self._draw_bars(progress)

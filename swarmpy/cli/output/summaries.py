@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from swarmpy.cli.output.table import shorten
 from swarmpy.ids import short_id
 from swarmpy.model.endpoints import WILDCARD_ADDRESS, PublishMode, host_mode_ports
-from swarmpy.model.release_progress import awaited_action, release_stage
+from swarmpy.model.rollout_progress import awaited_action, rollout_stage
 from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.parsing.images import without_digest
@@ -67,7 +67,7 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
         notes.append(f"{status.ready} ready")
     if ready and status.restarts:
         notes.append(format_restarts(status.restarts))
-    if ready and (release_stage(service).has_canaries or awaited_action(service)):
+    if ready and (rollout_stage(service).has_canaries or awaited_action(service)):
         notes.append("canary" if service.update_status.state is UpdateState.UPDATING else "update paused")
     if ready and service.member_wait is not None:
         notes.append("waits for a member")

@@ -31,7 +31,7 @@ from swarmpy.model.labels import has_labels, parse_label_filters
 from swarmpy.model.members import describe_wait
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_canary, is_retired
+from swarmpy.model.rollout_progress import is_canary, is_retired
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import NodeState, TaskState, enum_name

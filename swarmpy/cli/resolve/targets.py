@@ -10,7 +10,7 @@ from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.hostnames import first_hostname, task_hostname
 from swarmpy.model.network import PREDEFINED
 from swarmpy.model.node import Node
-from swarmpy.model.release_progress import is_canary, is_retired, is_withheld
+from swarmpy.model.rollout_progress import is_canary, is_retired, is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import EndpointMode, NodeState, TaskState, enum_name
 from swarmpy.model.task import Task

@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 @click.pass_obj
 def pause(session: Session, refs: Sequence[str]) -> int:
     """Pause the update of services until `service resume`. Scaling does not resume it."""
-    from swarmpy.model.release_progress import requested_action
-    from swarmpy.model.release_status import ReleaseAction
+    from swarmpy.model.rollout_progress import requested_action
+    from swarmpy.model.rollout_status import RolloutAction
 
     async def pause_one(client: Client, ref: str) -> None:
         before = (await client.services.get(ref)).service
         await client.services.pause(ref)
-        if requested_action(before) is ReleaseAction.PAUSE:
+        if requested_action(before) is RolloutAction.PAUSE:
             session.warn(f"The update of {before.name} was already paused.")
 
     return apply_to_each(session, refs, pause_one)

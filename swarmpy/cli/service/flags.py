@@ -7,14 +7,14 @@ from typing import Final
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.service.list_flags import CAPABILITY_FLAGS, LIST_FLAGS
 from swarmpy.cli.service.mode import MODE_FLAGS
-from swarmpy.cli.service.policy_flags import AUTOSCALING_FLAGS, BACKUP_FLAGS, RELEASE_FLAGS, ROUTE_FLAG, TLS_FLAG
+from swarmpy.cli.service.policy_flags import AUTOSCALING_FLAGS, BACKUP_FLAGS, ROLLOUT_POLICY_FLAGS, ROUTE_FLAG, TLS_FLAG
 from swarmpy.cli.service.scalar_flags import SCALAR_FLAGS
 
 _SPEC_FLAGS: Final = (
     *SCALAR_FLAGS,
     *CAPABILITY_FLAGS,
     *MODE_FLAGS,
-    *RELEASE_FLAGS,
+    *ROLLOUT_POLICY_FLAGS,
     *AUTOSCALING_FLAGS,
     *BACKUP_FLAGS,
     TLS_FLAG,

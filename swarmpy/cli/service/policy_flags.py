@@ -1,4 +1,4 @@
-"""The service flags that Docker does not have: release policy and hook, autoscaling, backups and routes."""
+"""The service flags that Docker does not have: rollout policy and hook, autoscaling, backups and routes."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.manual_scaling import check_manual_scaling
 from swarmpy.model.protection import backup_interval_s
-from swarmpy.model.release import UpdateHook
+from swarmpy.model.rollout import UpdateHook
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.parsing import backup
 from swarmpy.parsing.autoscaling import NO_TARGETS, SETTINGS, PolicyFields, parse_targets
-from swarmpy.parsing.release import SETTINGS as RELEASE_SETTINGS
-from swarmpy.parsing.release import ReleaseFields
+from swarmpy.parsing.rollout import SETTINGS as ROLLOUT_SETTINGS
+from swarmpy.parsing.rollout import RolloutFields
 from swarmpy.parsing.routes import merge_routes, parse_address, parse_route, parse_tls
 
-RELEASE_FLAGS: Final = (
+ROLLOUT_POLICY_FLAGS: Final = (
     Flag("before-update", "COMMAND", "Command to run once in a new version before it is rolled out; empty for none"),
     Flag("before-update-timeout", "DURATION", "Maximum time for the --before-update command (default: 5m)"),
     Flag("update-canary", "NUMBER|PERCENT|all|none", "Tasks that try a new version first; all is blue-green"),
@@ -79,10 +79,10 @@ TLS_FLAG: Final = Flag(
 )
 
 
-def apply_release_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
-    """Return `spec` with its release policy changed. Removing the canary also removes its weight and timer."""
-    fields: ReleaseFields = {"before_update": _apply_hook_flags(spec.release.before_update, flags)}
-    for name, parse in RELEASE_SETTINGS.items():
+def apply_rollout_policy_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
+    """Return `spec` with its rollout policy changed. Removing the canary also removes its weight and timer."""
+    fields: RolloutFields = {"before_update": _apply_hook_flags(spec.release.before_update, flags)}
+    for name, parse in ROLLOUT_SETTINGS.items():
         fields |= flags.parse(f"update-{name.replace('_', '-')}", parse) or {}
     if not replace(spec.release, **fields).has_canary:
         fields = {"canary_weight": 0.0, "promote_after_s": 0.0} | fields

@@ -13,8 +13,8 @@ from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.model.endpoints import PublishMode, ServicePort
 from swarmpy.model.members import describe_wait
 from swarmpy.model.payloads import CONFIGS_DIR, SECRETS_DIR, archives, target_path
-from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy
-from swarmpy.model.release_progress import describe_release
+from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy
+from swarmpy.model.rollout_progress import describe_rollout
 from swarmpy.model.secret_variables import variable_name
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
@@ -31,7 +31,7 @@ from swarmpy.model.spec import (
 from swarmpy.model.states import Runtime, UpdateState, enum_name
 from swarmpy.parsing import autoscaling, backup
 from swarmpy.parsing.ports import protocol_name
-from swarmpy.parsing.release import format_settings
+from swarmpy.parsing.rollout import format_settings
 from swarmpy.parsing.routes import format_route
 from swarmpy.template import format_value
 
@@ -74,7 +74,7 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
         exception = ", or pause if the image is new" if service.pauses_for_new_image else ""
         yield from _rollout_lines("UpdateConfig", service.effective_spec.update, exception)
         yield from _rollout_lines("RollbackConfig", service.rollback_policy)
-        yield from _release_lines(spec.release)
+        yield from _rollout_policy_lines(spec.release)
     yield from _container_lines(
         "Process" if spec.task.runtime is Runtime.PROCESS else "ContainerSpec", spec.task.container
     )
@@ -183,7 +183,7 @@ def _update_status_lines(service: Service, now: float) -> Iterator[str]:
             yield _line(label, format_ago(at, now), 1)
     if status.message:
         yield _line("Message", status.message, 1)
-    if (stage := describe_release(service)) not in ("", status.message):
+    if (stage := describe_rollout(service)) not in ("", status.message):
         yield _line("Stage", stage, 1)
     if service.analysis is not None and service.analysis_verdict:
         yield _line("Analysis", service.analysis.message, 1)
@@ -226,8 +226,8 @@ def _rollout_lines(name: str, config: UpdateConfig, exception: str = "") -> Iter
     yield _line("Order", enum_name(config.order), 1)
 
 
-def _release_lines(policy: ReleasePolicy) -> Iterator[str]:
-    if policy == DEFAULT_RELEASE:
+def _rollout_policy_lines(policy: RolloutPolicy) -> Iterator[str]:
+    if policy == DEFAULT_ROLLOUT_POLICY:
         return
     yield "Release:"
     for name, value in format_settings(policy).items():

@@ -14,7 +14,7 @@ from swarmpy.cli.service.mode import initial_mode
 from swarmpy.cli.service.policy_flags import (
     apply_autoscaling_flags,
     apply_backup_flags,
-    apply_release_flags,
+    apply_rollout_policy_flags,
     apply_route_flags,
 )
 from swarmpy.cli.service.scalar_flags import apply_scalar_flags
@@ -70,7 +70,7 @@ def _apply_common_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
     for apply in (
         apply_route_flags,
         apply_scalar_flags,
-        apply_release_flags,
+        apply_rollout_policy_flags,
         apply_autoscaling_flags,
         apply_backup_flags,
     ):

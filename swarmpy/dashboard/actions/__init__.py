@@ -8,7 +8,7 @@ from functools import partial
 from swarmpy.dashboard.actions import access, alerts, nodes, operations, services
 from swarmpy.dashboard.actions.base import Action
 from swarmpy.dashboard.service_forms import environment_flags, settings_flags
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.states import Availability, enum_name
 
 
@@ -28,7 +28,7 @@ def build_actions(environ: Mapping[str, str] | None) -> dict[str, Action]:
         "rollback": services.roll_back,
         "restore": services.restore,
         "rollback-stack": services.roll_back_stack,
-        **{enum_name(action): partial(services.control_update, action) for action in ReleaseAction if action},
+        **{enum_name(action): partial(services.control_update, action) for action in RolloutAction if action},
         "create-user": access.create_user,
         "remove-user": access.remove_user,
         "create-token": access.create_token,

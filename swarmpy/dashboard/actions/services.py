@@ -17,7 +17,7 @@ from swarmpy.dashboard.service_forms import FlagValue, apply_flags, update_comma
 from swarmpy.dashboard.status import update_badge
 from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.errors import invalid
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
@@ -146,13 +146,13 @@ async def roll_back_stack(client: Client, service_id: str, form: Form) -> list[s
     return messages
 
 
-async def control_update(action: ReleaseAction, client: Client, service_id: str, form: Form) -> list[str]:
+async def control_update(action: RolloutAction, client: Client, service_id: str, form: Form) -> list[str]:
     service, services = await _unchanged_service(client, service_id, form), client.services
     request, verb = {
-        ReleaseAction.PAUSE: (services.pause, "Pausing"),
-        ReleaseAction.RESUME: (services.resume, "Resuming"),
-        ReleaseAction.PROMOTE: (services.promote, "Promoting"),
-        ReleaseAction.ABORT: (services.abort, "Aborting"),
+        RolloutAction.PAUSE: (services.pause, "Pausing"),
+        RolloutAction.RESUME: (services.resume, "Resuming"),
+        RolloutAction.PROMOTE: (services.promote, "Promoting"),
+        RolloutAction.ABORT: (services.abort, "Aborting"),
     }[action]
     await request(service.id)
     return [f"{verb} the update of {service.name}"]

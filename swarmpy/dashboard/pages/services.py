@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
 from swarmpy.client import Client
-from swarmpy.client.release_reports import release_lines
+from swarmpy.client.rollout_reports import rollout_lines
 from swarmpy.dashboard.charts import usage_charts
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError, by_name, find, sort_key
 from swarmpy.dashboard.pages.logs import MAX_TASK_CHOICES, log_page
@@ -18,8 +18,8 @@ from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import Badge, deploy_badge, service_badge, stack_badge, update_badge, update_controls
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.failures import count_restarts
-from swarmpy.model.release_progress import failed_hook, is_retired, promotion_time
 from swarmpy.model.restrictions import keep_restrictions
+from swarmpy.model.rollout_progress import failed_hook, is_retired, promotion_time
 from swarmpy.model.route import EdgeSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL
@@ -181,7 +181,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
         "issues": view.issues_of(service.id),
         "update": update_badge(service),
         "controls": update_controls(service),
-        "release_lines": release_lines(service),
+        "rollout_lines": rollout_lines(service),
         "promote_at": promotion_time(service),
         "failed_hook": failed_hook(service),
         "updated": sum(task.is_endpoint and task.spec_version == service.spec_version for task in tasks),

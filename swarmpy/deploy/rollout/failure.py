@@ -5,12 +5,12 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from swarmpy.client.release_reports import rollback_message
 from swarmpy.client.rollout import Rollout
+from swarmpy.client.rollout_reports import rollback_message
 from swarmpy.deploy.rollout.status import describe_availability
 from swarmpy.deploy.rollout.urls import find_urls
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
 

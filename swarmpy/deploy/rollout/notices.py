@@ -17,8 +17,8 @@ from typing import Final, NamedTuple
 from swarmpy.client.progress import INITIALIZING
 from swarmpy.client.rollout import Rollout
 from swarmpy.deploy.rollout.status import describe_exits, format_seconds, one_off_hint
-from swarmpy.model.release import DEFAULT_DEADLINE_S
-from swarmpy.model.release_progress import is_rolling_out
+from swarmpy.model.rollout import DEFAULT_DEADLINE_S
+from swarmpy.model.rollout_progress import is_rolling_out
 from swarmpy.model.states import FailureAction, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason

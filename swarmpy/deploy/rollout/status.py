@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from swarmpy.client.rollout import Rollout
-from swarmpy.model.release_progress import release_stage
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout_progress import rollout_stage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 
@@ -60,7 +60,7 @@ def _describe_phase(rollout: Rollout) -> str:
         return "checking that it stays up"
     if progress.awaits_hook:
         return "running the before-update command"
-    if release_stage(rollout.service) not in (ReleaseStage.NONE, ReleaseStage.ROLLING) and progress.release:
+    if rollout_stage(rollout.service) not in (RolloutStage.NONE, RolloutStage.ROLLING) and progress.release:
         return progress.release[-1]
     slots = [slot for slot in progress.slots if not slot.done and not slot.awaits_update]
     if not slots and progress.stopping:

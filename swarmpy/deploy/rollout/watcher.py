@@ -12,7 +12,7 @@ from swarmpy.deploy.rollout.notices import NoticeTracker
 from swarmpy.deploy.rollout.status import describe_progress, format_seconds, one_off_hint, unserved_ports_problem
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.hook import HookState
-from swarmpy.model.release_progress import is_update_open
+from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.states import TaskState
 
 if TYPE_CHECKING:
@@ -31,7 +31,7 @@ class RolloutWatcher:
     """Waits for one service and shows its progress. A wait may be cancelled and resumed, unless `has_failed` is set.
 
     Args:
-        show: called with each change in progress. By default, the stages of a release are printed.
+        show: called with each change in progress. By default, the stages of a rollout are printed.
         is_changed: False for a service that a deploy has left as it was.
 
     Attributes:
@@ -52,7 +52,7 @@ class RolloutWatcher:
         self.state, service = wait.state, wait.state.service
         self.name, self.is_changed = service.name, is_changed
         self.first_log: list[str] = []
-        self._show, self._release_lines = show or self._show_release, set[str]()
+        self._show, self._stage_lines = show or self._show_stage, set[str]()
         self._verb = _choose_verb(service, rollback=rollback)
         self._unreported_hook = service.spec_version if service.hook_state is not HookState.SUCCEEDED else 0
         self._notices: NoticeTracker | None = None
@@ -89,12 +89,12 @@ class RolloutWatcher:
         self._report_hook(self.state.service)
         self._show(progress)
 
-    def _show_release(self, progress: Progress) -> None:
-        """Report the stages and the verdict of a release, but only if it has a canary or error limits."""
+    def _show_stage(self, progress: Progress) -> None:
+        """Report the stages and the verdict of a rollout, but only if it has a canary or error limits."""
         policy = self.state.service.spec.release
         for text in progress.release if policy.has_canary or policy.has_limits else ():
-            if text not in self._release_lines:
-                self._release_lines.add(text)
+            if text not in self._stage_lines:
+                self._stage_lines.add(text)
                 self._listener.note(f"{self.name}: {text}")
 
     def _report_hook(self, service: Service) -> None:

@@ -11,7 +11,7 @@ from swarmpy.model.states import ConcurrencyPolicy, UpdateOrder, enum_name
 
 
 def check_at_most_one(spec: ServiceSpec) -> Iterator[Problem]:
-    """Reject each setting with which two tasks would run at once. `check_release` rejects a canary."""
+    """Reject each setting with which two tasks would run at once. `check_rollout_policy` rejects a canary."""
     if spec.at_most_one:
         for path, problem, fix in _second_tasks(spec):
             yield second_task_problem(path, problem, fix)

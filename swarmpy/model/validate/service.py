@@ -18,7 +18,7 @@ from swarmpy.model.validate.backup import check_backup
 from swarmpy.model.validate.checks import check_at_least, check_duration, check_labels
 from swarmpy.model.validate.names import check_service_name
 from swarmpy.model.validate.ports import check_endpoint, check_process_host_ports
-from swarmpy.model.validate.release import check_release
+from swarmpy.model.validate.rollout import check_rollout_policy
 from swarmpy.model.validate.routes import check_routes
 from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task
@@ -46,7 +46,7 @@ def _check_spec(spec: ServiceSpec) -> Iterator[Problem]:
     yield from _check_update_config("rollback", spec.rollback)
     yield from check_endpoint(spec.endpoint)
     yield from check_routes(spec)
-    yield from check_release(spec)
+    yield from check_rollout_policy(spec)
     yield from check_autoscaling(spec, MAX_REPLICAS)
     yield from check_backup(spec)
     yield from check_at_most_one(spec)

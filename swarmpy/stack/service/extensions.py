@@ -9,15 +9,15 @@ from typing import Final
 from swarmpy.errors import invalid
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.route_claims import RouteClaims
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.parsing import backup, routes
 from swarmpy.parsing.autoscaling import SETTINGS as AUTOSCALING_SETTINGS
 from swarmpy.parsing.autoscaling import PolicyFields
-from swarmpy.parsing.release import SETTINGS as RELEASE_SETTINGS
-from swarmpy.parsing.release import ReleaseFields
+from swarmpy.parsing.rollout import SETTINGS as ROLLOUT_SETTINGS
+from swarmpy.parsing.rollout import RolloutFields
 from swarmpy.stack import values
 from swarmpy.stack.configs_secrets import StackConfigOrSecret
 from swarmpy.stack.diagnostics import StackDiagnostics, attribute_errors_to, did_you_mean
@@ -28,22 +28,22 @@ from swarmpy.stack.service.container import child_mapping, replace_fields
 _USE_A_JOB: Final = "make the step a service, and depend on it with `condition: service_completed_successfully`"
 
 
-def parse_release(
+def parse_rollout_policy(
     keys: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
-) -> ReleasePolicy:
-    """Parse a service's release policy, recording the hook's key in `source_keys`."""
+) -> RolloutPolicy:
+    """Parse a service's rollout policy, recording the hook's key in `source_keys`."""
     update = child_mapping(child_mapping(keys, "x-swarmpy"), "update")
-    fields: ReleaseFields = {}
-    for name, parse in RELEASE_SETTINGS.items():
+    fields: RolloutFields = {}
+    for name, parse in ROLLOUT_SETTINGS.items():
         fields |= (
-            diagnostics.read(update, name, f"{path}.x-swarmpy.update", partial(_parse_release_setting, parse)) or {}
+            diagnostics.read(update, name, f"{path}.x-swarmpy.update", partial(_parse_rollout_setting, parse)) or {}
         )
     if diagnostics.has_error_at(f"{path}.x-swarmpy.update"):
         fields = {}  # or the valid settings would be reported for lacking the invalid one
-    return ReleasePolicy(**fields, before_update=_parse_hook(keys, path, source_keys, diagnostics))
+    return RolloutPolicy(**fields, before_update=_parse_hook(keys, path, source_keys, diagnostics))
 
 
-def _parse_release_setting(parse: Callable[[str], ReleaseFields], node: YamlNode) -> ReleaseFields:
+def _parse_rollout_setting(parse: Callable[[str], RolloutFields], node: YamlNode) -> RolloutFields:
     return parse(values.text(node))
 
 

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import SWARM_IMAGES
 from swarmpy.model.issues import ClusterIssue, Remedy
-from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.spec import ServiceMode, ServiceSpec
 from swarmpy.model.swarm_image import COPIES
 from tests.sim.production import model as shop
@@ -154,7 +154,7 @@ class Ending(Remedies):
             image = shop.image(model.next_number(), listening_port(spec.task.container.image))
             placement = replace(spec.task.placement, constraints=())
             task = replace(spec.task, container=replace(spec.task.container, image=image), placement=placement)
-            spec = replace(spec, task=task, release=ReleasePolicy())
+            spec = replace(spec, task=task, release=RolloutPolicy())
             await self._update(ADMIN, await with_files(cluster, model, spec))
         contents = cluster.disks.contents.get((model.lineage.newest[DATA].node, DATA), ())
         if model.corrupt_writes.isdisjoint(contents) or any(DATA in one.volumes for one in cluster.transfers()):

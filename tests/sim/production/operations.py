@@ -15,9 +15,9 @@ from swarmpy.manager.store.tables import SECRETS, SWARM_IMAGES
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.deploy_run import DeployEventKind, DesiredService
 from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_progress import awaited_action, is_update_open
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_progress import awaited_action, is_update_open
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route import ProxyProtocolSpec
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import Service
@@ -62,7 +62,7 @@ class Operations(Actor):
         rng, spec = self.rng, self._service().spec
         port = listening_port(spec.task.container.image)
         if spec.name == WEB:
-            policies = (ReleasePolicy(), ReleasePolicy(canary_tasks=1), ReleasePolicy(canary_ratio=1.0))
+            policies = (RolloutPolicy(), RolloutPolicy(canary_tasks=1), RolloutPolicy(canary_ratio=1.0))
             spec, port = replace(spec, release=rng.choice(policies)), rng.choice([port, port, 8000, 9000])
         container = replace(
             spec.task.container, image=shop.image(self.model.next_number(), port, crashes=rng.random() < 0.3)
@@ -79,7 +79,7 @@ class Operations(Actor):
         spec = self.cluster.service(WEB).spec
         name = shop.image(self.model.next_number(), listening_port(spec.task.container.image))
         container = replace(spec.task.container, image=name + self.rng.choice(["", "-latecrash", "-deaf"]))
-        defaults = {"update": UpdateConfig(), "release": ReleasePolicy(), "omitted": OmittedSettings()}
+        defaults = {"update": UpdateConfig(), "release": RolloutPolicy(), "omitted": OmittedSettings()}
         await self._deploy(ADMIN, replace(spec, task=replace(spec.task, container=container), **defaults))
 
     @operation(0.25)
@@ -153,15 +153,15 @@ class Operations(Actor):
     @operation(1)
     async def promote(self) -> None:
         service = self.cluster.service(WEB)
-        is_awaited = awaited_action(service) is ReleaseAction.PROMOTE
-        await self._call(OPERATOR, "ControlUpdate", may_refuse=not is_awaited, ref=WEB, action=ReleaseAction.PROMOTE)
+        is_awaited = awaited_action(service) is RolloutAction.PROMOTE
+        await self._call(OPERATOR, "ControlUpdate", may_refuse=not is_awaited, ref=WEB, action=RolloutAction.PROMOTE)
 
     @operation(1.5)
     async def abort(self) -> None:
         before = self._service()
         may_refuse = not is_update_open(before) or is_rollback(before) or before.previous_spec is None
         may_refuse = may_refuse or _would_publish_again(before)
-        fields = {"ref": before.name, "action": ReleaseAction.ABORT}
+        fields = {"ref": before.name, "action": RolloutAction.ABORT}
         if await self._call(OPERATOR, "ControlUpdate", may_refuse=may_refuse, **fields):
             await self.cluster.wait(0)
             after = self.cluster.service(before.name)

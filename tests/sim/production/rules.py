@@ -21,8 +21,8 @@ from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSION
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.history import VersionOutcome
 from swarmpy.model.issues import Condition
-from swarmpy.model.release_progress import is_update_open, requested_action
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_progress import is_update_open, requested_action
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
 from swarmpy.model.verdict import VerdictState
 from tests.sim.production.cluster import MANAGER, SimulatedCluster
@@ -163,7 +163,7 @@ def _check_verdicts(cluster: SimulatedCluster) -> None:
         assert not (verdict.is_proven and is_bad(image)), f"rule 10: {name} is good with {image}"
         assert (verdict.state is VerdictState.BAD) == bool(verdict.message), f"rule 10: {name} has {verdict}"
         is_paused = is_update_open(service) and service.update_status.state.is_paused
-        if is_paused and requested_action(service) is not ReleaseAction.PAUSE:
+        if is_paused and requested_action(service) is not RolloutAction.PAUSE:
             assert verdict.state is VerdictState.BAD, f"rule 10: the update of {name} is paused with {verdict}"
     for entry in view.all(SERVICE_HISTORY):
         if entry.outcome is VersionOutcome.ROLLED_BACK and entry.verdict is not None:

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.node import ManagerStatus
 from swarmpy.model.reboot import RebootStep
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import Availability
 from swarmpy.model.task import Task
@@ -86,9 +86,9 @@ class Shop:
         """Release a new image of the web service, and wait until its one canary awaits promotion."""
         old = self.cluster.service(WEB)
         task = replace(old.spec.task, container=replace(old.spec.task.container, image=image(1)))
-        spec = replace(old.spec, task=task, release=ReleasePolicy(canary_tasks=1))
+        spec = replace(old.spec, task=task, release=RolloutPolicy(canary_tasks=1))
         await self.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=to_proto(spec))
-        await self.until(lambda: self.cluster.service(WEB).release.stage is ReleaseStage.AWAITING_PROMOTION)
+        await self.until(lambda: self.cluster.service(WEB).release.stage is RolloutStage.AWAITING_PROMOTION)
 
     async def change(self, table, row_id: str, **changes) -> None:
         await self.cluster.store.update(lambda tx: tx.update(table, replace(tx.get(table, row_id), **changes)))

@@ -72,7 +72,7 @@ def test_a_project_is_plain_compose_that_the_events_can_change(project: Project)
     assert "x-swarmpy" not in text
     assert "${TZ" in text
     assert not project.database or f"\n  {project.database}:\n" in text
-    assert project.release.old in (project.source / project.release.file).read_text()
+    assert project.image_change.old in (project.source / project.image_change.file).read_text()
 
 
 @pytest.mark.parametrize("name", sorted({case.project for case in CASES}))

@@ -81,7 +81,7 @@ class Counts(Message, frozen=True):
 
 
 class Versions(Message, frozen=True):
-    """A child's requests by version since its previous such message. Sent only during a release analysis."""
+    """A child's requests by version since its previous such message. Sent only during a rollout analysis."""
 
     rows: tuple[VersionCounts, ...]
 

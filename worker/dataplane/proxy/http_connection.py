@@ -9,7 +9,7 @@ from swarmpy.worker.dataplane.proxy.http_tracker import HttpTracker, announce_cl
 from swarmpy.worker.dataplane.proxy.pool import BackendPool, PooledBackend
 from swarmpy.worker.dataplane.proxy.proxy_socket import COMMON_EVENTS, ProxySocket
 from swarmpy.worker.dataplane.proxy.reactor import EpollReactor, Socket
-from swarmpy.worker.dataplane.proxy.release import SwitchPacer, VersionTally
+from swarmpy.worker.dataplane.proxy.rollout import SwitchPacer, VersionTally
 from swarmpy.worker.dataplane.proxy.tcp import TcpConnection
 
 _BAD_GATEWAY: Final = error_response("502 Bad Gateway", "The task closed the connection without sending a response.")
@@ -61,7 +61,7 @@ class HttpProxySocket(ProxySocket):
 
 class HttpConnection(TcpConnection):
     """A proxied HTTP connection. It picks a backend on the first request, and keeps it until that closes or is
-    withdrawn, a release gives another version its turn, or the autoscaler adds a task.
+    withdrawn, a rollout gives another version its turn, or the autoscaler adds a task.
 
     If the backend goes away between requests, the client does not notice: its next request goes to another one. After
     an upgrade, CONNECT or HTTP/2 preface it behaves like a plain TCP connection.

@@ -18,7 +18,7 @@ from swarmpy.model.weights import weighted_cycle
 from swarmpy.worker.dataplane.proxy.api import TRANSPORT_NAMES, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.fair_share import IdleConnectionTracker, TrackedConnection
 from swarmpy.worker.dataplane.proxy.reactor import Socket
-from swarmpy.worker.dataplane.proxy.release import SwitchPacer, VersionTally
+from swarmpy.worker.dataplane.proxy.rollout import SwitchPacer, VersionTally
 from swarmpy.worker.dataplane.proxy.rotation import RoundRobin
 
 _STREAM: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
@@ -97,8 +97,8 @@ class PooledBackend:
         failed: connects that were refused or timed out.
         requests: completed HTTP requests, of which `server_errors` had a 5xx status.
         failed_requests: HTTP requests during which the backend closed the connection; not included in `requests`.
-        group: equal for backends of the same version, if a release needs them to be distinguished.
-        tally: the counts of its version, while a release is under analysis.
+        group: equal for backends of the same version, if a rollout needs them to be distinguished.
+        tally: the counts of its version, while a rollout is under analysis.
     """
 
     __slots__ = (
@@ -250,7 +250,7 @@ class DrainingTaskSet:
 class ServiceProxyState:
     """State shared by all target ports of a service: backends, TCP connections and UDP flows.
 
-    `tallies` has the request counts of each version while a release is under analysis.
+    `tallies` has the request counts of each version while a rollout is under analysis.
     """
 
     __slots__ = (

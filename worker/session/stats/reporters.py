@@ -1,4 +1,4 @@
-"""The reports that a session sends only when the leader asks: resource stats, and a release's requests by version."""
+"""The reports that a session sends only when the leader asks: resource stats, and a rollout's requests by version."""
 
 from __future__ import annotations
 

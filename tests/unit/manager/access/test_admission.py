@@ -13,8 +13,8 @@ from swarmpy.model.access import Grant, Role
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.network import NetworkSpec
-from swarmpy.model.release import ReleasePolicy, UpdateHook
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import UpdateStatus
@@ -196,7 +196,7 @@ async def test_a_typical_service_needs_no_exception(swarm):
         log_driver=LogDriver("json-file", {"max-size": "1m"}),
         placement=Placement(constraints=("service!=shop_db",)),
         endpoint=EndpointSpec(ports=(PortSpec(80, publish=False),)),
-        release=ReleasePolicy(before_update=UpdateHook(("migrate",))),
+        release=RolloutPolicy(before_update=UpdateHook(("migrate",))),
     )
     with acting():
         assert (await swarm.create(spec)).spec.task.networks[0].aliases == ("web", "frontend", "shop_front")
@@ -333,7 +333,7 @@ async def test_a_service_with_more_access_can_be_scaled_and_restarted_but_not_ch
         for fields in (
             {"image": "other"},
             {"env": ("A=1",)},
-            {"release": ReleasePolicy(before_update=UpdateHook(("id",)))},
+            {"release": RolloutPolicy(before_update=UpdateHook(("id",)))},
         ):
             await refused(swarm.update(changed(spec, **fields)))
         await refused(swarm.update(replace(spec, labels={**spec.labels, "path": "/"})))
@@ -418,7 +418,7 @@ async def test_an_abort_cannot_restore_what_an_admin_removed(swarm, role):
     await swarm.create(SOCKET)
     await swarm.update(service_spec())
     with acting(role=role):
-        message = await refused(swarm.services.control_update("shop_web", ReleaseAction.ABORT, ""))
+        message = await refused(swarm.services.control_update("shop_web", RolloutAction.ABORT, ""))
     assert "`--allow bind=/var/run/docker.sock`" in message
 
 

@@ -22,7 +22,7 @@ from swarmpy.manager.store.tables import AUDIT_RECORDS, NODES, SERVICES, TOKENS,
 from swarmpy.model.access import Grant, Role, Token, User
 from swarmpy.model.audit import AuditRecord, AuditTarget
 from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
-from swarmpy.model.release_status import ReleaseAction, ReleaseRequest
+from swarmpy.model.rollout_status import RolloutAction, RolloutRequest
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
 from tests.support.clock import FakeClock, settle
@@ -91,7 +91,7 @@ async def test_a_change_is_recorded_in_its_transaction_without_values(audited):
 async def test_an_instruction_for_a_release_is_named(audited, action):
     await audited.start()
     old = await audited.api.update(lambda tx: tx.create(SERVICES, service()))
-    request = ReleaseRequest(old.spec_version, ReleaseAction[action.upper()])
+    request = RolloutRequest(old.spec_version, RolloutAction[action.upper()])
     await audited.api.update(lambda tx: tx.update(SERVICES, replace(old, release_request=request)))
     assert audited.records[-1].targets == (AuditTarget("service", "shop_web", "shop", action),)
 

@@ -15,7 +15,7 @@ from swarmpy.model.access import Grant, Quota, Role
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.quota import parse_quota, quota_on
-from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.service import UpdateStatus
 from swarmpy.model.spec import Placement, Resources, Schedule, ServiceMode
 from swarmpy.model.sso import IssuerSpec
@@ -114,7 +114,7 @@ async def test_an_operator_cannot_scale_or_roll_back_past_its_quota_but_can_alwa
 async def test_a_task_without_a_limit_does_not_pass(api):
     ci = await user(api, "memory=4g")
     assert "`--limit-memory`" in await refusal(ci.services.create(service_spec()))
-    hook = ReleasePolicy(before_update=UpdateHook(("migrate",)))
+    hook = RolloutPolicy(before_update=UpdateHook(("migrate",)))
     await refusal(ci.services.create(service_spec(mode=ServiceMode(replicas=0), release=hook)))
     await ci.services.create(limited())
     await refusal(ci.services.modify("shop_web", lambda spec: changed(spec, limits=Resources())))
@@ -133,7 +133,7 @@ async def test_an_admins_service_without_limits_can_only_shrink_until_it_gets_th
 async def test_the_replaced_spec_counts_until_its_update_has_ended(api):
     ci = await user(api, "memory=4g")
     await ci.services.create(limited(memory_gib=4))
-    canary = ReleasePolicy(canary_tasks=1)
+    canary = RolloutPolicy(canary_tasks=1)
     await refusal(ci.services.modify("shop_web", lambda _: limited(replicas=4, release=canary)))
     await ci.services.modify("shop_web", lambda _: limited())
     await refusal(ci.services.create(limited("shop_db")))

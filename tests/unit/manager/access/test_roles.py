@@ -24,7 +24,7 @@ from swarmpy.model.config import ConfigSpec
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.node import Node, UnservedPort
-from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import RegistryAuth
@@ -122,7 +122,7 @@ async def test_an_operator_may_rerun_a_job_whose_secret_has_changed(api):
         lambda spec: with_container(spec, image="web:2"),
         lambda spec: with_container(spec, env=("A=1",)),
         lambda spec: replace(spec, labels={**spec.labels, "a": "b"}),
-        lambda spec: replace(spec, release=ReleasePolicy(before_update=UpdateHook(command=("sh",)))),
+        lambda spec: replace(spec, release=RolloutPolicy(before_update=UpdateHook(command=("sh",)))),
     ],
 )
 async def test_an_operator_may_not_change_anything_else(api, change):
@@ -326,7 +326,7 @@ async def test_a_viewer_gets_no_values_that_may_hold_passwords(api):
         mounts=(mount,),
     )
     task = replace(spec.task, log_driver=LogDriver(name="syslog", options={"tag": "hunter2"}))
-    spec = replace(spec, task=task, release=ReleasePolicy(before_update=UpdateHook(command=("hunter2",))))
+    spec = replace(spec, task=task, release=RolloutPolicy(before_update=UpdateHook(command=("hunter2",))))
     await deploy(api, spec)
     await api.admin.services.restart("shop_web")
     await api.admin.configs.create(in_stack("shop", ConfigSpec(name="conf", data=b"hunter2")))

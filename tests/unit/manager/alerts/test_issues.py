@@ -12,7 +12,7 @@ from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.firewall import FirewallReport
 from swarmpy.model.job import Run
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, NodeState, RestartCondition, RunState, TaskState, UpdateState
@@ -222,7 +222,7 @@ async def test_an_update_that_waits_for_the_user_is_an_issue_after_an_hour():
 async def test_a_rejected_release_is_an_issue_but_an_aborted_one_is_not():
     canary = with_canary(service())
     assert (await only_issue(NODE, rolled_back(canary, "31% errors"), task())).cause == "31% errors"
-    assert (await find(NODE, rolled_back(with_request(canary, ReleaseAction.ABORT), "aborted"), task())).issues == []
+    assert (await find(NODE, rolled_back(with_request(canary, RolloutAction.ABORT), "aborted"), task())).issues == []
 
 
 async def test_only_an_automatic_rollback_is_an_issue():

@@ -7,14 +7,14 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.analysis.loop import ReleaseAnalyzer
-from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_releases
+from swarmpy.manager.analysis.loop import RolloutAnalyzer
+from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_rollouts
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.endpoints import decoder
 from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutStage, RolloutStatus
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeState, TaskState
@@ -24,8 +24,8 @@ from swarmpy.model.version_counts import VersionCounts
 from tests.support.clock import FakeClock, settle
 from tests.support.store import put, running_store
 
-POLICY = ReleasePolicy(canary_tasks=1, canary_weight=0.05, max_error_ratio=0.02)
-WAITING = ReleaseStatus(8, ReleaseStage.AWAITING_PROMOTION, stable_version=7, unpromoted_versions=(8,))
+POLICY = RolloutPolicy(canary_tasks=1, canary_weight=0.05, max_error_ratio=0.02)
+WAITING = RolloutStatus(8, RolloutStage.AWAITING_PROMOTION, stable_version=7, unpromoted_versions=(8,))
 SHOP = Service("s", ServiceSpec(name="shop", task=TaskSpec(), release=POLICY), spec_version=8, release=WAITING)
 
 
@@ -42,7 +42,7 @@ async def store_with(service):
 async def leader(store, history=(), silent_nodes=()):
     """Yield a function that reports the same rows each second, and returns the service afterwards."""
     clock = FakeClock()
-    analyzer = ReleaseAnalyzer(store, clock, lambda *_: history, lambda: silent_nodes)
+    analyzer = RolloutAnalyzer(store, clock, lambda *_: history, lambda: silent_nodes)
 
     async def report(seconds, *rows):
         for _ in range(seconds):
@@ -106,7 +106,7 @@ async def test_a_canary_on_a_node_that_is_down_is_not_ready():
 
 
 async def test_a_service_without_a_release_in_progress_gets_no_verdict():
-    async with store_with(replace(SHOP, release=ReleaseStatus())) as store, leader(store) as report:
+    async with store_with(replace(SHOP, release=RolloutStatus())) as store, leader(store) as report:
         assert (await report(10, (8, 50, 50), (7, 95, 0))).analysis is None
 
 
@@ -114,11 +114,11 @@ async def test_a_service_without_a_release_in_progress_gets_no_verdict():
 async def test_an_invalid_report_is_rejected(data):
     async with running_store() as store:
         with pytest.raises(ValueError, match=r"MessagePack|>= 0"):
-            ReleaseAnalyzer(store, FakeClock(), lambda *_: (), list).receive(data)
+            RolloutAnalyzer(store, FakeClock(), lambda *_: (), list).receive(data)
 
 
 async def test_blue_green_hides_its_tasks_from_earlier_releases_and_switches_in_one_update():
-    blue_green = replace(SHOP, spec=replace(SHOP.spec, release=ReleasePolicy(canary_ratio=1, max_error_ratio=0.02)))
+    blue_green = replace(SHOP, spec=replace(SHOP.spec, release=RolloutPolicy(canary_ratio=1, max_error_ratio=0.02)))
     async with store_with(blue_green) as store:
         endpoints = EndpointSet(store.view())
         first = decoder().decode(endpoints.updates_since(0)[0].data)
@@ -127,9 +127,9 @@ async def test_blue_green_hides_its_tasks_from_earlier_releases_and_switches_in_
         assert endpoints.has_analysis
 
         with store.watch(SERVICES) as watch:
-            await put(store, SERVICES, replace(blue_green, release=ReleaseStatus(8, min_serving_version=8)))
+            await put(store, SERVICES, replace(blue_green, release=RolloutStatus(8, min_serving_version=8)))
             commit = await watch.next()
-        assert changed_releases(commit) == ["s"]
+        assert changed_rollouts(commit) == ["s"]
         endpoints.apply(commit, store.view().all(TASKS))
         endpoints.publish()
         (switch,) = (decoder().decode(update.data) for update in endpoints.updates_since(first.revision))

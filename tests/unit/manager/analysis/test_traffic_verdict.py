@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from scripts.bench.false_rollbacks import SimulatedRelease, seconds_until_failed
+from scripts.bench.false_rollbacks import SimulatedRollout, seconds_until_failed
 from swarmpy.manager.analysis.traffic_verdict import Contenders, TrafficJudge
 from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.version_counts import VersionCounts
 from swarmpy.units import parse_percentage
 from tests.support.scenario import check_scenario
@@ -34,7 +34,7 @@ def counts(options, version):
 
 def run(lines):
     _, limits = parse(lines[0])
-    policy = ReleasePolicy(
+    policy = RolloutPolicy(
         max_error_ratio=parse_percentage(limits.get("errors", "0%")),
         max_latency_s=float(limits.get("latency", 0)),
         promote_after_s=float(limits.get("promote", 0)),
@@ -58,10 +58,10 @@ def test_scenarios():
 @pytest.mark.slow
 @pytest.mark.parametrize("background", [0.01, 0.02, 0.1])
 def test_random_errors_of_both_versions_fail_no_release(background):
-    release = SimulatedRelease(background, background, share=0.2, duration_s=60)
-    assert [seconds_until_failed(release, random.Random(seed)) for seed in range(20)] == [None] * 20
+    rollout = SimulatedRollout(background, background, share=0.2, duration_s=60)
+    assert [seconds_until_failed(rollout, random.Random(seed)) for seed in range(20)] == [None] * 20
 
 
 def test_a_version_with_random_errors_fails():
-    release = SimulatedRelease(0.3, 0.01, duration_s=30)
-    assert None not in [seconds_until_failed(release, random.Random(seed)) for seed in range(20)]
+    rollout = SimulatedRollout(0.3, 0.01, duration_s=30)
+    assert None not in [seconds_until_failed(rollout, random.Random(seed)) for seed in range(20)]

@@ -13,8 +13,8 @@ from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model import features
 from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.release import ReleasePolicy
 from swarmpy.model.restrictions import describe_undo, keep_restrictions
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.service import Service
 from swarmpy.model.spec import OmittedSettings, PortSpec, Schedule, ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, UpdateOrder
@@ -41,8 +41,8 @@ SECOND_TASKS = [
     ({"autoscaling": AutoscalingPolicy(max_replicas=2, connections=5)}, "autoscaling.max_replicas"),
     ({"update": START_FIRST}, "update.order"),
     ({"rollback": START_FIRST}, "rollback.order"),
-    ({"release": ReleasePolicy(canary_tasks=1)}, "release.canary_tasks"),
-    ({"release": ReleasePolicy(canary_ratio=1.0)}, "release.canary_ratio"),
+    ({"release": RolloutPolicy(canary_tasks=1)}, "release.canary_tasks"),
+    ({"release": RolloutPolicy(canary_ratio=1.0)}, "release.canary_ratio"),
 ]
 
 

@@ -13,7 +13,7 @@ from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.endpoints import HostPort, PortHistory, SmokeTest, TargetPort
 from swarmpy.model.node import Node
-from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.service import Service
 from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, PortSpec
@@ -93,8 +93,8 @@ def publishing(target, published):
         ({"endpoint": EndpointSpec(ports=(PortSpec(target=7000, publish=False),))}, None),
         ({"omitted": OmittedSettings(update_failure_action=False)}, SmokeTest(80, **OLD_TASK)),
         ({"omitted": None}, None),
-        ({"routes": (ROUTE,), "release": ReleasePolicy(max_error_ratio=0.1)}, None),
-        ({"release": ReleasePolicy(canary_tasks=1)}, SmokeTest(80, **OLD_TASK)),
+        ({"routes": (ROUTE,), "release": RolloutPolicy(max_error_ratio=0.1)}, None),
+        ({"release": RolloutPolicy(canary_tasks=1)}, SmokeTest(80, **OLD_TASK)),
     ],
 )
 async def test_only_the_first_new_task_has_a_probation(changes, expected):

@@ -13,8 +13,8 @@ from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVIC
 from swarmpy.model import features
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.history import VersionOutcome
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import RegistryAuth, SourceRevision, UpdateStatus
 from swarmpy.model.spec import (
     FileReference,
@@ -130,11 +130,11 @@ async def test_history_keeps_old_secret_data_without_preventing_the_secrets_remo
 
 
 async def test_nothing_is_stored_until_all_managers_are_upgraded():
-    async with cluster(features.RELEASES - 1) as c:
+    async with cluster(features.STAGED_ROLLOUTS - 1) as c:
         await c.apply(spec("app:1"), spec("app:2"), deploy_id="a")
         assert (c.get().origin, len(c.view().all(SERVICE_HISTORY)), len(c.view().all(DEPLOY_RECORDS))) == (None, 0, 0)
         assert "upgrade all managers" in (await expect_error(c.roll_back(1))).message
-        await set_feature_level(c.api, features.RELEASES)
+        await set_feature_level(c.api, features.STAGED_ROLLOUTS)
         await c.apply(spec("app:3"))
         assert [(entry.number, entry.user) for entry in await c.history()] == [(3, "local"), (2, "")]
 
@@ -227,7 +227,7 @@ async def test_a_large_stack_is_rolled_back_in_several_transactions():
 
 
 async def test_stack_rollback_skips_a_service_that_rolled_back_and_kept_its_canary():
-    canary = ReleasePolicy(canary_tasks=1)
+    canary = RolloutPolicy(canary_tasks=1)
     async with cluster() as c:
         await c.apply(spec("app:1"), spec("db:1", "db"), deploy_id="a")
         await c.apply(replace(spec("app:2"), release=canary), spec("db:2", "db"), deploy_id="b")
@@ -249,7 +249,7 @@ async def test_an_abort_is_refused_if_the_stable_version_has_lost_its_secret():
         await c.apply(spec("app:1", secrets=(FileReference(source="key"),)))
         await c.apply(spec("app:2"), status=UpdateStatus(state=UpdateState.PAUSED))
         await c.call("RemoveSecret", ref="key")
-        error = await expect_error(c.call("ControlUpdate", ref="web", action=ReleaseAction.ABORT))
+        error = await expect_error(c.call("ControlUpdate", ref="web", action=RolloutAction.ABORT))
         assert "because secret key was removed" in error.message
 
 
@@ -257,6 +257,6 @@ async def test_a_rotation_warns_that_it_waits_for_a_promotion():
     async with cluster() as c:
         await c.call("CreateSecret", spec=types.SecretSpec(name="key", data=b"one"))
         web = spec("app:1", secrets=(FileReference(source="key"),))
-        await c.apply(replace(web, release=ReleasePolicy(canary_tasks=1)))
+        await c.apply(replace(web, release=RolloutPolicy(canary_tasks=1)))
         response = await c.call("UpdateSecret", ref="key", spec=types.SecretSpec(name="key", data=b"two"))
         assert "until `swarmpy service promote web`" in response.warnings[0]

@@ -21,8 +21,8 @@ from swarmpy.model.absence import JOB_WAIT_S
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.history import VersionOutcome
 from swarmpy.model.hook import HookState
-from swarmpy.model.release import ReleasePolicy, UpdateHook
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
     ContainerSpec,
@@ -44,7 +44,7 @@ HOOK = UpdateHook(command=("migrate",), timeout_s=60.0)
 
 def spec(tag, **container):
     task = TaskSpec(container=ContainerSpec(image=f"app:{tag}", **container))
-    return ServiceSpec(name="web", task=task, release=ReleasePolicy(before_update=HOOK))
+    return ServiceSpec(name="web", task=task, release=RolloutPolicy(before_update=HOOK))
 
 
 class Swarm(FakeCluster):
@@ -162,7 +162,7 @@ async def test_a_timeout_stops_the_command():
 async def test_a_lost_node_fails_the_hook_whatever_it_last_reported(behavior):
     async with swarm() as s, s.leader():
         s.workers.script = lambda task: TaskBehavior.SERVE if task.service_id == s.web.id else behavior
-        await s.update(replace(spec(2), release=ReleasePolicy(before_update=replace(HOOK, timeout_s=3600.0))))
+        await s.update(replace(spec(2), release=RolloutPolicy(before_update=replace(HOOK, timeout_s=3600.0))))
         (task,) = s.hook_tasks()
         await s.change_node(task.node_id, state=NodeState.DOWN)
         await s.wait(JOB_WAIT_S - 10)
@@ -276,7 +276,7 @@ async def test_an_update_does_not_skip_its_hook_while_the_hook_loop_is_down():
             assert s.serving() == [2]
 
 
-@pytest.mark.parametrize("action", [ReleaseAction.PAUSE, ReleaseAction.ABORT])
+@pytest.mark.parametrize("action", [RolloutAction.PAUSE, RolloutAction.ABORT])
 async def test_no_hook_starts_once_a_pause_or_an_abort_was_accepted(action):
     async with swarm() as s:
         async with run_control_loops(Orchestrator(s.store, clock=s.clock, random_bytes=s.random)):
@@ -288,7 +288,7 @@ async def test_no_hook_starts_once_a_pause_or_an_abort_was_accepted(action):
 
 async def test_a_rollback_keeps_the_canary_of_the_failed_update_and_reports_its_lost_hook():
     async with swarm() as s, s.leader():
-        policy = ReleasePolicy(canary_tasks=1, before_update=UpdateHook(command=("other",)))
+        policy = RolloutPolicy(canary_tasks=1, before_update=UpdateHook(command=("other",)))
         await s.update(replace(spec(2), release=policy))
         await s.end_hook(TaskState.FAILED)
         assert s.web.spec == replace(spec(1), release=replace(policy, before_update=HOOK))
@@ -310,7 +310,7 @@ async def test_history_does_not_blame_an_earlier_hook_for_a_later_rollback():
     async with swarm() as s, s.leader():
         await s.update(spec(2))
         await s.end_hook(TaskState.FAILED)
-        await s.update(replace(spec(4), release=ReleasePolicy()))
-        await s.api.control_update("web", ReleaseAction.ABORT, "")
+        await s.update(replace(spec(4), release=RolloutPolicy()))
+        await s.api.control_update("web", RolloutAction.ABORT, "")
         await s.wait()
         assert earlier_versions(s.store.view(), s.web.id)[0].message == "update rolled back: aborted by request"

@@ -13,7 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.port_monitor import UserPortMonitor
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.alerts.issues import find_issues
-from swarmpy.manager.analysis.loop import ReleaseAnalyzer
+from swarmpy.manager.analysis.loop import RolloutAnalyzer
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.leadership.control_loops import RECOVERY_S, AuxiliaryLoops
 from swarmpy.manager.orchestrator.loop import Orchestrator
@@ -24,8 +24,8 @@ from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.endpoints import AppProtocol
 from swarmpy.model.node import ManagerStatus, Node, NodeSpec
-from swarmpy.model.release import ReleasePolicy, UpdateHook
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeRole, UpdateState
@@ -159,7 +159,7 @@ async def test_a_failed_user_port_check_leaves_no_query_running():
 
 async def test_a_timed_promotion_waits_for_a_new_verdict_after_the_analysis_fails():
     def spec(tag):
-        policy = ReleasePolicy(canary_tasks=1, promote_after_s=100, max_error_ratio=0.02)
+        policy = RolloutPolicy(canary_tasks=1, promote_after_s=100, max_error_ratio=0.02)
         endpoint = EndpointSpec(ports=(PortSpec(target=80, publish=False, app_protocol=AppProtocol.HTTP),))
         task = TaskSpec(container=ContainerSpec(image=f"app:{tag}"))
         return ServiceSpec(name="web", task=task, endpoint=endpoint, release=policy)
@@ -175,7 +175,7 @@ async def test_a_timed_promotion_waits_for_a_new_verdict_after_the_analysis_fail
         cluster, api = FakeCluster(store, clock), ServicesApi(store, clock, random_source())
         await put(store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
         await cluster.add_nodes("n1")
-        analyzer = ReleaseAnalyzer(store, clock, lambda *_: (), lambda: silent_nodes[0])
+        analyzer = RolloutAnalyzer(store, clock, lambda *_: (), lambda: silent_nodes[0])
         orchestrator = Orchestrator(store, clock=clock, random_bytes=random_source(1))
         async with run_control_loops(orchestrator, supervised(clock, {}, {AuxiliaryLoop.RELEASE_ANALYSIS: analyzer})):
             await api.create(spec(1), "")
@@ -185,7 +185,7 @@ async def test_a_timed_promotion_waits_for_a_new_verdict_after_the_analysis_fail
 
             silent_nodes.clear()
             web = await wait(200)
-            assert web.release.stage is ReleaseStage.AWAITING_PROMOTION
+            assert web.release.stage is RolloutStage.AWAITING_PROMOTION
             assert web.analysis_verdict is AnalysisVerdict.PENDING
             assert "the release analysis failed on the leader, so the update waits" in web.update_status.message
             assert await wait(60) == web, "further failures write nothing"
@@ -198,7 +198,7 @@ async def test_a_timed_promotion_waits_for_a_new_verdict_after_the_analysis_fail
     ("loop", "fields", "summary"),
     [
         (AuxiliaryLoop.AUTOSCALER, {"autoscaling": AutoscalingPolicy(idle_after_s=60)}, "service web is idle"),
-        (HOOKS, {"release": ReleasePolicy(before_update=UpdateHook(command=("x",)))}, "service web has an update"),
+        (HOOKS, {"release": RolloutPolicy(before_update=UpdateHook(command=("x",)))}, "service web has an update"),
     ],
 )
 async def test_a_service_that_needs_a_failing_loop_has_an_issue(loop, fields, summary):

@@ -51,8 +51,8 @@ from swarmpy.model.failures import record_status
 from swarmpy.model.hook import HookState
 from swarmpy.model.local_restart import LocalRestartPolicy, plan_local_restart
 from swarmpy.model.node import AbsenceCause, NodeAbsence
-from swarmpy.model.release import UpdateHook
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout import UpdateHook
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import Move
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, Placement, PortSpec, RestartPolicy, ServiceSpec
@@ -143,17 +143,17 @@ class Story:
         moves = [Move(task_id=running[int(slot)], slot=int(slot), node_id=node) for slot, node in pairs]
         start_rebalance(self.planning.tables, self.planning.service(), moves, self.planning.now)
 
-    def request(self, action: ReleaseAction) -> list[str] | None:
+    def request(self, action: RolloutAction) -> list[str] | None:
         try:
             self.planning.request(action)
         except SwarmError as error:
             return [f"error: {self.readable(error.message)}"]
         return None
 
-    do_pause = partialmethod(request, ReleaseAction.PAUSE)
-    do_resume = partialmethod(request, ReleaseAction.RESUME)
-    do_promote = partialmethod(request, ReleaseAction.PROMOTE)
-    do_abort = partialmethod(request, ReleaseAction.ABORT)
+    do_pause = partialmethod(request, RolloutAction.PAUSE)
+    do_resume = partialmethod(request, RolloutAction.RESUME)
+    do_promote = partialmethod(request, RolloutAction.PROMOTE)
+    do_abort = partialmethod(request, RolloutAction.ABORT)
 
     def autoscale(self, replicas: int) -> None:
         service = self.planning.service()
@@ -302,7 +302,7 @@ def canary_setting(value: str) -> dict[str, object]:
     return {"canary_tasks": tasks, "canary_ratio": ratio}
 
 
-RELEASE_SETTINGS: dict[str, Callable[[str], dict[str, object]]] = {
+ROLLOUT_SETTINGS: dict[str, Callable[[str], dict[str, object]]] = {
     "canary": canary_setting,
     "promote": lambda value: {"promote_after_s": float(value)},
     "deadline": lambda value: {"deadline_s": float(value)},
@@ -330,8 +330,8 @@ def changed(spec: ServiceSpec, key: str, value: str) -> ServiceSpec:
     }
     names = {"delay": "delay_s", "monitor": "monitor_s", "ratio": "max_failure_ratio", "action": "failure_action"}
     restart_names = {"restart-delay": "delay_s", "attempts": "max_attempts", "window": "window_s"}
-    if key in RELEASE_SETTINGS:
-        return replace(spec, release=replace(spec.release, **RELEASE_SETTINGS[key](value)))
+    if key in ROLLOUT_SETTINGS:
+        return replace(spec, release=replace(spec.release, **ROLLOUT_SETTINGS[key](value)))
     if key == "defaults":
         return replace(spec, omitted=OmittedSettings())
     if key == "at-most-one":

@@ -15,7 +15,7 @@ from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.history import VersionOutcome
-from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.service import version_id
 from swarmpy.model.spec import STACK_LABEL, EndpointSpec, OmittedSettings, PortSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
@@ -216,7 +216,7 @@ async def test_crashes_beside_a_task_that_has_stayed_up_write_no_verdict():
         (exits(7, TaskState.COMPLETE), {"endpoint": EndpointSpec(), "update": START_FIRST}),
         (stalls(Reason.SMOKE_TEST_FAILED.value, until_s=20), {}),
         (stalls(Reason.AWAITS_EXPOSED_PORT.value, until_s=100), {}),
-        (stalls(Reason.LISTENS_ELSEWHERE.value, until_s=70), {"release": ReleasePolicy(deadline_s=120)}),
+        (stalls(Reason.LISTENS_ELSEWHERE.value, until_s=70), {"release": RolloutPolicy(deadline_s=120)}),
     ],
     ids=["slow start", "one exit", "busy worker", "start-first worker", "warm-up", "exposed port", "explicit deadline"],
 )

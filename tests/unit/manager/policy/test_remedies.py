@@ -14,7 +14,7 @@ from swarmpy.model.backup import BackupStatus, BackupWork
 from swarmpy.model.backup_target import BackupTarget
 from swarmpy.model.issues import Remedy
 from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.release_status import ReleaseAction
+from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.volume_transfer import VolumeTransfer
 from tests.support.pages import ROOT
 from tests.support.store import put, running_store
@@ -26,7 +26,7 @@ SAMPLES = {
     "str": ["db"],
     "bool": [False, True],
     "Iterable[str]": [["data"], ["data", "wal"]],
-    "ReleaseAction": [ReleaseAction.PROMOTE, ReleaseAction.RESUME, ReleaseAction.ABORT],
+    "RolloutAction": [RolloutAction.PROMOTE, RolloutAction.RESUME, RolloutAction.ABORT],
     "BackupStatus": [BackupStatus(id="data", volume="data", service="db"), BackupStatus(id="swarm/main")],
     "BackupWork": list(BackupWork),
     "BackupTarget": [BackupTarget(id="t", name="main", url="/backups")],

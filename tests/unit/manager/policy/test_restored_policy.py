@@ -4,20 +4,20 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.restored_policy import keep_safeguards
-from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.spec import ServiceSpec
 
 WEB = ServiceSpec(name="web", routes=(RouteSpec(host="a.test", port=80),))
-GUARDED = ReleasePolicy(canary_tasks=1, promote_after_s=60.0, max_error_ratio=0.02, deadline_s=30.0)
+GUARDED = RolloutPolicy(canary_tasks=1, promote_after_s=60.0, max_error_ratio=0.02, deadline_s=30.0)
 
 
 @pytest.mark.parametrize(
     ("before", "failed", "kept"),
     [
-        (ReleasePolicy(), GUARDED, GUARDED),
-        (GUARDED, ReleasePolicy(), GUARDED),
-        (GUARDED, ReleasePolicy(canary_ratio=1.0), ReleasePolicy(30.0, canary_ratio=1.0, max_error_ratio=0.02)),
+        (RolloutPolicy(), GUARDED, GUARDED),
+        (GUARDED, RolloutPolicy(), GUARDED),
+        (GUARDED, RolloutPolicy(canary_ratio=1.0), RolloutPolicy(30.0, canary_ratio=1.0, max_error_ratio=0.02)),
     ],
 )
 def test_safeguards_are_added_or_changed_but_never_removed(before, failed, kept):
@@ -25,7 +25,7 @@ def test_safeguards_are_added_or_changed_but_never_removed(before, failed, kept)
 
 
 def test_a_hook_is_not_carried_over():
-    spec, note = keep_safeguards(WEB, ReleasePolicy(before_update=UpdateHook(command=("migrate",))))
+    spec, note = keep_safeguards(WEB, RolloutPolicy(before_update=UpdateHook(command=("migrate",))))
     assert (spec, "--before-update" in note) == (WEB, True)
 
 

@@ -14,7 +14,7 @@ from swarmpy.manager.hooks.jobs import job_spec
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import group_of_service
-from swarmpy.model.release import UpdateHook
+from swarmpy.model.rollout import UpdateHook
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceMode
 from swarmpy.model.states import Availability, Defaults, ModeKind, MountType, NodeState, UpdateOrder, VolumeAffinity

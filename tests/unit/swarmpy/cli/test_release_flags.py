@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.cli.flags.field_mapping import flag_for_field
 from swarmpy.cli.service.flags import UPDATE_FLAGS
-from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
 from swarmpy.model.spec import ServiceMode
 from swarmpy.model.states import ModeKind
 from swarmpy.model.validate import validate_service
@@ -23,15 +23,18 @@ def problems(spec):
 @pytest.mark.parametrize(
     ("lines", "policy"),
     [
-        (["--update-canary 10%", "--update-canary 2"], ReleasePolicy(canary_tasks=2)),
-        (["--update-canary 2", "--update-canary all"], ReleasePolicy(canary_ratio=1.0)),
-        (["--update-max-errors 0.7%", "--replicas 3"], ReleasePolicy(max_error_ratio=0.007)),
-        (["--update-canary 1 --update-promote 5m", "--update-promote manual"], ReleasePolicy(canary_tasks=1)),
-        (["--update-canary 1 --update-promote 5m --update-canary-weight 5%", "--update-canary none"], DEFAULT_RELEASE),
-        (["--before-update a --before-update-timeout 1m", "--before-update ''"], DEFAULT_RELEASE),
+        (["--update-canary 10%", "--update-canary 2"], RolloutPolicy(canary_tasks=2)),
+        (["--update-canary 2", "--update-canary all"], RolloutPolicy(canary_ratio=1.0)),
+        (["--update-max-errors 0.7%", "--replicas 3"], RolloutPolicy(max_error_ratio=0.007)),
+        (["--update-canary 1 --update-promote 5m", "--update-promote manual"], RolloutPolicy(canary_tasks=1)),
+        (
+            ["--update-canary 1 --update-promote 5m --update-canary-weight 5%", "--update-canary none"],
+            DEFAULT_ROLLOUT_POLICY,
+        ),
+        (["--before-update a --before-update-timeout 1m", "--before-update ''"], DEFAULT_ROLLOUT_POLICY),
         (
             ["--before-update a --before-update-timeout 1m", "--before-update 'b \"c d\"'"],
-            ReleasePolicy(before_update=UpdateHook(("b", "c d"), 60.0)),
+            RolloutPolicy(before_update=UpdateHook(("b", "c d"), 60.0)),
         ),
     ],
 )
@@ -105,5 +108,5 @@ def test_the_suggested_alternatives_are_accepted(line):
 @pytest.mark.parametrize("value", [-1.0, math.nan, math.inf])
 @pytest.mark.parametrize("field", ["deadline_s", "canary_ratio", "canary_weight", "promote_after_s", "max_error_ratio"])
 def test_numbers_from_api_clients_are_checked(field, value):
-    spec = replace(WEB, release=ReleasePolicy(**{"canary_ratio": 0.5, field: value}))
+    spec = replace(WEB, release=RolloutPolicy(**{"canary_ratio": 0.5, field: value}))
     assert validate_service(spec)[0].path == f"release.{field}"

@@ -12,8 +12,8 @@ from swarmpy.cli.resolve.targets import DnsTarget, DnsTargetContainer, container
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import NetworkAddress
 from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseStatus
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutStatus
 from swarmpy.model.service import Endpoint, Service
 from swarmpy.model.spec import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeState, TaskState
@@ -88,13 +88,13 @@ def test_expected_addresses_for_a_name(name: str, networks: str, addresses: set[
 @pytest.mark.parametrize(
     ("release", "name", "addresses"),
     [
-        (ReleaseStatus(unpromoted_versions=(2,)), "canary.web", {"10.9.0.2"}),
-        (ReleaseStatus(unpromoted_versions=(2,)), "tasks.web", {"10.9.0.1"}),
-        (ReleaseStatus(min_serving_version=2), "tasks.web", {"10.9.0.2"}),
+        (RolloutStatus(unpromoted_versions=(2,)), "canary.web", {"10.9.0.2"}),
+        (RolloutStatus(unpromoted_versions=(2,)), "tasks.web", {"10.9.0.1"}),
+        (RolloutStatus(min_serving_version=2), "tasks.web", {"10.9.0.2"}),
     ],
 )
 def test_expected_addresses_during_a_blue_green_release(release, name, addresses) -> None:
-    spec = ServiceSpec(name="web", task=TaskSpec(), release=ReleasePolicy(canary_ratio=1))
+    spec = ServiceSpec(name="web", task=TaskSpec(), release=RolloutPolicy(canary_ratio=1))
     tasks = [
         Task(node, "s", number, 1, node, state=TaskState.RUNNING, ready=True) for number, node in enumerate("ab", 1)
     ]

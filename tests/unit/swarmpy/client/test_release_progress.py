@@ -9,7 +9,7 @@ from swarmpy.client.convergence import Convergence
 from swarmpy.docker_json.service import service_document
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.hook import HookRun, HookState
-from swarmpy.model.release_status import ReleaseAction, ReleaseStage
+from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.service import UpdateStatus
 from swarmpy.model.states import TaskState
 from tests.support.releases import paused_by_hand, rolled_back, with_canary, with_request
@@ -28,12 +28,12 @@ def progress_of(service, tasks=TASKS, *, submitted=WAITING):
 @pytest.mark.parametrize(
     ("service", "awaits"),
     [
-        (WAITING, ReleaseAction.PROMOTE),
-        (with_canary(make_service(), ReleaseStage.CANARY), ReleaseAction.NONE),
-        (with_canary(make_service(), canary_tasks=1, promote_after_s=60.0), ReleaseAction.NONE),
-        (with_request(WAITING, ReleaseAction.PROMOTE), ReleaseAction.NONE),
-        (with_request(WAITING, ReleaseAction.ABORT), ReleaseAction.NONE),
-        (with_canary(make_service(), canary_ratio=1.0, max_error_ratio=0.02), ReleaseAction.PROMOTE),
+        (WAITING, RolloutAction.PROMOTE),
+        (with_canary(make_service(), RolloutStage.CANARY), RolloutAction.NONE),
+        (with_canary(make_service(), canary_tasks=1, promote_after_s=60.0), RolloutAction.NONE),
+        (with_request(WAITING, RolloutAction.PROMOTE), RolloutAction.NONE),
+        (with_request(WAITING, RolloutAction.ABORT), RolloutAction.NONE),
+        (with_canary(make_service(), canary_ratio=1.0, max_error_ratio=0.02), RolloutAction.PROMOTE),
     ],
 )
 def test_the_wait_ends_only_if_the_user_must_promote(service, awaits):
@@ -45,7 +45,7 @@ def test_a_canary_with_limits_is_judged_before_the_wait_ends():
     service = with_canary(make_service(), canary_tasks=1, max_error_ratio=0.02)
     assert not progress_of(service).awaits
     judged = progress_of(replace(service, analysis=Analysis(2, AnalysisVerdict.PASSED, "0% errors")))
-    assert (judged.awaits, judged.release[0]) == (ReleaseAction.PROMOTE, "0% errors")
+    assert (judged.awaits, judged.release[0]) == (RolloutAction.PROMOTE, "0% errors")
 
 
 def test_scaling_during_a_canary_waits_for_the_added_replica_unless_it_fails():
@@ -67,7 +67,7 @@ def test_a_pause_fails_only_the_wait_that_it_interrupts():
     paused = paused_by_hand(WAITING)
     assert progress_of(paused).failure == "service web: update paused by the user"
     later = progress_of(paused, submitted=paused)
-    assert (later.failure, later.awaits) == ("", ReleaseAction.RESUME)
+    assert (later.failure, later.awaits) == ("", RolloutAction.RESUME)
 
 
 def test_a_rollback_reports_its_reason_and_only_this_releases_hook():
@@ -92,7 +92,7 @@ def test_an_abandoned_canary_does_not_stand_for_its_slot():
 def test_docker_sees_a_waiting_canary_as_paused():
     document = service_document(WAITING)
     assert (document["UpdateStatus"]["State"], document["ReleaseStatus"]["Stage"]) == ("paused", "awaiting-promotion")
-    assert service_document(with_request(WAITING, ReleaseAction.PROMOTE))["UpdateStatus"]["State"] == "updating"
+    assert service_document(with_request(WAITING, RolloutAction.PROMOTE))["UpdateStatus"]["State"] == "updating"
 
 
 def test_the_replicas_column_explains_the_extra_task_except_to_scripts():

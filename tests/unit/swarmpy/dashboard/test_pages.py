@@ -38,7 +38,7 @@ from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.node import Node, NodeDescription, NodeSpec, Platform
 from swarmpy.model.operation import Operation
 from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
-from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
 from swarmpy.model.secret import Secret, SecretSpec
@@ -95,7 +95,7 @@ def client_with_markup():
         container=container, placement=spec.Placement((X,)), networks=(spec.NetworkAttachment("net1"),)
     )
     route = RouteSpec(X, 80, X, redirect_from=(X,), basic_auth=X)
-    policies = {"release": ReleasePolicy(before_update=UpdateHook((X,))), "autoscaling": AutoscalingPolicy(1, 2, 0.5)}
+    policies = {"release": RolloutPolicy(before_update=UpdateHook((X,))), "autoscaling": AutoscalingPolicy(1, 2, 0.5)}
     web = spec.ServiceSpec(name=X, labels=labels, task=task, routes=(route,), **policies)
     reports = {"autoscaled": ScalingDecision(2, reason=X), "hook_run": HookRun(1, HookState.FAILED, last_lines=(X,))}
     job = replace(web, name=f"job{X}", mode=spec.ServiceMode(ModeKind.REPLICATED_JOB, schedule=spec.Schedule(X)))

@@ -17,7 +17,7 @@ from swarmpy.engine_api.service_updates import restricted_update
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup_policy import BackupPolicy
 from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort
-from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
 from swarmpy.model.service import Endpoint, Service, UpdateStatus
 from swarmpy.model.spec import (
     ContainerSpec,
@@ -177,7 +177,7 @@ def test_pinned_template_version_stays_a_template(version: int) -> None:
 def test_policies_survive_an_update_by_docker_and_are_removed_by_empty_objects():
     before = ServiceSpec(
         name="web",
-        release=ReleasePolicy(canary_tasks=1, before_update=UpdateHook(("migrate",))),
+        release=RolloutPolicy(canary_tasks=1, before_update=UpdateHook(("migrate",))),
         autoscaling=AutoscalingPolicy(min_replicas=1, max_replicas=5, cpu_ratio=0.7, idle_after_s=60.0),
     )
 
@@ -188,7 +188,7 @@ def test_policies_survive_an_update_by_docker_and_are_removed_by_empty_objects()
 
     assert policies_after({"Name": "web"}) == (before.release, before.autoscaling)
     assert policies_after(spec_document(before)) == (before.release, before.autoscaling)
-    assert policies_after({"Name": "web", "Release": {}, "Autoscaling": {}}) == (DEFAULT_RELEASE, None)
+    assert policies_after({"Name": "web", "Release": {}, "Autoscaling": {}}) == (DEFAULT_ROLLOUT_POLICY, None)
     assert restricted_update(JsonObject({"Name": "web"}), before) == before
     assert restricted_update(JsonObject({"Release": {"BeforeUpdate": {"Command": ["other"]}}}), before) is None
 

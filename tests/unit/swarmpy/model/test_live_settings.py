@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.live_settings import apply_live_change
-from swarmpy.model.release import ReleasePolicy, UpdateHook
 from swarmpy.model.restrictions import RESTRICTIONS, keep_restrictions
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.validate import validate_service
@@ -39,7 +39,7 @@ def test_only_the_changed_labels_and_policy_fields_are_applied():
 
 
 def test_a_change_that_comes_with_a_task_or_a_hook_is_not_applied():
-    old, hook = spec("app:2"), ReleasePolicy(before_update=UpdateHook(("migrate",)))
+    old, hook = spec("app:2"), RolloutPolicy(before_update=UpdateHook(("migrate",)))
     assert apply_live_change(old, spec("app:3", SHOP), spec()) == spec()
     assert apply_live_change(old, replace(old, release=hook), spec()) == spec()
 
@@ -59,7 +59,7 @@ def test_an_earlier_version_keeps_the_scheme_of_its_ports():
 
 def test_a_setting_that_the_earlier_version_cannot_have_is_left_out():
     earlier = spec(ports=(PortSpec(target=80, published=80, mode=PublishMode.HOST),))
-    new = spec("app:2", labels={"a": "b"}, release=ReleasePolicy(canary_tasks=1))
+    new = spec("app:2", labels={"a": "b"}, release=RolloutPolicy(canary_tasks=1))
     assert apply_live_change(spec("app:2"), new, earlier) == replace(earlier, labels={"a": "b"})
 
 

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.deploy.rollout import group
 from swarmpy.legacy import dependencies, rollouts
-from swarmpy.model.release_status import ReleaseStage, ReleaseStatus
+from swarmpy.model.rollout_status import RolloutStage, RolloutStatus
 from swarmpy.model.service import UpdateStatus, VersionOrigin
 from swarmpy.model.states import UpdateState
 from tests.support.control import run_all
@@ -28,11 +28,11 @@ def no_delays(monkeypatch):
 def succeeds(cluster, service):
     run_all(cluster, service)
     status = UpdateStatus(UpdateState.COMPLETED, service.updated_at)
-    cluster.put(replace(service, release=ReleaseStatus(service.spec_version), update_status=status))
+    cluster.put(replace(service, release=RolloutStatus(service.spec_version), update_status=status))
 
 
 def passes_its_hook(cluster, service):
-    cluster.put(replace(service, release=ReleaseStatus(service.spec_version, ReleaseStage.ROLLING, stable_version=1)))
+    cluster.put(replace(service, release=RolloutStatus(service.spec_version, RolloutStage.ROLLING, stable_version=1)))
 
 
 def fails_its_hook(cluster, service):

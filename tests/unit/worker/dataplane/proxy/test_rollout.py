@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.endpoints import AppProtocol
 from swarmpy.model.version_counts import VersionCounts, merge_counts
-from swarmpy.worker.dataplane.proxy.release import MAX_SWITCHES_PER_S, SwitchPacer
+from swarmpy.worker.dataplane.proxy.rollout import MAX_SWITCHES_PER_S, SwitchPacer
 from tests.support.balancer import SERVICE, backend, close_connection, rig
 from tests.support.http_peers import named_backend, ok, read_head, read_response, scripted_backend
 from tests.support.ports import free_port

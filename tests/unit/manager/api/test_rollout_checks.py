@@ -4,8 +4,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.api.release_checks import check_canary_endpoints, update_warnings
-from swarmpy.model.release import ReleasePolicy, UpdateHook
+from swarmpy.manager.api.rollout_checks import check_canary_endpoints, update_warnings
+from swarmpy.model.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import (
@@ -20,8 +20,8 @@ from swarmpy.model.spec import (
 )
 from swarmpy.model.states import MountType
 
-CANARY = ReleasePolicy(canary_tasks=1)
-HOOK = ReleasePolicy(before_update=UpdateHook(command=("migrate",)))
+CANARY = RolloutPolicy(canary_tasks=1)
+HOOK = RolloutPolicy(before_update=UpdateHook(command=("migrate",)))
 
 
 def web(policy, *, published=80, routed=80, networks=("front",)):
@@ -35,12 +35,12 @@ def web(policy, *, published=80, routed=80, networks=("front",)):
     )
 
 
-STABLE = Service(id="id", spec=web(ReleasePolicy()))
+STABLE = Service(id="id", spec=web(RolloutPolicy()))
 
 
 @pytest.mark.parametrize("move", [{"published": 82, "routed": 82}, {"networks": ("back",)}])
 def test_a_move_that_old_tasks_cannot_follow_is_refused_with_a_canary_and_reported_with_a_hook(move):
-    stable = Service(id="id", spec=web(ReleasePolicy(), published=81))
+    stable = Service(id="id", spec=web(RolloutPolicy(), published=81))
     with pytest.raises(SwarmError, match="a canary cannot move from"):
         check_canary_endpoints(stable, web(CANARY, **move))
     (warning,) = update_warnings(stable, web(HOOK, **move))
@@ -54,14 +54,14 @@ def test_a_route_or_published_port_may_move_with_a_canary_or_a_hook(move):
 
 
 def test_merging_two_ports_is_reported_for_any_update():
-    stable = Service(id="id", spec=web(ReleasePolicy(), published=81))
-    warnings = update_warnings(stable, web(ReleasePolicy(), published=82, routed=82))
+    stable = Service(id="id", spec=web(RolloutPolicy(), published=81))
+    warnings = update_warnings(stable, web(RolloutPolicy(), published=82, routed=82))
     assert [text.partition(" will fail")[0] for text in warnings] == ["published port 8080/tcp", "route a.test"]
 
 
 @pytest.mark.parametrize(("weight", "count"), [(0.0, 1), (0.1, 0)])
 def test_a_route_to_a_new_port_is_reported_if_blue_green_leaves_it_without_tasks(weight, count):
-    spec = web(ReleasePolicy(canary_ratio=1.0, canary_weight=weight))
+    spec = web(RolloutPolicy(canary_ratio=1.0, canary_weight=weight))
     warnings = update_warnings(STABLE, replace(spec, routes=(*spec.routes, RouteSpec(host="b.test", port=90))))
     assert ["route b.test will fail until the promotion" in text for text in warnings] == [True] * count
 

@@ -1,4 +1,4 @@
-"""Queries on a service's release: its stage, its canaries, and which tasks must get no traffic."""
+"""Queries on a service's rollout: its stage, its canaries, and which tasks must get no traffic."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Final
 
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.hook import HookRun, HookState
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_status import ReleaseAction, ReleaseStage
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.service import Service
 from swarmpy.model.states import UpdateState
 from swarmpy.model.task import Task
@@ -18,16 +18,16 @@ STANDBY_S: Final = 30.0
 """How long the old tasks keep running after a blue-green switch."""
 
 
-def release_stage(service: Service) -> ReleaseStage:
-    """Return the stage of the current version's release; NONE until the orchestrator has seen that version."""
-    release = service.release
-    return release.stage if release.spec_version == service.spec_version else ReleaseStage.NONE
+def rollout_stage(service: Service) -> RolloutStage:
+    """Return the stage of the current version's rollout; NONE until the orchestrator has seen that version."""
+    rollout_status = service.release
+    return rollout_status.stage if rollout_status.spec_version == service.spec_version else RolloutStage.NONE
 
 
 def stable_version(service: Service) -> int:
-    """Return the version that a release in progress replaces (0 for a new service), or else the current version."""
-    release = service.release
-    return service.spec_version if release.stage is ReleaseStage.NONE else release.stable_version
+    """Return the version that a staged rollout replaces (0 for a new service), or else the current version."""
+    rollout_status = service.release
+    return service.spec_version if rollout_status.stage is RolloutStage.NONE else rollout_status.stable_version
 
 
 def is_update_open(service: Service) -> bool:
@@ -44,27 +44,27 @@ def is_rolling_out(service: Service) -> bool:
     return is_update_open(service) and not status.state.is_paused and not status.completed_at
 
 
-def requested_action(service: Service) -> ReleaseAction:
+def requested_action(service: Service) -> RolloutAction:
     """Return the user's latest instruction for the current version's update."""
     request = service.release_request
-    return request.action if request.spec_version == service.spec_version else ReleaseAction.NONE
+    return request.action if request.spec_version == service.spec_version else RolloutAction.NONE
 
 
-def awaited_action(service: Service) -> ReleaseAction:
+def awaited_action(service: Service) -> RolloutAction:
     """Return the instruction without which a healthy update stands still: RESUME, PROMOTE, or else NONE."""
     requested = requested_action(service)
-    if requested is ReleaseAction.PAUSE:
-        return ReleaseAction.RESUME if service.update_status.state.is_paused else ReleaseAction.NONE
+    if requested is RolloutAction.PAUSE:
+        return RolloutAction.RESUME if service.update_status.state.is_paused else RolloutAction.NONE
     is_manual = awaits_promotion(service) and not service.spec.release.promote_after_s
-    return ReleaseAction.PROMOTE if is_manual else ReleaseAction.NONE
+    return RolloutAction.PROMOTE if is_manual else RolloutAction.NONE
 
 
 def awaits_promotion(service: Service) -> bool:
     """Return whether the canaries are ready and wait for a timer or the user, with no other instruction pending."""
     return (
-        release_stage(service) is ReleaseStage.AWAITING_PROMOTION
+        rollout_stage(service) is RolloutStage.AWAITING_PROMOTION
         and service.update_status.state is UpdateState.UPDATING
-        and requested_action(service) in (ReleaseAction.NONE, ReleaseAction.RESUME)
+        and requested_action(service) in (RolloutAction.NONE, RolloutAction.RESUME)
     )
 
 
@@ -80,7 +80,7 @@ def awaits_hook(service: Service) -> bool:
     if service.spec.release.before_update is None:
         return False
     if service.release.spec_version == service.spec_version:
-        return service.release.stage is ReleaseStage.HOOK
+        return service.release.stage is RolloutStage.HOOK
     return service.update_status.state is UpdateState.NONE and not service.moves
 
 
@@ -99,10 +99,10 @@ def is_canary(service: Service, task: Task) -> bool:
 
 
 def is_retired(service: Service, task: Task) -> bool:
-    """Return whether a task is the canary of an abandoned release, or was left behind by a blue-green switch."""
-    release, number = service.release, task.spec_version
-    is_abandoned = number != service.spec_version and number in release.unpromoted_versions
-    return is_abandoned or number < release.min_serving_version
+    """Return whether a task is the canary of an abandoned rollout, or was left behind by a blue-green switch."""
+    rollout_status, number = service.release, task.spec_version
+    is_abandoned = number != service.spec_version and number in rollout_status.unpromoted_versions
+    return is_abandoned or number < rollout_status.min_serving_version
 
 
 def is_withheld(service: Service, task: Task) -> bool:
@@ -116,7 +116,7 @@ def is_withheld(service: Service, task: Task) -> bool:
     return service.is_out_of_traffic or is_retired(service, task) or is_standby
 
 
-def canary_count(policy: ReleasePolicy, replicas: int) -> int:
+def canary_count(policy: RolloutPolicy, replicas: int) -> int:
     """Return the number of canaries for a service with this many replicas. A share is rounded up."""
     share = math.ceil(round(policy.canary_ratio * replicas, 6))  # 0.07 * 100 is slightly above 7
     return min(replicas, policy.canary_tasks or share)
@@ -124,36 +124,36 @@ def canary_count(policy: ReleasePolicy, replicas: int) -> int:
 
 def promotion_time(service: Service) -> float | None:
     """Return the Unix time at which waiting canaries are due for promotion; None if no timer is running."""
-    release, after_s = service.release, service.spec.release.promote_after_s
-    is_running = release_stage(service) is ReleaseStage.AWAITING_PROMOTION and not release.paused_at
-    return release.since + after_s if after_s and is_running else None
+    rollout_status, after_s = service.release, service.spec.release.promote_after_s
+    is_running = rollout_stage(service) is RolloutStage.AWAITING_PROMOTION and not rollout_status.paused_at
+    return rollout_status.since + after_s if after_s and is_running else None
 
 
 def is_held_for_verdict(service: Service) -> bool:
-    """Return whether the release is in a stage that it leaves on its own only with a verdict."""
-    stage = release_stage(service)
-    return service.spec.release.has_limits and (stage.has_canaries or stage is ReleaseStage.FIRST_BATCH)
+    """Return whether the rollout is in a stage that it leaves on its own only with a verdict."""
+    stage = rollout_stage(service)
+    return service.spec.release.has_limits and (stage.has_canaries or stage is RolloutStage.FIRST_BATCH)
 
 
 def pending_message(service: Service) -> str:
-    """Return why the release waits for a verdict, if that is because the analysis failed."""
+    """Return why the rollout waits for a verdict, if that is because the analysis failed."""
     analysis = service.analysis
     if analysis is None or analysis.spec_version != service.spec_version or not is_held_for_verdict(service):
         return ""
     return analysis.message if analysis.verdict is AnalysisVerdict.PENDING else ""
 
 
-def describe_release(service: Service) -> str:
-    """Return one line on the stage of the release in progress; empty if there is none."""
+def describe_rollout(service: Service) -> str:
+    """Return one line on the stage of the staged rollout in progress; empty if there is none."""
     number, stable, policy = service.spec_version, service.release.stable_version, service.spec.release
     promotion = f"after {format_duration(policy.promote_after_s)}" if policy.promote_after_s else "by hand"
     stage = {
-        ReleaseStage.NONE: "",
-        ReleaseStage.HOOK: f"running the before-update command of version {number}",
-        ReleaseStage.CANARY: f"starting the canaries of version {number} next to version {stable}",
-        ReleaseStage.AWAITING_PROMOTION: f"the canaries of version {number} are waiting for promotion {promotion}",
-        ReleaseStage.STANDBY: f"switched to version {number}; version {stable} stays for {format_duration(STANDBY_S)}",
-        ReleaseStage.FIRST_BATCH: f"comparing the first tasks of version {number} with version {stable}",
-        ReleaseStage.ROLLING: f"rolling out version {number}",
-    }[release_stage(service)]
+        RolloutStage.NONE: "",
+        RolloutStage.HOOK: f"running the before-update command of version {number}",
+        RolloutStage.CANARY: f"starting the canaries of version {number} next to version {stable}",
+        RolloutStage.AWAITING_PROMOTION: f"the canaries of version {number} are waiting for promotion {promotion}",
+        RolloutStage.STANDBY: f"switched to version {number}; version {stable} stays for {format_duration(STANDBY_S)}",
+        RolloutStage.FIRST_BATCH: f"comparing the first tasks of version {number} with version {stable}",
+        RolloutStage.ROLLING: f"rolling out version {number}",
+    }[rollout_stage(service)]
     return f"{stage}; {pending}" if (pending := pending_message(service)) else stage

@@ -1,4 +1,4 @@
-"""Refusals and warnings for a change to a service with a release policy, given the service before the change."""
+"""Refusals and warnings for a change to a service with a rollout policy, given the service before the change."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.manager.policy.port_moves import entry_points, port_aliases, task_p
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.mounts import local_mounts, writable_mounts
-from swarmpy.model.release import DEFAULT_RELEASE
+from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec, cluster_network_ids
 from swarmpy.model.states import MountType, UpdateOrder
@@ -32,8 +32,8 @@ def update_warnings(service: Service | None, spec: ServiceSpec) -> list[str]:
 
 
 def rollback_warnings(service: Service, spec: ServiceSpec) -> list[str]:
-    """Return a warning if restoring `spec` changes the release policy, on which the user may rely."""
-    if service.spec.release in (spec.release, DEFAULT_RELEASE):
+    """Return a warning if restoring `spec` changes the rollout policy, on which the user may rely."""
+    if service.spec.release in (spec.release, DEFAULT_ROLLOUT_POLICY):
         return []
     return ["the canary, error limits and before-update command are rolled back too: set them again if you need them"]
 

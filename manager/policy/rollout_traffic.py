@@ -1,4 +1,4 @@
-"""The part that each task plays in the traffic of a release. Pure."""
+"""The part that each task plays in the traffic of a rollout. Pure."""
 
 from __future__ import annotations
 
@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 
 from swarmpy.model.endpoints import Backend
-from swarmpy.model.release_progress import is_canary, is_retired, is_withheld, release_stage
-from swarmpy.model.release_status import ReleaseStage
+from swarmpy.model.rollout_progress import is_canary, is_retired, is_withheld, rollout_stage
+from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
 
@@ -18,21 +18,26 @@ HANGING_AFTER_S: Final = 20.0
 
 def is_under_analysis(service: Service) -> bool:
     """Return whether the requests to a service are counted by version."""
-    return service.spec.release.has_limits and release_stage(service) not in (ReleaseStage.NONE, ReleaseStage.HOOK)
+    return service.spec.release.has_limits and rollout_stage(service) not in (RolloutStage.NONE, RolloutStage.HOOK)
 
 
 def traffic_settings(service: Service | None) -> tuple[object, ...] | None:
-    """Return everything that `release_backend` depends on, or None if it would change none of the backends."""
+    """Return everything that `rollout_backend` depends on, or None if it would change none of the backends."""
     if service is None:
         return None
-    release, is_analyzed = service.release, is_under_analysis(service)
-    if not (release.unpromoted_versions or release.min_serving_version or is_analyzed or service.is_out_of_traffic):
+    rollout_status, is_analyzed = service.release, is_under_analysis(service)
+    if not (
+        rollout_status.unpromoted_versions
+        or rollout_status.min_serving_version
+        or is_analyzed
+        or service.is_out_of_traffic
+    ):
         return None
-    versions = (service.spec_version, release.unpromoted_versions, release.min_serving_version)
+    versions = (service.spec_version, rollout_status.unpromoted_versions, rollout_status.min_serving_version)
     return versions, is_analyzed, service.spec.release, service.is_out_of_traffic
 
 
-def release_backend(service: Service, task: Task, backend: Backend) -> Backend | None:
+def rollout_backend(service: Service, task: Task, backend: Backend) -> Backend | None:
     """Return a task's load balancer backend with its canary or standby settings; None if the task gets no traffic."""
     if service.is_out_of_traffic or is_retired(service, task):
         return None

@@ -1,4 +1,4 @@
-"""The syntax of release settings, shared by the `--update-*` flags and the `x-swarmpy.update` key."""
+"""The syntax of rollout settings, shared by the `--update-*` flags and the `x-swarmpy.update` key."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from typing import Any, Final
 
 from swarmpy import units
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.release import ReleasePolicy
+from swarmpy.model.rollout import RolloutPolicy
 
-ReleaseFields = dict[str, Any]
-"""Values for some fields of a `ReleasePolicy`."""
+RolloutFields = dict[str, Any]
+"""Values for some fields of a `RolloutPolicy`."""
 
 
-def _parse_canary(text: str) -> ReleaseFields:
+def _parse_canary(text: str) -> RolloutFields:
     tasks, ratio = 0, 0.0
     if text == "all":
         ratio = 1.0
@@ -51,7 +51,7 @@ def _parse_time_s(text: str, unset: str) -> float:
     return seconds
 
 
-SETTINGS: Final[Mapping[str, Callable[[str], ReleaseFields]]] = {
+SETTINGS: Final[Mapping[str, Callable[[str], RolloutFields]]] = {
     "canary": _parse_canary,
     "canary_weight": lambda text: {"canary_weight": _parse_share(text, "auto")},
     "promote": lambda text: {"promote_after_s": _parse_time_s(text, "manual")},
@@ -62,7 +62,7 @@ SETTINGS: Final[Mapping[str, Callable[[str], ReleaseFields]]] = {
 """The parser of each setting, by its stack file key."""
 
 
-def format_settings(policy: ReleasePolicy) -> dict[str, str]:
+def format_settings(policy: RolloutPolicy) -> dict[str, str]:
     """Return the settings that differ from their defaults, as `SETTINGS` parses them."""
     share = "all" if policy.is_blue_green else policy.canary_ratio and units.format_percentage(policy.canary_ratio)
     settings = {

@@ -1,4 +1,4 @@
-"""A pool's state during a release: request counts by version, and the pace at which clients switch versions."""
+"""A pool's state during a rollout: request counts by version, and the pace at which clients switch versions."""
 
 from __future__ import annotations
 

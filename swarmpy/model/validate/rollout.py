@@ -1,4 +1,4 @@
-"""Validation of a service's release policy, and of the parts of the spec that it relies on."""
+"""Validation of a service's rollout policy, and of the parts of the spec that it relies on."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from swarmpy.errors import Problem
 from swarmpy.model.endpoints import AppProtocol, PublishMode
 from swarmpy.model.mounts import is_per_slot, local_mounts, writable_mounts
 from swarmpy.model.network import PREDEFINED
-from swarmpy.model.release import DEFAULT_RELEASE, ReleasePolicy, UpdateHook
+from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import EndpointMode, MountType
 from swarmpy.model.validate.at_most_one import second_task_problem
@@ -18,10 +18,10 @@ from swarmpy.model.validate.checks import check_duration, check_no_nul
 MAX_CANARY_TASKS: Final = 1_000_000
 
 
-def check_release(spec: ServiceSpec) -> Iterator[Problem]:
-    """Check the values of the release policy, and that the service can be released that way."""
+def check_rollout_policy(spec: ServiceSpec) -> Iterator[Problem]:
+    """Check the values of the rollout policy, and that the service can be rolled out that way."""
     policy = spec.release
-    if policy == DEFAULT_RELEASE:
+    if policy == DEFAULT_ROLLOUT_POLICY:
         return
     if spec.mode.kind.is_job:
         given = (field for field in policy.__struct_fields__ if getattr(policy, field))
@@ -44,7 +44,7 @@ def check_release(spec: ServiceSpec) -> Iterator[Problem]:
         yield from _check_requests_are_counted(spec)
 
 
-def _check_values(policy: ReleasePolicy) -> Iterator[Problem]:
+def _check_values(policy: RolloutPolicy) -> Iterator[Problem]:
     for field in ("deadline_s", "promote_after_s", "max_latency_s"):
         yield from check_duration(f"release.{field}", getattr(policy, field))
     for field in ("canary_weight", "max_error_ratio"):

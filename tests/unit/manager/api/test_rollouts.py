@@ -10,9 +10,9 @@ from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model import features
 from swarmpy.model.detailed_events import service_events
-from swarmpy.model.release import ReleasePolicy
-from swarmpy.model.release_progress import requested_action
-from swarmpy.model.release_status import ReleaseAction, ReleaseStage, ReleaseStatus
+from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout_progress import requested_action
+from swarmpy.model.rollout_status import RolloutAction, RolloutStage, RolloutStatus
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import PortSpec
 from swarmpy.model.states import UpdateState
@@ -26,7 +26,7 @@ async def control(harness, action, request_id=None):
     return harness.store.view().get(SERVICES, response.service.id)
 
 
-async def start_update(harness, level=features.RELEASES):
+async def start_update(harness, level=features.STAGED_ROLLOUTS):
     await set_feature_level(harness, level)
     service = await harness.update(await harness.create(web_spec()), web_spec(command="new"))
     return harness.store.view().get(SERVICES, service.id)
@@ -35,29 +35,29 @@ async def start_update(harness, level=features.RELEASES):
 async def test_a_manual_pause_survives_scaling_but_not_a_new_version():
     async with api() as harness:
         await start_update(harness)
-        service = await control(harness, ReleaseAction.PAUSE)
+        service = await control(harness, RolloutAction.PAUSE)
         await put(harness.store, SERVICES, replace(service, update_status=UpdateStatus(state=UpdateState.PAUSED)))
         scaled = await harness.update(service, web_spec(command="new", replicas=5))
-        assert (scaled.update_status.state, requested_action(scaled)) == (UpdateState.PAUSED, ReleaseAction.PAUSE)
+        assert (scaled.update_status.state, requested_action(scaled)) == (UpdateState.PAUSED, RolloutAction.PAUSE)
         newer = await harness.update(scaled, web_spec(command="newer"))
-        assert (newer.update_status.state, requested_action(newer)) == (UpdateState.NONE, ReleaseAction.NONE)
+        assert (newer.update_status.state, requested_action(newer)) == (UpdateState.NONE, RolloutAction.NONE)
 
 
 async def test_a_retried_request_is_not_refused():
     async with api() as harness:
         await start_update(harness)
-        assert await control(harness, ReleaseAction.ABORT, "once") == await control(
-            harness, ReleaseAction.ABORT, "once"
+        assert await control(harness, RolloutAction.ABORT, "once") == await control(
+            harness, RolloutAction.ABORT, "once"
         )
 
 
 @pytest.mark.parametrize(
     ("level", "action", "code"),
     [
-        (features.RELEASES - 1, ReleaseAction.PAUSE, Code.FAILED_PRECONDITION),
-        (features.RELEASES, ReleaseAction.PROMOTE, Code.FAILED_PRECONDITION),
-        (features.RELEASES, ReleaseAction.NONE, Code.INVALID_ARGUMENT),
-        (features.RELEASES, 99, Code.INVALID_ARGUMENT),
+        (features.STAGED_ROLLOUTS - 1, RolloutAction.PAUSE, Code.FAILED_PRECONDITION),
+        (features.STAGED_ROLLOUTS, RolloutAction.PROMOTE, Code.FAILED_PRECONDITION),
+        (features.STAGED_ROLLOUTS, RolloutAction.NONE, Code.INVALID_ARGUMENT),
+        (features.STAGED_ROLLOUTS, 99, Code.INVALID_ARGUMENT),
     ],
 )
 async def test_a_refused_request_leaves_the_service_unchanged(level, action, code):
@@ -70,19 +70,19 @@ async def test_a_refused_request_leaves_the_service_unchanged(level, action, cod
 async def test_a_canary_may_add_a_port_but_not_move_to_another():
     def spec(*targets):
         ports = tuple(PortSpec(target=target) for target in targets)
-        return replace(web_spec(ports=ports), release=ReleasePolicy(canary_tasks=1))
+        return replace(web_spec(ports=ports), release=RolloutPolicy(canary_tasks=1))
 
     async with api() as harness:
-        await set_feature_level(harness, features.RELEASES)
+        await set_feature_level(harness, features.STAGED_ROLLOUTS)
         service = await harness.update(await harness.create(spec(80)), spec(80, 81))
         error = await expect_error(harness.update(service, spec(81)))
         assert "a canary cannot move from port 80 to port 81" in error.message
-        assert (await harness.update(service, replace(spec(81), release=ReleasePolicy()))).spec_version == 3
+        assert (await harness.update(service, replace(spec(81), release=RolloutPolicy()))).spec_version == 3
 
 
 def test_each_stage_is_reported_once():
     before = Service(id="s", spec=web_spec(), spec_version=2)
-    release = ReleaseStatus(spec_version=2, stage=ReleaseStage.CANARY, stable_version=1)
+    release = RolloutStatus(spec_version=2, stage=RolloutStage.CANARY, stable_version=1)
     after = replace(before, release=release)
     assert [(event.action, event.attributes["version"]) for event in service_events(before, after, 0.0)] == [
         ("release: canary", "2")

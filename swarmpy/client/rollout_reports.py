@@ -1,0 +1,35 @@
+"""Progress lines and failure messages for a service with a rollout policy."""
+
+from __future__ import annotations
+
+from swarmpy.model.rollout_progress import describe_rollout, failed_hook, rollout_stage
+from swarmpy.model.rollout_status import RolloutStage
+from swarmpy.model.service import Service
+
+
+def rollout_lines(service: Service) -> tuple[str, ...]:
+    """Return the stage of the rollout in progress and its verdict. A failed one is left to the failure message."""
+    if rollout_stage(service) is RolloutStage.NONE:
+        return ()
+    if service.analysis is None or not service.analysis_verdict.allows_rollout:
+        return (describe_rollout(service),)
+    return (service.analysis.message, describe_rollout(service))
+
+
+def hook_output(service: Service) -> str:
+    """Return the last lines of the hook that stopped the latest update, if one did, each indented on a new line."""
+    run = failed_hook(service)
+    return "".join(f"\n  | {line}" for line in run.last_lines) if run else ""
+
+
+def rollback_message(service: Service, spec_version: int) -> str:
+    """Return why the rollout of `spec_version` was rolled back, and to which version; empty if none was."""
+    rollout_status = service.release
+    # The transaction that rolls back still leaves the failed version's number in the rollout.
+    if rollout_status.spec_version < spec_version or not rollout_status.rollback_reason:
+        return ""
+    cause = f"{rollout_status.rollback_reason}{hook_output(service)}"
+    note = service.update_status.note
+    return (
+        f"service {service.name}: {cause}\nrolled back to version {rollout_status.stable_version}{note and '; '}{note}"
+    )
