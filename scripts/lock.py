@@ -32,8 +32,8 @@ from swarmpy.provision.assembly.lock import (
     LOCK_FILE,
     MAX_WHEEL_GLIBC,
     PYTHON,
+    ArchiveParts,
     Part,
-    Parts,
     pip_download_arguments,
 )
 
@@ -127,7 +127,7 @@ def main() -> None:
     lock = {}
     for architecture, subdir in SUBDIRS.items():
         conda = asyncio.run(pin_conda_packages(architecture, with_restic=architecture != without_restic))
-        lock[architecture] = Parts(subdir, conda, pin_wheels(architecture))
+        lock[architecture] = ArchiveParts(subdir, conda, pin_wheels(architecture))
     LOCK_FILE.write_bytes(msgspec.json.format(msgspec.json.encode(lock)) + b"\n")
 
 

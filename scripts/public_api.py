@@ -123,10 +123,16 @@ def _members(cls: type) -> Iterator[str]:
     """Yield the methods and fields in a class's source, and the attributes that its methods set."""
     for node in _statements(importlib.import_module(cls.__module__)):
         if isinstance(node, ast.ClassDef) and node.name == cls.__name__:
-            yield from (each.name for each in node.body if isinstance(each, ast.FunctionDef | ast.AsyncFunctionDef))
-            yield from (ast.unparse(each.target) for each in node.body if isinstance(each, ast.AnnAssign))
-            for each in ast.walk(node):
-                match each:
+            yield from (
+                statement.name
+                for statement in node.body
+                if isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef)
+            )
+            yield from (
+                ast.unparse(statement.target) for statement in node.body if isinstance(statement, ast.AnnAssign)
+            )
+            for statement in ast.walk(node):
+                match statement:
                     case ast.Attribute(value=ast.Name(id="self"), attr=name, ctx=ast.Store()):
                         yield name
 

@@ -32,7 +32,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_ruled_out
 from swarmpy.model.access import Role
 from swarmpy.model.allowlist.changes import SCALING_FIELDS, differs_only_in, is_scaling
-from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, Need
+from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, NeededException
 from swarmpy.model.allowlist.stack_access import CONSTRAINTS_PATH, StackAccess
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.network import Network, NetworkSpec
@@ -80,7 +80,7 @@ def review(
     *,
     is_new_data: bool = False,
     changes: Sequence[RowChange[Any]] = (),
-) -> list[Need]:
+) -> list[NeededException]:
     """Return why the caller may not store a spec, either as a new object or in place of the row `before`.
 
     Args:
@@ -91,7 +91,7 @@ def review(
     if before is None:
         return access.refusals(spec)
     if stack_of(before) != access.stack:
-        return [Need("labels", f"changing the label {STACK_LABEL}")]
+        return [NeededException("labels", f"changing the label {STACK_LABEL}")]
     needs = _except_name(access.refusals(spec))
     if needs and isinstance(before, Service) and isinstance(spec, ServiceSpec):
         if is_scaling(before.spec, spec):
@@ -190,7 +190,7 @@ def check_abort(view: StoreView, service: Service) -> None:
 
 def confine(
     view: StoreView, caller: Principal, spec: ServiceSpec, before: Service | None
-) -> tuple[ServiceSpec, list[Need]]:
+) -> tuple[ServiceSpec, list[NeededException]]:
     """Return a deployer's spec with its tasks kept off managers, and a need if that costs them their node or data.
 
     Scaling and restarting change nothing else, so they never move the tasks of a service that an admin deployed.
@@ -204,18 +204,18 @@ def confine(
     is_moved = confined.task.placement != spec.task.placement
     if is_moved and not any(node.spec.role is NodeRole.WORKER for node in view.all(NODES)):
         hint = "join a worker: the swarm has none"
-        return confined, [Need(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS, hint=hint)]
+        return confined, [NeededException(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS, hint=hint)]
     return confined, _data_needs(view, spec, confined)
 
 
-def _data_needs(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[Need]:
+def _data_needs(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[NeededException]:
     """Return a need if only the constraint that keeps a spec off managers would part its tasks from their data."""
     data = data_ruled_out(view, spec, confined)
     if not data:
         return []
     what = f"keeping {spec.name} with its data ({data[0]}, a manager)"
     hint = "have an admin move the data and the service to a worker"
-    return [Need(CONSTRAINTS_PATH, what, ExceptionKind.MANAGERS, hint=hint)]
+    return [NeededException(CONSTRAINTS_PATH, what, ExceptionKind.MANAGERS, hint=hint)]
 
 
 def check_exec(view: StoreView, caller: Principal, task: Task) -> None:
@@ -232,18 +232,20 @@ def check_exec(view: StoreView, caller: Principal, task: Task) -> None:
     needs = _excess(access, replace(service.spec, task=version.task))
     node = view.get(NODES, task.node_id)
     if node is not None and NodeRole.MANAGER in (node.role, node.spec.role):
-        needs += access.exceptions.unmet([Need(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS)])
+        needs += access.exceptions.unmet(
+            [NeededException(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS)]
+        )
     if needs:
         raise _denied(caller, f"enter the tasks of service {service.name}", needs)
 
 
-def describe(need: Need) -> str:
+def describe(need: NeededException) -> str:
     """Return a refusal with the grant that is missing, and the way to do without it."""
     grant = f"the exception `--allow {need.exception}`" if need.is_grantable else "the admin role"
     return f"{need.what} needs {grant}" + (f" (or {need.hint})" if need.hint else "")
 
 
-def _denied(caller: Principal, action: str, needs: Sequence[Need]) -> SwarmError:
+def _denied(caller: Principal, action: str, needs: Sequence[NeededException]) -> SwarmError:
     reasons = list(dict.fromkeys(describe(need)[:_MAX_REPORTED_LENGTH] for need in needs))
     if len(reasons) > MAX_REPORTED:
         reasons[MAX_REPORTED:] = [f"and {len(reasons) - MAX_REPORTED} more"]
@@ -266,17 +268,17 @@ def _access(view: StoreView, caller: Principal, stack: str) -> StackAccess:
     return StackAccess(stack, exceptions, _StoredNeighbors(view, caller, stack))
 
 
-def _excess(access: StackAccess, spec: ServiceSpec) -> list[Need]:
+def _excess(access: StackAccess, spec: ServiceSpec) -> list[NeededException]:
     """Return what an existing service has beyond what the caller could deploy."""
     return _except_name(access.refusals(access.confine(spec)))
 
 
-def _except_name(needs: Iterable[Need]) -> list[Need]:
+def _except_name(needs: Iterable[NeededException]) -> list[NeededException]:
     """Names cannot change, so they matter only when an object is created."""
     return [need for need in needs if need.path != "name"]
 
 
-def _added(access: StackAccess, spec: ServiceSpec, before: ServiceSpec) -> list[Need]:
+def _added(access: StackAccess, spec: ServiceSpec, before: ServiceSpec) -> list[NeededException]:
     """Return the excess of a spec that the service does not already have."""
     needs = [] if differs_only_in(before, spec, SCALING_FIELDS) else _excess(access, spec)
     known = {need._replace(path="") for need in _excess(access, before)} if needs else set()
@@ -316,7 +318,7 @@ def _mounted_ids(spec: ServiceSpec) -> set[str]:
     return {split_payload_id(reference.payload)[0] for _, reference in file_references(spec.task.container)}
 
 
-def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator[Need]:
+def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator[NeededException]:
     """Yield the excess of the stack's services that use a secret or config.
 
     A file can control a program, and a route's passwords decide who can use it.

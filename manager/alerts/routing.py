@@ -52,8 +52,8 @@ def issues_for(
     A service that waits for a node is left out if the receiver's alert about that node already says as much.
     """
     wanted = [limited for issue in due if not issue.muted_until and (limited := _limit_to(receiver, issue, findings))]
-    told = {issue.key: issue for issue in (*wanted, *(alert.issue for alert in alerts if alert.is_firing))}
-    return (issue for issue in wanted if not _is_covered(issue, findings.awaited_nodes.get(issue.key), told))
+    reported = {issue.key: issue for issue in (*wanted, *(alert.issue for alert in alerts if alert.is_firing))}
+    return (issue for issue in wanted if not _is_covered(issue, findings.awaited_nodes.get(issue.key), reported))
 
 
 def _limit_to(receiver: AlertReceiver, issue: ClusterIssue, findings: DetectedIssues) -> ClusterIssue | None:
@@ -66,9 +66,9 @@ def _limit_to(receiver: AlertReceiver, issue: ClusterIssue, findings: DetectedIs
     return issue if not receiver.stacks or (issue.kind == "service" and receiver.covers(issue.stack)) else None
 
 
-def _is_covered(issue: ClusterIssue, awaited: Node | None, told: Mapping[str, ClusterIssue]) -> bool:
+def _is_covered(issue: ClusterIssue, awaited: Node | None, reported: Mapping[str, ClusterIssue]) -> bool:
     keys = () if awaited is None else (issue_key(condition, awaited.id) for condition in OUTAGE_CONDITIONS)
-    outages = (told[key] for key in keys if key in told)
+    outages = (reported[key] for key in keys if key in reported)
     return any(
         issue.name in outage.services and outage.severity in (Severity.CRITICAL, issue.severity) for outage in outages
     )

@@ -14,7 +14,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.analysis.comparison import Proportion
-from swarmpy.manager.analysis.traffic_verdict import Contenders, TrafficJudge
+from swarmpy.manager.analysis.traffic_verdict import ComparedVersions, TrafficJudge
 from swarmpy.manager.policy.rollout_traffic import is_under_analysis
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
@@ -152,12 +152,12 @@ class RolloutAnalyzer:
             await self._store.update(partial(_store_verdict, service.id, analysis))
 
 
-def find_contenders(view: StoreView, service: Service, silent_node: str) -> Contenders:
+def find_contenders(view: StoreView, service: Service, silent_node: str) -> ComparedVersions:
     """Return which versions of a service are serving."""
     ready = [task for task in view.find(TASKS, "service_id", service.id) if task.is_endpoint]
     new = [task for task in ready if task.spec_version == service.spec_version]
     is_one_canary = len(new) == 1 and is_canary(service, new[0]) and new[0].slot
-    return Contenders(
+    return ComparedVersions(
         new_name=f"canary {service.name}.{new[0].slot}" if is_one_canary else f"version {service.spec_version}",
         old_version=stable_version(service),
         is_ready=not all(is_away(view, task.node_id) for task in new),

@@ -47,7 +47,7 @@ _NO_REQUESTS: Final = Proportion()
 
 
 @dataclass(frozen=True, slots=True)
-class Contenders:
+class ComparedVersions:
     """The versions that are being compared.
 
     Attributes:
@@ -91,7 +91,7 @@ class TrafficJudge:
         self._unknown = 0  # the new version's gRPC calls whose status could not be seen
 
     def step(
-        self, policy: RolloutPolicy, contenders: Contenders, new: VersionCounts, old: VersionCounts, now_s: float
+        self, policy: RolloutPolicy, contenders: ComparedVersions, new: VersionCounts, old: VersionCounts, now_s: float
     ) -> Judgement:
         """Record the requests since the previous step, and return the verdict on everything so far."""
         if self._ready_s is None and contenders.is_ready:
@@ -116,7 +116,7 @@ class TrafficJudge:
         if policy.max_latency_s:
             yield _Metric(self._latency, MAX_SLOW_RATIO, f"slower than {format_duration(policy.max_latency_s)}")
 
-    def _hanging_metric(self, policy: RolloutPolicy, contenders: Contenders) -> Iterator[_Metric]:
+    def _hanging_metric(self, policy: RolloutPolicy, contenders: ComparedVersions) -> Iterator[_Metric]:
         """Apply the error limit to requests that hang. Only a serving old version can rule out long polling."""
         if not policy.max_latency_s and not contenders.is_alone:
             noun = f"unanswered after {format_duration(HANGING_AFTER_S)}"
@@ -127,7 +127,7 @@ class TrafficJudge:
         seen, limit = self._errors.total.new, policy.max_error_ratio
         return bool(limit and self._unknown) and seen.bad + self._unknown > limit * seen.total
 
-    def _judge(self, policy: RolloutPolicy, contenders: Contenders, now_s: float) -> Judgement:
+    def _judge(self, policy: RolloutPolicy, contenders: ComparedVersions, now_s: float) -> Judgement:
         metrics, hanging = list(self._metrics(policy)), list(self._hanging_metric(policy, contenders))
         waited_s = 0.0 if self._ready_s is None else now_s - self._ready_s
         min_requests = MIN_REQUESTS_TO_FAIL if waited_s < MAX_WAIT_S else 1
@@ -172,7 +172,7 @@ def _slow(counts: VersionCounts) -> Proportion:
     return Proportion(counts.timed, min(counts.slow, counts.timed))
 
 
-def _quote(metric: _Metric, window: Window, contenders: Contenders) -> str:
+def _quote(metric: _Metric, window: Window, contenders: ComparedVersions) -> str:
     """Return the numbers of both versions: "31% errors in 412 requests; version 7 has 0.1%"."""
     old = window.old if window.old.total else metric.comparison.baseline
     verb = "had" if contenders.is_alone else "has"

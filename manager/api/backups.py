@@ -19,7 +19,7 @@ from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named, find_service
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.calls import BackupCalls
-from swarmpy.manager.backups.coverage import Covered, coverage, data_in_use, is_named_after
+from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use, is_named_after
 from swarmpy.manager.backups.owners import claim_target
 from swarmpy.manager.backups.targets import (
     all_targets,
@@ -260,7 +260,7 @@ def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
                 yield BackupStatus(id=row_id, volume=name, service=service.name, stack=service.stack, node=node)
 
 
-def _covered_by(view: StoreView, ref: str) -> list[Covered]:
+def _covered_by(view: StoreView, ref: str) -> list[BackupSubject]:
     """Return the volumes of a service, or the swarm's state in each target. Raises if there is nothing."""
     covered = coverage(view).values()
     if not ref:
@@ -280,7 +280,7 @@ def _covered_by(view: StoreView, ref: str) -> list[Covered]:
     raise precondition(f"service {service.name} has no data yet: wait until one of its tasks has started")
 
 
-def _covered_volume(view: StoreView, volume: str) -> Covered | None:
+def _covered_volume(view: StoreView, volume: str) -> BackupSubject | None:
     return next(
         (subject for subject in coverage(view).values() if subject.claim and subject.claim.source == volume), None
     )
@@ -295,7 +295,10 @@ def _check_backups_are_unused(view: StoreView, volume: str, target: BackupTarget
         fix = f"run `swarmpy service update --backup-schedule none {covered.service_name}` first"
         raise precondition(f"service {covered.service_name} still has volume {volume} backed up: {fix}")
     if any(
-        backup.volume == volume for each in view.all(VOLUME_TRANSFERS) if not each.has_ended for backup in each.backups
+        backup.volume == volume
+        for transfer in view.all(VOLUME_TRANSFERS)
+        if not transfer.has_ended
+        for backup in transfer.backups
     ):
         raise precondition(f"a backup of volume {volume} is being restored: see `swarmpy volume transfers`")
 

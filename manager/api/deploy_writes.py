@@ -88,9 +88,10 @@ class DeployWriter:
             note = f"a route conflicts with {event.name}"
             events.append(DeployEvent(DeployEventKind.RELEASED, holder.name, holder.id, note, event.name))
             _keep_for_undo(tx, deploy, holder, tx.get(SERVICES, holder.id))
-        room = MAX_WARNINGS - sum(event.kind is DeployEventKind.WARNING for event in deploy.run.events)
+        capacity = MAX_WARNINGS - sum(event.kind is DeployEventKind.WARNING for event in deploy.run.events)
         noted = (
-            DeployEvent(DeployEventKind.WARNING, event.name, note=text[:MAX_MESSAGE_LENGTH]) for text in warnings[:room]
+            DeployEvent(DeployEventKind.WARNING, event.name, note=text[:MAX_MESSAGE_LENGTH])
+            for text in warnings[:capacity]
         )
         tx.update(STACK_DEPLOYS, with_events(deploy, self._clock.now(), *events, event, *noted))
 

@@ -17,7 +17,7 @@ from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, T
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, spec_warnings
 from swarmpy.model.access import Role
-from swarmpy.model.allowlist.exceptions import Need
+from swarmpy.model.allowlist.exceptions import NeededException
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.secret import SecretSpec
@@ -57,7 +57,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     named = view.find(table, "name", spec.name)
     before = next((row for row in named if caller.may(Role.DEPLOYER, row.spec.labels.get(STACK_LABEL, ""))), None)
     response = pb.CheckSpecResponse(user=caller.user)
-    needs: list[Need] = []
+    needs: list[NeededException] = []
     if table is SERVICES:
         spec, needs = confine(view, caller, spec, before)
         fill(response.service, spec)

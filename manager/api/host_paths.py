@@ -51,7 +51,7 @@ class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
         paths = [path for path in request.paths if may_bind(view, caller, request.stack, path)]
         locations = PathLocations(found={}, failed={}, forbidden=frozenset(request.paths) - frozenset(paths))
 
-        async def look(node_id: str) -> None:
+        async def query_node(node_id: str) -> None:
             try:
                 async with self._slots:
                     locations.found[node_id] = await self._find(node_id, paths)
@@ -61,5 +61,5 @@ class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
         async with asyncio.TaskGroup() as group:
             for node in view.all(NODES) if paths else ():
                 if node.state is NodeState.READY and Capability.PROJECT_FILES in node.description.capabilities:
-                    group.create_task(look(node.id))
+                    group.create_task(query_node(node.id))
         return pb.LocatePathsResponse(locations=msgspec.msgpack.encode(locations))

@@ -13,7 +13,7 @@ from swarmpy.errors import not_found, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered, visible
 from swarmpy.manager.api.preconditions import checked_request_id
-from swarmpy.manager.certificates.needs import HostCertificates, Need
+from swarmpy.manager.certificates.needs import HostCertificates, NeededCertificate
 from swarmpy.manager.certificates.orders import EdgeNodes
 from swarmpy.manager.certificates.rows import update_row
 from swarmpy.manager.certificates.status import SET_DNS_PROVIDER, replace_secret_fix, route_statuses, wildcard_statuses
@@ -87,7 +87,7 @@ def _public_problems(node: EdgeNodeStatus) -> tuple[str, ...]:
     return closed or (node.problems and _HIDDEN_PROBLEMS)
 
 
-def _check_renewable(host: str, need: Need | None, settings: EdgeSpec) -> None:
+def _check_renewable(host: str, need: NeededCertificate | None, settings: EdgeSpec) -> None:
     if need is None:
         raise precondition(f"{host} has no certificate, because its route has `tls=off`")
     if need.tls is TlsMode.SECRET:

@@ -31,7 +31,7 @@ class ReplicaChange(NamedTuple):
     reason: str
 
 
-class _Need(NamedTuple):
+class _TasksNeeded(NamedTuple):
     """The tasks, as a fraction, that would carry one kind of load at its target."""
 
     tasks: float
@@ -52,7 +52,9 @@ class ServiceScaler:
     def __init__(self, now_s: float) -> None:
         self._measured_since_s = self._active_s = now_s
         self._spec_revision = 0
-        self._peaks: deque[tuple[float, _Need]] = deque()  # the needs that no later one has reached, oldest first
+        self._peaks: deque[tuple[float, _TasksNeeded]] = (
+            deque()
+        )  # the needs that no later one has reached, oldest first
 
     def decide(self, service: Service, load: ServiceLoad, now_s: float) -> ReplicaChange | None:
         """Record the current load, and return the change that it calls for, if any."""
@@ -95,7 +97,7 @@ class ServiceScaler:
             policy.clamp(1) if policy.has_targets else service.spec.mode.replicas, "a client is waiting"
         )
 
-    def _record(self, need: _Need, now_s: float, window_s: float) -> _Need:
+    def _record(self, need: _TasksNeeded, now_s: float, window_s: float) -> _TasksNeeded:
         """Add a need to the window, and return the window's largest."""
         while self._peaks and self._peaks[-1][1].replicas <= need.replicas:
             self._peaks.pop()
@@ -111,7 +113,7 @@ def _has_gap(policy: AutoscalingPolicy, load: ServiceLoad) -> bool:
     return lacks_traffic or bool(load.cpu.silent_node_ids) or not load.has_ready_task
 
 
-def _needs(service: Service, policy: AutoscalingPolicy, traffic: TrafficLoad, cpu: CpuLoad) -> Iterator[_Need]:
+def _needs(service: Service, policy: AutoscalingPolicy, traffic: TrafficLoad, cpu: CpuLoad) -> Iterator[_TasksNeeded]:
     if policy.requests_per_s:
         yield _divide(traffic.requests_per_s, policy.requests_per_s, f"{traffic.requests_per_s:.1f} requests/s")
     if policy.connections:
@@ -122,14 +124,14 @@ def _needs(service: Service, policy: AutoscalingPolicy, traffic: TrafficLoad, cp
         is_throttled = bool(limit) and cpu.cores > max(SATURATION * limit, target) * cpu.tasks
         tasks = cpu.cores * (2 if is_throttled else 1) / target
         used = f"{cpu.cores:.2f} CPUs{' x 2 (tasks are at their limit)' if is_throttled else ''}"
-        yield _Need(tasks, f"{used} / {target:.3g} per task = {tasks:.1f}")
+        yield _TasksNeeded(tasks, f"{used} / {target:.3g} per task = {tasks:.1f}")
 
 
-def _divide(total: float, target: float, description: str) -> _Need:
-    return _Need(total / target, f"{description} / {target:g} per task = {total / target:.1f}")
+def _divide(total: float, target: float, description: str) -> _TasksNeeded:
+    return _TasksNeeded(total / target, f"{description} / {target:g} per task = {total / target:.1f}")
 
 
-def _bounded(policy: AutoscalingPolicy, need: _Need, reason: str) -> ReplicaChange:
+def _bounded(policy: AutoscalingPolicy, need: _TasksNeeded, reason: str) -> ReplicaChange:
     replicas = policy.clamp(need.replicas)
     if replicas != need.replicas:
         reason += f"; the {'maximum' if replicas < need.replicas else 'minimum'} is {replicas}"

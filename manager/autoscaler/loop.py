@@ -35,7 +35,7 @@ class LoadSource(Protocol):
 
 
 @dataclass(slots=True)
-class _Tracked:
+class _TrackedService:
     scaler: ServiceScaler
     cpu: CpuMeter = field(default_factory=CpuMeter)
 
@@ -45,7 +45,7 @@ class Autoscaler:
 
     def __init__(self, store: Store, clock: Clock, stats: LoadSource) -> None:
         self._store, self._clock, self._stats = store, clock, stats
-        self._tracked: dict[str, _Tracked] = {}
+        self._tracked: dict[str, _TrackedService] = {}
         self._awaited: set[str] = set()
         self._has_awaited = asyncio.Event()
         self._silent_since_s: dict[str, float] = {}
@@ -77,7 +77,7 @@ class Autoscaler:
         """Track the services that are autoscaled and not stopped, and return whether there are any."""
         services, now_s = self._store.view().all(SERVICES), self._clock.monotonic()
         self._tracked = {
-            service.id: self._tracked.get(service.id) or _Tracked(ServiceScaler(now_s))
+            service.id: self._tracked.get(service.id) or _TrackedService(ServiceScaler(now_s))
             for service in services
             if service.spec.autoscaling is not None and service.spec.mode.replicas
         }

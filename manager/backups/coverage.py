@@ -28,7 +28,7 @@ from swarmpy.model.volume_claim import VolumeClaim
 
 
 @dataclass(frozen=True, slots=True)
-class Covered:
+class BackupSubject:
     """A volume that is to be backed up, or the swarm's state if it has no `claim`.
 
     Attributes:
@@ -56,9 +56,9 @@ class Covered:
         return "" if self.service is None else self.service.name
 
 
-def coverage(view: StoreView) -> dict[str, Covered]:
+def coverage(view: StoreView) -> dict[str, BackupSubject]:
     """Return everything that is to be backed up, by id."""
-    by_volume: dict[str, list[Covered]] = {}
+    by_volume: dict[str, list[BackupSubject]] = {}
     for service in sorted(
         (service for service in view.all(SERVICES) if service.spec.backup), key=lambda service: service.name
     ):
@@ -73,7 +73,7 @@ def coverage(view: StoreView) -> dict[str, Covered]:
         # The state is kept for as long as any volume's backups, which may need the services of their time.
         keeps = [own_keep_s, *(subject.policy.keep_s for subject in covered.values() if subject.target is target)]
         status_id = swarm_status_id(target.name)
-        covered[status_id] = Covered(
+        covered[status_id] = BackupSubject(
             status_id, BackupPolicy(keep_s=_longest(keeps)), target, problem=target.write_problem
         )
     return covered
@@ -93,7 +93,7 @@ def foreign_repository_problem(volume: str, owner: str, target: str) -> str:
     )
 
 
-def _barred_if_foreign(view: StoreView, covered: Covered) -> Covered:
+def _barred_if_foreign(view: StoreView, covered: BackupSubject) -> BackupSubject:
     """Block a volume's backups if another stack has made backups under the same volume name.
 
     The volume then gets a separate status with a problem, so the other stack's status and backups stay untouched.
@@ -127,7 +127,7 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
     return {claim: mount for claim in by_slot if (mount := claimed_mount(view, claim))}
 
 
-def _one_for_each_volume(candidates: Collection[Sequence[Covered]]) -> Iterator[Covered]:
+def _one_for_each_volume(candidates: Collection[Sequence[BackupSubject]]) -> Iterator[BackupSubject]:
     """Choose for each volume among the policies of the services that write to it, so that none of them loses by it.
 
     A replica's volumes are saved with one policy, so the retention of a shared volume extends to the others.
@@ -148,7 +148,7 @@ def _one_for_each_volume(candidates: Collection[Sequence[Covered]]) -> Iterator[
         )
 
 
-def _rank(covered: Covered) -> tuple[bool, bool, float]:
+def _rank(covered: BackupSubject) -> tuple[bool, bool, float]:
     """Lowest first: a policy that works, that saves all files instead of a dump, and that runs most often."""
     return bool(covered.problem), covered.policy.mode is BackupMode.DUMP, backup_interval_s(covered.policy)
 
@@ -157,7 +157,7 @@ def _longest(keeps_s: Collection[float]) -> float:
     return max(keeps_s) if all(keeps_s) else 0.0  # 0 stands for forever
 
 
-def _covered_volumes(view: StoreView, service: Service) -> Iterator[Covered]:
+def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubject]:
     policy = service.spec.backup
     assert policy is not None
     target = find_target(view, policy.target)
@@ -171,7 +171,7 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[Covered]:
     for name, claims in by_volume.items():
         labels = {key: value for key, value in mounts[claims[0]].labels.items() if "{{" not in value}
         problem = _problem(view, policy, target, claims) or _dump_problem(service, policy, mounts[claims[0]])
-        yield Covered(name, policy, target, service, claims[0], problem, labels)
+        yield BackupSubject(name, policy, target, service, claims[0], problem, labels)
 
 
 def _dump_problem(service: Service, policy: BackupPolicy, dumped: Mount) -> str:

@@ -15,7 +15,7 @@ from swarmpy.clock import WALL_POLL_INTERVAL_S, Clock
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.calls import BackupCalls
-from swarmpy.manager.backups.coverage import Covered, coverage
+from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.backups.images import images_in_use
 from swarmpy.manager.backups.owners import OwnerChecks
 from swarmpy.manager.backups.reconnect import reconnecting
@@ -102,7 +102,7 @@ class BackupRunner:
     async def _wait_for_job_end(self) -> None:
         await self._job_ended.wait()
 
-    async def _reconcile(self, covered: Mapping[str, Covered]) -> None:
+    async def _reconcile(self, covered: Mapping[str, BackupSubject]) -> None:
         def store_status(tx: Transaction, status_id: str) -> None:
             stored, desired = tx.get(BACKUPS, status_id), self._desired(tx, status_id, covered)
             if desired is not None:
@@ -117,7 +117,7 @@ class BackupRunner:
         ]
         await self._store.update_each(changed, store_status)
 
-    def _desired(self, view: StoreView, status_id: str, covered: Mapping[str, Covered]) -> BackupStatus | None:
+    def _desired(self, view: StoreView, status_id: str, covered: Mapping[str, BackupSubject]) -> BackupStatus | None:
         status, now = view.get(BACKUPS, status_id), self._clock.now()
         if status_id not in covered:
             return status and plan.retired(status, bool(view.count(BACKUP_TARGETS, "name", status.target)), now)

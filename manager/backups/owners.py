@@ -21,7 +21,7 @@ from msgspec.structs import replace
 from swarmpy.clock import Clock
 from swarmpy.errors import precondition
 from swarmpy.manager.backups.calls import BackupCalls
-from swarmpy.manager.backups.coverage import Covered, foreign_repository_problem, is_named_after
+from swarmpy.manager.backups.coverage import BackupSubject, foreign_repository_problem, is_named_after
 from swarmpy.manager.backups.targets import unseal_access, with_ownership
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS
@@ -125,7 +125,7 @@ class OwnerChecks:
                 raise precondition(f"backup target {found.name} belonged to {found.owner_label}")
             self._target_checked_at_s[target.id] = started_at_s
 
-    async def check_stack(self, covered: Covered, status: BackupStatus, repository: RepositoryAccess) -> None:
+    async def check_stack(self, covered: BackupSubject, status: BackupStatus, repository: RepositoryAccess) -> None:
         """Raise if another stack owns the volume's repository. Otherwise record this stack as the owner.
 
         A volume without the stack's name prefix is not checked: an admin has allowed its use, and the stack never owns

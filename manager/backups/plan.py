@@ -22,7 +22,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.backoff import exponential_s
-from swarmpy.manager.backups.coverage import Covered, coverage
+from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
@@ -61,7 +61,7 @@ class Job:
     """
 
     work: BackupWork
-    covered: tuple[Covered, ...]
+    covered: tuple[BackupSubject, ...]
     task_id: str = ""
     obstacle: str = ""
     may_delete: bool = True
@@ -82,7 +82,7 @@ class Job:
         return "" if service is None else service.id
 
 
-def reconciled(status: BackupStatus | None, covered: Covered, now: float) -> BackupStatus:
+def reconciled(status: BackupStatus | None, covered: BackupSubject, now: float) -> BackupStatus:
     """Return a status that agrees with the present settings."""
     status = status or BackupStatus(id=covered.id)
     service, claim, schedule = covered.service, covered.claim, Schedule(cron=covered.policy.schedule)
@@ -137,7 +137,7 @@ def ended(
     )
 
 
-def request(tx: Transaction, covered: Covered, work: BackupWork, now: float) -> BackupStatus:
+def request(tx: Transaction, covered: BackupSubject, work: BackupWork, now: float) -> BackupStatus:
     """Ask the loop for a run that starts after this transaction, and return the stored status."""
     stored = tx.get(BACKUPS, covered.id)
     status = reconciled(stored, covered, now)
@@ -178,10 +178,10 @@ def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> 
     )
 
 
-def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered], now: float) -> bool:
+def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, BackupSubject], now: float) -> bool:
     """Return whether to stop a running job: it was canceled, its settings changed, or another operation goes first."""
 
-    def settings(subject: Covered | None) -> object:
+    def settings(subject: BackupSubject | None) -> object:
         target = subject and subject.target and (subject.target.id, subject.target.sealed_access)
         return subject and (subject.policy, target, subject.problem, subject.claim and subject.claim.node_id)
 
@@ -195,7 +195,12 @@ def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, Covered], now: 
 
 def _is_restored(view: StoreView, volumes: Collection[str]) -> bool:
     """Return whether a restore is reading a backup of one of the volumes. A restore does not lock the backup."""
-    sources = (backup.volume for each in view.all(VOLUME_TRANSFERS) if not each.has_ended for backup in each.backups)
+    sources = (
+        backup.volume
+        for transfer in view.all(VOLUME_TRANSFERS)
+        if not transfer.has_ended
+        for backup in transfer.backups
+    )
     return any(volume in volumes for volume in sources)
 
 
@@ -205,7 +210,9 @@ def must_wait(view: StoreView, operations: Operations, job: Job, now: float) -> 
     return any(operations.wait(holds.of_backup(view, status, job.work), now) for status in statuses)
 
 
-def jobs_to_start(view: StoreView, covered: Mapping[str, Covered], running: Collection[Job], now: float) -> list[Job]:
+def jobs_to_start(
+    view: StoreView, covered: Mapping[str, BackupSubject], running: Collection[Job], now: float
+) -> list[Job]:
     """Return the due jobs for which there is capacity: requested ones first, then those that have waited longest.
 
     A service has one backup at a time, so that the members of a quorum are never paused together. A backup never
@@ -252,13 +259,13 @@ def run_together(view: StoreView, status_id: str, work: BackupWork) -> list[Back
     return list(filter(None, (view.get(BACKUPS, member_id) for member_id in ids)))
 
 
-def _group_key(covered: Covered) -> object:
+def _group_key(covered: BackupSubject) -> object:
     claim = covered.claim
     return covered.id if claim is None else (claim.service, claim.slot, claim.node_id)
 
 
-def _due_jobs(view: StoreView, covered: Mapping[str, Covered], now: float) -> Iterator[Job]:
-    groups: dict[object, list[Covered]] = {}
+def _due_jobs(view: StoreView, covered: Mapping[str, BackupSubject], now: float) -> Iterator[Job]:
+    groups: dict[object, list[BackupSubject]] = {}
     for subject in covered.values():
         if not subject.problem and view.get(BACKUPS, subject.id) is not None:
             groups.setdefault(_group_key(subject), []).append(subject)
@@ -306,7 +313,7 @@ def _follows_repair(view: StoreView, job: Job, now: float) -> bool:
     )
 
 
-def _job(view: StoreView, work: BackupWork, group: list[Covered]) -> Job:
+def _job(view: StoreView, work: BackupWork, group: list[BackupSubject]) -> Job:
     service, claim = group[0].service, group[0].claim
     if service is None or claim is None:
         return Job(work, tuple(group))
@@ -323,7 +330,7 @@ def _job(view: StoreView, work: BackupWork, group: list[Covered]) -> Job:
     return Job(work, tuple(group), obstacle=obstacle)
 
 
-def _status(view: StoreView, covered: Covered) -> BackupStatus:
+def _status(view: StoreView, covered: BackupSubject) -> BackupStatus:
     status = view.get(BACKUPS, covered.id)
     assert status is not None, "only what has a status is planned"
     return status

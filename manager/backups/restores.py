@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import precondition
 from swarmpy.manager.backups import loader
-from swarmpy.manager.backups.coverage import Covered, coverage
+from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.store.tables import BACKUPS, NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
@@ -131,7 +131,7 @@ def return_to_data(tx: Transaction, found: Sequence[LostData]) -> None:
         hand_over(tx, lost.source, lost.old_node_id, node)
 
 
-def _backed_up_nodes(view: StoreView, volume: str, covered: Covered | None) -> list[str]:
+def _backed_up_nodes(view: StoreView, volume: str, covered: BackupSubject | None) -> list[str]:
     """Return the nodes that have the backed-up data of a volume.
 
     Two kinds of node are left out: nodes where a service without backups has its own volume of the same name, and nodes

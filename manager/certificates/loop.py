@@ -14,7 +14,7 @@ from swarmpy.clock import WALL_POLL_INTERVAL_S, Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.manager.certificates.needs import HostCertificates, Need
+from swarmpy.manager.certificates.needs import HostCertificates, NeededCertificate
 from swarmpy.manager.certificates.orders import AcmeOrders, acme_settings
 from swarmpy.manager.certificates.renewal_info import RenewalInfoChecker
 from swarmpy.manager.certificates.rows import (
@@ -124,18 +124,20 @@ class CertificateLoop:
             self._attempts[host].task.cancel()  # its key is older than the request
         await self._store.update_each(hosts, start_requested_renewal)
 
-    def _start_renewal_check(self, group: asyncio.TaskGroup, needs: Mapping[str, Need], now: float) -> None:
+    def _start_renewal_check(
+        self, group: asyncio.TaskGroup, needs: Mapping[str, NeededCertificate], now: float
+    ) -> None:
         is_idle = self._renewal_check is None or self._renewal_check.done()
         if is_idle and (rows := self._renewal_info.due_rows(needs, now)):
             self._renewal_check = group.create_task(self._renewal_info.check(rows))
 
-    def _cancel_outdated_attempts(self, needs: Mapping[str, Need], settings: str) -> None:
+    def _cancel_outdated_attempts(self, needs: Mapping[str, NeededCertificate], settings: str) -> None:
         for host, attempt in self._attempts.items():
             if host not in needs or needs[host].tls is not TlsMode.ACME or attempt.settings != settings:
                 attempt.task.cancel()
 
     def _start_attempts(
-        self, group: asyncio.TaskGroup, hosts: Sequence[str], needs: Mapping[str, Need], settings: str
+        self, group: asyncio.TaskGroup, hosts: Sequence[str], needs: Mapping[str, NeededCertificate], settings: str
     ) -> None:
         self._attempts = {host: attempt for host, attempt in self._attempts.items() if not attempt.task.done()}
         waiting = [host for host in hosts if host not in self._attempts]
@@ -145,7 +147,7 @@ class CertificateLoop:
             task.add_done_callback(lambda _: self._changed.set())
             self._attempts[host] = _Attempt(settings, task)
 
-    async def _update_unused(self, needs: Mapping[str, Need], now: float) -> None:
+    async def _update_unused(self, needs: Mapping[str, NeededCertificate], now: float) -> None:
         """Record which rows no route needs, and delete those that are not worth keeping."""
         rows = self._store.view().all(CERTIFICATES)
         obsolete = {row.id for row in obsolete_rows(rows, needs, now)}
@@ -170,7 +172,7 @@ class CertificateLoop:
         elif key_pem:
             tx.update(ISSUER_KEYS, msgspec.structs.replace(row, cert_pem=root.cert_pem))
 
-    def _issue_locally(self, tx: Transaction, host: str, need: Need, settings: str) -> None:
+    def _issue_locally(self, tx: Transaction, host: str, need: NeededCertificate, settings: str) -> None:
         """Store a certificate from the internal CA or from a secret, or why the secret cannot be used."""
         now = self._clock.now()
         if need.tls is TlsMode.INTERNAL:

@@ -15,7 +15,7 @@ INTERNAL_SOURCE: Final = "internal"
 ACME_PREFIX: Final = "acme:"
 
 
-class Need(NamedTuple):
+class NeededCertificate(NamedTuple):
     """The certificate that a host should have. `source` is empty if a setting or the secret for it is missing."""
 
     tls: TlsMode
@@ -54,19 +54,19 @@ class HostCertificates:
         routes = (*self.listed_wildcards, *(route for _, route in all_routes(self._view)))
         return {host: route for route in routes if route.tls is not TlsMode.OFF for host in route.hosts}
 
-    def needed(self) -> dict[str, Need]:
+    def needed(self) -> dict[str, NeededCertificate]:
         """Return every certificate that must be kept valid, by the id of its row."""
         return {host: self.need_of(route) for host, route in self._routes.items() if self.owner(route, host) == host}
 
-    def need_of(self, route: RouteSpec) -> Need:
+    def need_of(self, route: RouteSpec) -> NeededCertificate:
         """Return the need of each host of a route that uses TLS."""
         if route.tls is TlsMode.INTERNAL:
-            return Need(route.tls, INTERNAL_SOURCE)
+            return NeededCertificate(route.tls, INTERNAL_SOURCE)
         if route.tls is TlsMode.SECRET:
             secret = find_secret(self._view, route.tls_secret)
-            return Need(route.tls, f"secret:{secret.payload}" if secret else "", route.tls_secret)
+            return NeededCertificate(route.tls, f"secret:{secret.payload}" if secret else "", route.tls_secret)
         can_order = self.settings.acme_email and (self.settings.acme_dns.provider or not route.is_wildcard)
-        return Need(route.tls, ACME_PREFIX + acme_directory(self.settings) if can_order else "")
+        return NeededCertificate(route.tls, ACME_PREFIX + acme_directory(self.settings) if can_order else "")
 
     def owner(self, route: RouteSpec, host: str) -> str:
         """Return the id of the certificate row that covers a route's host: the host's own row, or a wildcard's."""

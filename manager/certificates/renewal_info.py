@@ -13,7 +13,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.manager.certificates.acme_api import RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.manager.certificates.needs import Need
+from swarmpy.manager.certificates.needs import NeededCertificate
 from swarmpy.manager.certificates.orders import AcmeOrders, acme_settings
 from swarmpy.manager.certificates.rows import update_row
 from swarmpy.manager.certificates.schedule import (
@@ -43,7 +43,7 @@ class RenewalInfoChecker:
         self._store, self._clock, self._orders = store, clock, orders
         self._check_at: dict[str, float] = {}
 
-    def due_rows(self, needs: Mapping[str, Need], now: float) -> list[Certificate]:
+    def due_rows(self, needs: Mapping[str, NeededCertificate], now: float) -> list[Certificate]:
         """Return the certificates to check now, and forget the hosts that have lost their route."""
         latest = now + DAY_S + HOUR_S  # a later check time can only come from a clock that was ahead
         self._check_at = {host: at for host, at in self._check_at.items() if host in needs and at <= latest}

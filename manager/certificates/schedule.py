@@ -9,7 +9,7 @@ from typing import Final
 from swarmpy.backoff import exponential_s
 from swarmpy.manager.certificates.acme_api import RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.manager.certificates.needs import ACME_PREFIX, Need
+from swarmpy.manager.certificates.needs import ACME_PREFIX, NeededCertificate
 from swarmpy.model.certificate import Certificate, IssuanceFailure, PendingOrder
 from swarmpy.model.route import TlsMode
 from swarmpy.security import x509
@@ -26,7 +26,7 @@ KEEP_UNUSED_S: Final = 30 * DAY_S
 MAX_UNUSED: Final = 1000
 
 
-def due_at(row: Certificate | None, need: Need, settings: str, now: float) -> float:
+def due_at(row: Certificate | None, need: NeededCertificate, settings: str, now: float) -> float:
     """Return when to request a host's next certificate: 0 for at once, infinity for never.
 
     Args:

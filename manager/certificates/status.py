@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.certificates.needs import HostCertificates, Need
+from swarmpy.manager.certificates.needs import HostCertificates, NeededCertificate
 from swarmpy.manager.certificates.schedule import is_from_the_future
 from swarmpy.manager.policy.routes import all_routes
 from swarmpy.manager.store.view import StoreView
@@ -50,7 +50,7 @@ def _status(certificates: HostCertificates, route: RouteSpec, host: str, now: fl
     row = certificates.row(certificates.owner(route, host))
     row = replace(row, chain_pem=served.chain_pem, issuer=served.issuer, expires_at=served.expires_at)
     failure = row.failure if row.failure is not None and row.failure.source == need.source else None
-    problem, fix = (failure.problem, failure.fix) if failure is not None else _standing_problem(row, need, now)
+    problem, fix = (failure.problem, failure.fix) if failure is not None else _current_problem(row, need, now)
     if route.is_wildcard and certificates.settings.acme_email and need.tls is TlsMode.ACME and not need.source:
         problem, fix = "a wildcard needs a DNS provider, and none is set", f"have an admin run {SET_DNS_PROVIDER}"
     if not row.chain_pem:
@@ -81,7 +81,7 @@ def _status(certificates: HostCertificates, route: RouteSpec, host: str, now: fl
     )
 
 
-def _standing_problem(row: Certificate, need: Need, now: float) -> tuple[str, str]:
+def _current_problem(row: Certificate, need: NeededCertificate, now: float) -> tuple[str, str]:
     """Return the problem and fix of a host without a failed attempt, or empty strings."""
     if not need.source and need.tls is TlsMode.ACME:
         return "ACME is off", "have an admin run `swarmpy swarm update --acme-email ADDRESS`, or use `--tls internal`"

@@ -18,7 +18,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.manager.backups import plan
-from swarmpy.manager.backups.coverage import Covered, coverage, data_in_use
+from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events, with_run
@@ -96,7 +96,7 @@ def _turn_on_backups(state: DeployState, owners: Sequence[Service]) -> Write | N
     return None
 
 
-def _covered_volumes(state: DeployState, owners: Sequence[Service]) -> dict[str, Covered]:
+def _covered_volumes(state: DeployState, owners: Sequence[Service]) -> dict[str, BackupSubject]:
     """Return the services' volumes that have a backup target, by name."""
     sources = {claim.source for owner in owners for claim in data_in_use(state.view, owner)}
     return {
@@ -149,7 +149,7 @@ def _failed(state: DeployState, volume: str, service: Service, error: str) -> St
     return finished(state.deploy, DeployResult.FAILED, message, state.now_s)
 
 
-def _has_writers(state: DeployState, point: RestorePoint, covered: Covered) -> bool:
+def _has_writers(state: DeployState, point: RestorePoint, covered: BackupSubject) -> bool:
     """Return whether a dump may miss writes by other services, which are running or which this deploy will start."""
     owner, users = covered.service, DataUsers(state.view, point.services)
     assert owner is not None
@@ -160,7 +160,7 @@ def _has_writers(state: DeployState, point: RestorePoint, covered: Covered) -> b
     return is_started or users.has_running_client(owner)
 
 
-def _complete_dumps(state: DeployState, point: RestorePoint, volumes: Mapping[str, Covered]) -> tuple[str, ...]:
+def _complete_dumps(state: DeployState, point: RestorePoint, volumes: Mapping[str, BackupSubject]) -> tuple[str, ...]:
     quiet = {request.volume for request in state.run.backup_requests if not request.has_writers}
     backups = (backup for backup in point.backups if backup.volume in quiet)
     return tuple(backup.point.id for backup in backups if not _has_writers(state, point, volumes[backup.volume]))
@@ -176,7 +176,7 @@ def _wait_for_scaled_away(state: DeployState) -> StackDeploy | None:
     return None
 
 
-def _blocks_repair(state: DeployState, covered: Covered, *, is_stuck: bool) -> bool:
+def _blocks_repair(state: DeployState, covered: BackupSubject, *, is_stuck: bool) -> bool:
     """Return whether to skip a volume's backup, because the deploy may be the fix for its service.
 
     Args:
@@ -195,7 +195,7 @@ def _blocks_repair(state: DeployState, covered: Covered, *, is_stuck: bool) -> b
 
 
 def _request(
-    deploy: StackDeploy, volumes: Sequence[tuple[Covered, bool]], now_s: float, tx: Transaction
+    deploy: StackDeploy, volumes: Sequence[tuple[BackupSubject, bool]], now_s: float, tx: Transaction
 ) -> StackDeploy:
     assert deploy.run is not None
     requests = list(deploy.run.backup_requests)
@@ -236,7 +236,7 @@ def _with_point(
     point: RestorePoint,
     retried: RestorePoint | None,
     events: Sequence[DeployEvent],
-    volumes: Mapping[str, Covered],
+    volumes: Mapping[str, BackupSubject],
 ) -> StackDeploy:
     notes = []
     if unprotected := [name for name in _exposed_data(state, point) if name not in volumes]:

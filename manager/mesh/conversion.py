@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.raft.types import RaftStatus
-from swarmpy.manager.reboots.plan import SetReboot, Turn, canceled, turn_order
+from swarmpy.manager.reboots.plan import NodeRebootPlanner, SetReboot, canceled, turn_order
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.cluster import Cluster
@@ -93,7 +93,7 @@ def next_change(view: StoreView, raft: RaftStatus, now_s: float) -> Node | Clust
         if node.mesh is None:  # it is joining, and will be off the mesh until it is on it
             continue
         if node.mesh.turn is not None:
-            turn = Turn(view, raft, node, node.mesh.turn, now_s, holds.of_conversion(view, cluster))
+            turn = NodeRebootPlanner(view, raft, node, node.mesh.turn, now_s, holds.of_conversion(view, cluster))
             mesh = _advance(turn, node.mesh, status)
             return None if mesh == node.mesh else replace(node, mesh=mesh)
         if not node.mesh.is_active:
@@ -113,7 +113,7 @@ def next_change(view: StoreView, raft: RaftStatus, now_s: float) -> Node | Clust
     return replace(node, mesh=replace(mesh, turn=waiting))
 
 
-def _advance(turn: Turn, mesh: NodeMesh, status: MeshStatus) -> NodeMesh:
+def _advance(turn: NodeRebootPlanner, mesh: NodeMesh, status: MeshStatus) -> NodeMesh:
     if status.is_canceled and not turn.reboot.is_canceled:
         return replace(mesh, turn=canceled(turn.view, turn.node, turn.reboot, turn.now_s))
     if turn.reboot.is_forced != status.is_forced:
@@ -124,7 +124,7 @@ def _advance(turn: Turn, mesh: NodeMesh, status: MeshStatus) -> NodeMesh:
     return replace(mesh, turn=change.reboot, is_active=mesh.is_active or is_switching)
 
 
-def _next_step(turn: Turn) -> SetReboot | None:
+def _next_step(turn: NodeRebootPlanner) -> SetReboot | None:
     node, step = turn.node, turn.reboot.step
     if step is RebootStep.RECOVERING:
         return turn.recover()

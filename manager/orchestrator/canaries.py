@@ -26,7 +26,7 @@ from swarmpy.model.verdict import VerdictState
 
 
 @dataclass(frozen=True, slots=True)
-class _Unready:
+class _UnreadyCanary:
     """A canary that is not ready. Its deadline runs from `since`, when this leader first saw that, plus `grace_s`.
 
     `since` is infinite while the canary waits for the repair of a node's program.
@@ -44,7 +44,7 @@ class CanarySlots:
         self._all: set[SlotId] = set()
         self._vacant: set[SlotId] = set()
         self._ready: set[SlotId] = set()
-        self._unready: dict[SlotId, _Unready] = {}
+        self._unready: dict[SlotId, _UnreadyCanary] = {}
         self._crashed: dict[SlotId, Task] = {}
 
     def __len__(self) -> int:
@@ -70,14 +70,14 @@ class CanarySlots:
         if (crashed := _first_crash(context.service, canaries)) is not None or finding.state is VerdictState.BAD:
             self._crashed[slot_id] = crashed or task
         if context.awaits_repair(task):
-            self._unready[slot_id] = _Unready(task, math.inf)
+            self._unready[slot_id] = _UnreadyCanary(task, math.inf)
         elif not context.proof.is_working(task) or context.is_on_down_node(task):
             is_just_prepared = before is not None and before.grace_s and task.state >= TaskState.READY
             since = context.now if before is None or (is_just_prepared and not task.restarts) else before.since
             since = context.now if since == math.inf else since
-            self._unready[slot_id] = _Unready(task, since, prepare_grace_s(context.service, task))
+            self._unready[slot_id] = _UnreadyCanary(task, since, prepare_grace_s(context.service, task))
         elif context.now < (trusted_at := context.trusted_at(task)):
-            self._unready[slot_id] = _Unready(task, trusted_at)
+            self._unready[slot_id] = _UnreadyCanary(task, trusted_at)
         else:
             self._ready.add(slot_id)
         return finding.due_at
@@ -91,7 +91,7 @@ class CanarySlots:
 
     def mark_started(self, slot_id: SlotId, now: float) -> None:
         self._vacant.discard(slot_id)
-        self._unready[slot_id] = _Unready(None, now)
+        self._unready[slot_id] = _UnreadyCanary(None, now)
 
     @property
     def are_ready(self) -> bool:

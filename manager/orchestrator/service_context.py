@@ -20,7 +20,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, has_affinity
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
-from swarmpy.model.absence import UNAFFECTED, Ruling, SlotData, TaskFate, rule_on_task
+from swarmpy.model.absence import UNAFFECTED, FateDecision, SlotData, TaskFate, rule_on_task
 from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.node import Node
@@ -106,7 +106,7 @@ class ServiceContext:
         self._is_failing_requests = is_failing_requests
         self.slots_awaiting_data: set[SlotId] = set()
         self._data: dict[str, SlotData] = {}
-        self._rulings: dict[tuple[str, TaskState, TaskState], Ruling] = {}
+        self._rulings: dict[tuple[str, TaskState, TaskState], FateDecision] = {}
         self._differs: dict[int, bool] = {}
         self._is_previous: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
@@ -218,7 +218,7 @@ class ServiceContext:
         version = self._version(task.spec_version)
         return version is None or not self._stays(version)
 
-    def ruling(self, task: Task) -> Ruling:
+    def ruling(self, task: Task) -> FateDecision:
         """Return what happens to a task, such as waiting or being replaced, if its node is down or removed."""
         node = self.node(task.node_id) if task.node_id else None
         if not task.node_id or (node is not None and node.state is not NodeState.DOWN):
@@ -229,7 +229,7 @@ class ServiceContext:
             self._rulings[key] = self._rule_on(task, node)
         return self._rulings[key]
 
-    def _rule_on(self, task: Task, node: Node | None) -> Ruling:
+    def _rule_on(self, task: Task, node: Node | None) -> FateDecision:
         spec, data = self.service.spec, SlotData.NONE if node is None else self._slot_data(task)
         ruling = rule_on_task(spec, task, node, self.now, data=data)
         if ruling.fate is TaskFate.AWAITS_NETWORK and self._is_needed(task):
@@ -469,7 +469,7 @@ class ServiceContext:
         """Return the longest drain timeout plus stop grace period among the tasks, in seconds; 0 if there are none."""
         versions = (self._version(task.spec_version) for task in tasks)
         containers = (version.task.container for version in versions if version is not None)
-        return max((each.drain_timeout_s + each.stop_grace_period_s for each in containers), default=0.0)
+        return max((container.drain_timeout_s + container.stop_grace_period_s for container in containers), default=0.0)
 
 
 def stored_context(

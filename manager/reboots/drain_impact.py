@@ -10,7 +10,7 @@ from swarmpy.manager.policy.swarm_images import can_hold, describe_last_copies
 from swarmpy.manager.reboots.plan import stays_with_its_data, tasks_by_service
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.companions import has_room, party
+from swarmpy.manager.volumes.companions import has_capacity, party
 from swarmpy.manager.volumes.data_moves import bounded, has_no_other_node, node_warnings
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.colocation import available_nodes
@@ -27,7 +27,7 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
     """Return the impact of a drain. With `moves_volumes`, the services whose volumes would move keep their data."""
     claims = [claim for claim in only_copies(view, node.id) if not claim.is_directory and not claim.is_left_behind]
     with_data = {claim.service for claim in claims}
-    stuck = {name for name in with_data if moves_volumes and _is_member_without_place(view, name, node)}
+    stuck = {name for name in with_data if moves_volumes and _is_member_without_destination(view, name, node)}
     claims = [claim for claim in claims if claim.service not in stuck]
     volumes = sorted({claim.source for claim in claims})
     moving = {claim.service for claim in claims} if moves_volumes else set()
@@ -51,11 +51,11 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
     return DrainImpact(warnings=tuple(bounded(list(filter(None, warnings)))), volumes=tuple(volumes))
 
 
-def _is_member_without_place(view: StoreView, name: str, node: Node) -> bool:
+def _is_member_without_destination(view: StoreView, name: str, node: Node) -> bool:
     """Return whether a service's replicas have their own volumes, and no other node can take the replica on `node`."""
     others = [other for other in available_nodes(view.all(NODES)) if other.id != node.id]
     return any(
-        has_members(service.spec) and not any(has_room(view, service, other, 1) for other in others)
+        has_members(service.spec) and not any(has_capacity(view, service, other, 1) for other in others)
         for service in view.find(SERVICES, "name", name)
     )
 

@@ -86,7 +86,7 @@ def next_action(view: StoreView, raft: RaftStatus, now_s: float, leader_since_s:
     reboots = [(node, node.reboot) for node in view.all(NODES) if node.reboot is not None]
     for node, reboot in reboots:
         if reboot.step is not RebootStep.QUEUED:
-            turn = Turn(view, raft, node, reboot, now_s, holds.of_reboot(view, node, reboot))
+            turn = NodeRebootPlanner(view, raft, node, reboot, now_s, holds.of_reboot(view, node, reboot))
             if action := turn.next_action(leader_since_s):
                 return action
     queued = ((node, reboot) for node, reboot in reboots if reboot.step is RebootStep.QUEUED)
@@ -186,7 +186,7 @@ def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
 
 
 @dataclass(frozen=True)
-class Turn:
+class NodeRebootPlanner:
     """The decisions about one node that has left the queue. The conversion to the mesh shares the public steps."""
 
     view: StoreView

@@ -81,8 +81,8 @@ class GroupPlacer:
             return dict.fromkeys(self._node_set.nodes, self._waiting_for_leader().message)
         for node_ids in self._candidates():
             infos = [self._node_set.nodes[node_id] for node_id in sorted(node_ids)]
-            has_room = any(rejection_reason(self._requirements, info) is None for info in infos)
-            if has_room or self._blocked_node(node_ids, ()):
+            has_capacity = any(rejection_reason(self._requirements, info) is None for info in infos)
+            if has_capacity or self._blocked_node(node_ids, ()):
                 text = f"the services that share volume {self._group.volume} belong on node {infos[0].node.name}"
                 return dict.fromkeys(self._node_set.nodes.keys() - node_ids, text)
         return {}
@@ -106,8 +106,8 @@ class GroupPlacer:
         for node_id, info in self._node_set.nodes.items():
             if node_id not in tried and rejection_reason(self._requirements, info) is None:
                 suited = sum(can_run_on(spec, info.node) for spec in specs)
-                has_room = covers(info.nano_cpus, info.memory_bytes, reserved)
-                merit = (suited, node_id in self._preferred, node_id in advised, has_room)
+                has_capacity = covers(info.nano_cpus, info.memory_bytes, reserved)
+                merit = (suited, node_id in self._preferred, node_id in advised, has_capacity)
                 by_merit.setdefault(merit, {})[node_id] = info
         if not by_merit:
             return ""

@@ -88,9 +88,9 @@ class PendingWritesView:
         if layer is None:
             return base.after(row_id, limit)
         pending = cast("TableRows[T]", layer.indexed)
-        below = (each for each in base.ids_after(row_id) if each not in layer.shadow)
+        below = (candidate_id for candidate_id in base.ids_after(row_id) if candidate_id not in layer.shadow)
         ids: Iterator[str] = merge(below, pending.ids_after(row_id))
-        rows = (pending.get(each) or base.get(each) for each in islice(ids, limit))
+        rows = (pending.get(candidate_id) or base.get(candidate_id) for candidate_id in islice(ids, limit))
         return [row for row in rows if row is not None]
 
     def write(self, table: Table[T], row_id: str, row: T | None, revision: int) -> int | None:

@@ -52,11 +52,11 @@ class SortedIds:
                 self._fresh_sorted = True
             candidates = merge(old, _iter_from(self._fresh, bisect_right(self._fresh, row_id)))
         last = None
-        for each in candidates:
+        for candidate_id in candidates:
             # An id that was removed and recreated is in both lists.
-            if each != last and each in self._live:
-                last = each
-                yield each
+            if candidate_id != last and candidate_id in self._live:
+                last = candidate_id
+                yield candidate_id
 
     def _ordered(self) -> list[str]:
         main = self._main
@@ -129,7 +129,7 @@ class TableRows(Generic[T]):
         return self._order.after(row_id)
 
     def after(self, row_id: str, limit: int) -> list[T]:
-        return [self._rows[each] for each in islice(self.ids_after(row_id), limit)]
+        return [self._rows[candidate_id] for candidate_id in islice(self.ids_after(row_id), limit)]
 
     def load(self, rows: Sequence[T]) -> None:
         """Add rows whose ids are new."""

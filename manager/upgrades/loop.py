@@ -77,7 +77,7 @@ class UpgradeRunner:
             match plan.next_action(upgrade, nodes_by_id, self._raft.status(), self._turn_wait):
                 case None:
                     await self._clock.sleep(POLL_INTERVAL_S)
-                case plan.Save(changed):
+                case plan.SavePlan(changed):
                     await self._save(changed)
                 case plan.Stage(nodes):
                     await self._run_on_nodes(upgrade, nodes, self._stage)

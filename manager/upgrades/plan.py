@@ -43,7 +43,7 @@ WORKER_BATCHES: Final = 10
 
 
 @dataclass(frozen=True)
-class Save:
+class SavePlan:
     """Store this plan."""
 
     upgrade: Upgrade
@@ -70,7 +70,7 @@ class Prune:
     nodes: Sequence[NodeUpgrade]
 
 
-Action: TypeAlias = Save | Stage | Switch | HandOver | Prune
+Action: TypeAlias = SavePlan | Stage | Switch | HandOver | Prune
 TurnWait: TypeAlias = Callable[[Upgrade, Iterable[str]], str]
 """Takes an upgrade and the ids of its next nodes. Returns a message if it must wait for another operation, else ""."""
 
@@ -103,17 +103,17 @@ def next_action(upgrade: Upgrade, nodes: Mapping[str, Node], raft: RaftStatus, t
         return None
     extended = with_new_nodes(upgrade, (node for node in nodes.values() if node.state is NodeState.READY))
     if extended != upgrade:
-        return Save(extended)
+        return SavePlan(extended)
     return _plan_switch(upgrade, upgrade.nodes_at(UpgradeStep.STAGED), nodes, raft, turn_wait)
 
 
 def _plan_switch(
     upgrade: Upgrade, waiting: Sequence[NodeUpgrade], nodes: Mapping[str, Node], raft: RaftStatus, turn_wait: TurnWait
-) -> Save | None:
+) -> SavePlan | None:
     """Choose the nodes to switch next, or complete the upgrade or rollback if none is waiting."""
     is_rollback = upgrade.state is UpgradeState.ROLLING_BACK
     if not waiting:
-        return Save(_completed(_without_waits(upgrade)))
+        return SavePlan(_completed(_without_waits(upgrade)))
     member_ids = {node.node_id: member_id_of(nodes.get(node.node_id)) for node in upgrade.nodes}
     workers = [entry for entry in waiting if not member_ids[entry.node_id]]
     managers = [entry for entry in waiting if member_ids[entry.node_id]]
@@ -138,7 +138,7 @@ def _plan_switch(
         step = UpgradeStep.RESTORING if is_rollback else UpgradeStep.SWITCHING
         changed = [msgspec.structs.replace(entry, step=step, attempt=upgrade.version, message="") for entry in batch]
     planned = with_nodes(_without_waits(upgrade), changed)
-    return None if planned == upgrade else Save(planned)
+    return None if planned == upgrade else SavePlan(planned)
 
 
 def _completed(upgrade: Upgrade) -> Upgrade:
@@ -209,10 +209,10 @@ def _without_waits(upgrade: Upgrade) -> Upgrade:
     return with_nodes(upgrade, [msgspec.structs.replace(entry, message="") for entry in upgrade.waiting])
 
 
-def _skip_absent(upgrade: Upgrade, batch: Sequence[NodeUpgrade], nodes: Mapping[str, Node]) -> Save | None:
+def _skip_absent(upgrade: Upgrade, batch: Sequence[NodeUpgrade], nodes: Mapping[str, Node]) -> SavePlan | None:
     reasons = ((entry, absence(nodes.get(entry.node_id))) for entry in batch)
     skipped = [msgspec.structs.replace(entry, step=UpgradeStep.SKIPPED, message=why) for entry, why in reasons if why]
-    return Save(with_nodes(upgrade, skipped)) if skipped else None
+    return SavePlan(with_nodes(upgrade, skipped)) if skipped else None
 
 
 def absence(node: Node | None) -> str:

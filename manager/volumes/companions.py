@@ -41,14 +41,14 @@ class Replica(NamedTuple):
     volumes: frozenset[str]
 
 
-class Party(NamedTuple):
+class MoveGroup(NamedTuple):
     """The volumes and replicas that must leave a node together. `volumes` begins with the requested volumes."""
 
     volumes: tuple[str, ...]
     replicas: tuple[Replica, ...]
 
 
-def party(view: StoreView, volumes: Sequence[str], old_node_id: str, node_id: str = "") -> Party:
+def party(view: StoreView, volumes: Sequence[str], old_node_id: str, node_id: str = "") -> MoveGroup:
     """Return the volumes and replicas that must move with `volumes`.
 
     `node_id` is the destination; empty if not chosen.
@@ -68,14 +68,16 @@ def party(view: StoreView, volumes: Sequence[str], old_node_id: str, node_id: st
             return False
         count = sum(other.service.id == replica.service.id for other in (*staying, *moving))
         can_restart = spec.mode.kind is ModeKind.REPLICATED and spec.restart.condition is not RestartCondition.NONE
-        return bool(replica.volumes) or (can_restart and (node is None or has_room(view, replica.service, node, count)))
+        return bool(replica.volumes) or (
+            can_restart and (node is None or has_capacity(view, replica.service, node, count))
+        )
 
     while True:
         leaving = _names(moving)
         rules = (rule for mover in moving for rule in needed_services(mover.service.spec.task))
         needs = [rule for rule in rules if not is_met(rule, arrived | leaving)]
         if not (more := [candidate for candidate in staying if must_move(candidate, needs, leaving)]):
-            return Party((*volumes, *sorted(taken.difference(volumes))), tuple(moving))
+            return MoveGroup((*volumes, *sorted(taken.difference(volumes))), tuple(moving))
         moving += more
         staying = [candidate for candidate in staying if candidate not in more]
         taken.update(*(companion.volumes for companion in more))
@@ -90,7 +92,7 @@ def is_met(rule: Constraint, service_names: Iterable[str]) -> bool:
     return any(map(rule.holds, service_names))
 
 
-def has_room(view: StoreView, service: Service, node: Node, count: int) -> bool:
+def has_capacity(view: StoreView, service: Service, node: Node, count: int) -> bool:
     """Return whether a service's own settings allow this many more of its replicas on a node."""
     there = {
         task.slot for task in view.find(TASKS, "service_id", service.id) if task.is_wanted and task.node_id == node.id
@@ -125,7 +127,7 @@ def readers_left_behind(view: StoreView, node_id: str) -> Iterator[tuple[Task, s
         is_free = (
             service.spec.restart.condition is not RestartCondition.NONE and not affinity_of(view, task, version).claims
         )
-        if was_here and is_free and node is not None and has_room(view, service, node, 1):
+        if was_here and is_free and node is not None and has_capacity(view, service, node, 1):
             yield task, f"the services that write to {newest.label} have moved to node {node.name}"
 
 

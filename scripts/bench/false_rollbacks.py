@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from scripts.bench.report import Row, median, print_table, report
-from swarmpy.manager.analysis.traffic_verdict import Contenders, TrafficJudge
+from swarmpy.manager.analysis.traffic_verdict import ComparedVersions, TrafficJudge
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.version_counts import VersionCounts
@@ -61,7 +61,7 @@ def random_counts(requests: int, ratio: float, rng: random.Random) -> VersionCou
 
 def seconds_until_failed(rollout: SimulatedRollout, rng: random.Random) -> int | None:
     """Return when the analysis fails the rollout, or None if it never does."""
-    judge, contenders = TrafficJudge(), Contenders("version 2", 1)
+    judge, contenders = TrafficJudge(), ComparedVersions("version 2", 1)
     outage_s = rng.randrange(rollout.duration_s) if rollout.has_outage else math.inf
     lag_s = rng.randint(-MAX_OUTAGE_LAG_S, MAX_OUTAGE_LAG_S)
     old_tasks = round(1 / rollout.share) - 1

@@ -102,7 +102,9 @@ async def _until_terminated(work: Awaitable[T]) -> T:
 
 
 def _parse_args() -> argparse.Namespace:
-    summaries = {event.name: event.run.__doc__ for event in EVENTS} | {each.name: each.summary for each in OUTAGES}
+    summaries = {event.name: event.run.__doc__ for event in EVENTS} | {
+        outage.name: outage.summary for outage in OUTAGES
+    }
     listing = "\n".join(f"  {name:26}{summary}" for name, summary in summaries.items())
     parser = argparse.ArgumentParser(
         prog="python -m scripts.trial",

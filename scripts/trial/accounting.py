@@ -104,13 +104,17 @@ def traffic(operations: Iterable[Operation], clients: Collection[str], period: P
 
     The period's bounds count as successes, so a client that never succeeds has an outage as long as the period.
     """
-    ended = [each for each in operations if each.client in clients and period.start_s <= each.end_s <= period.end_s]
+    ended = [
+        operation
+        for operation in operations
+        if operation.client in clients and period.start_s <= operation.end_s <= period.end_s
+    ]
     outage_s = 0.0
     for client in clients:
-        successes = sorted(each.end_s for each in ended if each.client == client and not each.error)
+        successes = sorted(operation.end_s for operation in ended if operation.client == client and not operation.error)
         gaps = itertools.pairwise([period.start_s, *successes, period.end_s])
         outage_s = max(outage_s, *(later - earlier for earlier, later in gaps))
-    return Traffic(len(ended), sum(bool(each.error) for each in ended), outage_s)
+    return Traffic(len(ended), sum(bool(operation.error) for operation in ended), outage_s)
 
 
 def longest_hang(operations: Iterable[Operation], down: Period) -> Hang:
@@ -118,44 +122,53 @@ def longest_hang(operations: Iterable[Operation], down: Period) -> Hang:
 
     Requests that start after the mark count too: a pooled connection hangs only when it is next used.
     """
-    hangs = (Hang(each.client, down.overlap_s(each)) for each in operations if down.overlap_s(each) > 0)
+    hangs = (
+        Hang(operation.client, down.overlap_s(operation)) for operation in operations if down.overlap_s(operation) > 0
+    )
     return max(hangs, key=lambda hang: hang.duration_s, default=Hang("", 0.0))
 
 
 def rerouting(operations: Iterable[Operation], loss: Loss) -> Rerouting | None:
     """Summarize the steady client's requests during a loss, if it ran."""
     period = Period(loss.at_s, loss.down.end_s)
-    sent = [each for each in operations if each.client == STEADY_CLIENT and period.overlap_s(each) >= 0]
-    slow = [each for each in sent if each.end_s - each.start_s > SLOW_S]
-    late = sum(each.start_s > loss.at_s + REROUTE_S for each in slow)
-    return Rerouting(len(sent), sum(bool(each.error) for each in sent), len(slow), late) if sent else None
+    sent = [
+        operation for operation in operations if operation.client == STEADY_CLIENT and period.overlap_s(operation) >= 0
+    ]
+    slow = [operation for operation in sent if operation.end_s - operation.start_s > SLOW_S]
+    late = sum(operation.start_s > loss.at_s + REROUTE_S for operation in slow)
+    return Rerouting(len(sent), sum(bool(operation.error) for operation in sent), len(slow), late) if sent else None
 
 
 def recoverable(operations: Iterable[Operation], gaps: Collection[AfterBackup]) -> list[Operation]:
     """Return the operations whose writes must have survived, which excludes those newer than a restored backup."""
     return [
-        each
-        for each in operations
-        if not any(each.client in gap.clients and gap.period.overlap_s(each) >= 0 for gap in gaps)
+        operation
+        for operation in operations
+        if not any(operation.client in gap.clients and gap.period.overlap_s(operation) >= 0 for gap in gaps)
     ]
 
 
 def lost_writes(operations: Iterable[Operation], stored: Mapping[str, Collection[str]], read_at_s: float) -> set[str]:
     """Return the keys that were acknowledged before `read_at_s`, but are not among their client's stored keys."""
     return {
-        each.key
-        for each in operations
-        if each.client in stored and not each.error and each.end_s < read_at_s and each.key not in stored[each.client]
+        operation.key
+        for operation in operations
+        if operation.client in stored
+        and not operation.error
+        and operation.end_s < read_at_s
+        and operation.key not in stored[operation.client]
     }
 
 
 def unsteady_clients(operations: Sequence[Operation], since_s: float) -> dict[str, str]:
     """Return the clients that have failed, or have not both started and finished a request, since then, and why."""
     reasons = dict.fromkeys(CLIENTS, "no response")
-    for each in operations:
-        if each.start_s >= since_s:
-            reasons.pop(each.client, None)
-    return reasons | {each.client: each.error for each in operations if each.error and each.end_s >= since_s}
+    for operation in operations:
+        if operation.start_s >= since_s:
+            reasons.pop(operation.client, None)
+    return reasons | {
+        operation.client: operation.error for operation in operations if operation.error and operation.end_s >= since_s
+    }
 
 
 def violations(result: Result) -> list[str]:

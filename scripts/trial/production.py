@@ -214,7 +214,11 @@ class Production(Deployment):
         operations = self.operations()
         if unsteady := accounting.unsteady_clients(operations, since_s):
             raise TrialError(f"clients are failing: {unsteady}")
-        recent = ",".join(f"'{each.key}'" for each in operations if each.client == "order" and each.start_s >= since_s)
+        recent = ",".join(
+            f"'{operation.key}'"
+            for operation in operations
+            if operation.client == "order" and operation.start_s >= since_s
+        )
         if not await self.shop_sql(f"SELECT 1 FROM shop_order WHERE confirmed AND reference IN ({recent}) LIMIT 1"):
             raise TrialError("the background worker does not confirm new orders")
 

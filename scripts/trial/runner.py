@@ -66,7 +66,7 @@ async def run_events(production: Production, events: Sequence[Event]) -> AsyncIt
             empty_starts = await production.new_empty_starts()
             gone = accounting.lost_writes(production.operations(), stored, read_at_s) - missed
             durable = accounting.recoverable(production.operations(), production.after_backups)
-            lost = gone & {each.key for each in durable}
+            lost = gone & {operation.key for operation in durable}
         except _FAILURES as error:
             errors.append(str(error))
         period, operations = Period(start_s, time.time()), production.operations()

@@ -133,8 +133,8 @@ def _parse_stages(dockerfile: str, arguments: Mapping[str, str]) -> list[list[Do
         words = rest.split()
         match word:
             case "ARG" if not stages:  # ARGs inside a stage do not affect FROM
-                for each in split_quoted(rest):
-                    name, _, default = each.partition("=")
+                for argument in split_quoted(rest):
+                    name, _, default = argument.partition("=")
                     values[name] = arguments.get(name, expand_variables(default, values))
             case "FROM":
                 image, *alias = [word for word in words if not word.startswith("--")] or [SCRATCH]

@@ -48,7 +48,9 @@ async def export_image(buildah: Buildah, image_id: str, directory: Path, skip: C
 
 def write_archive(path: Path, image: ExportedImage, stored: Mapping[str, Descriptor]) -> None:
     """Write an image as an OCI archive. It only refers to the layers that were skipped, which `stored` describes."""
-    layers = tuple(image.layers[each][0] if each in image.layers else stored[each] for each in image.diff_ids)
+    layers = tuple(
+        image.layers[diff_id][0] if diff_id in image.layers else stored[diff_id] for diff_id in image.diff_ids
+    )
     config = Descriptor(OCI_CONFIG, digest_of(image.config), len(image.config))
     manifest = msgspec.json.encode(Manifest(config, layers, media_type=OCI_MANIFEST))
     index = Index((Descriptor(OCI_MANIFEST, digest_of(manifest), len(manifest)),), media_type=OCI_INDEX)

@@ -59,7 +59,7 @@ class Builder:
         if ref in self._running:
             self._running[ref].cancel()
 
-    async def build(self, ref: str, asked: BuildOptions, source: BuildInputs, on_status: StatusCallback) -> str:
+    async def build(self, ref: str, options: BuildOptions, source: BuildInputs, on_status: StatusCallback) -> str:
         """Build an image and return its ID, or an empty string if the result is exported to the client as files.
 
         Args:
@@ -71,7 +71,7 @@ class Builder:
         """
         if ref in self._running:
             raise invalid(f"build {ref!r} already exists")
-        task = self._running[ref] = asyncio.create_task(self._build(ref, asked, source, on_status))
+        task = self._running[ref] = asyncio.create_task(self._build(ref, options, source, on_status))
         try:
             await asyncio.wait((task,))
             if task.cancelled():

@@ -70,13 +70,13 @@ class BuildRegistry:
         self._builds: WaitableNameTable[Build] = WaitableNameTable()
         self._ended: deque[Build] = deque()
 
-    def start(self, asked: control_pb2.SolveRequest) -> Build:
+    def start(self, request: control_pb2.SolveRequest) -> Build:
         """Register a new build. The caller must `end` it."""
-        previous = self._builds.get(asked.ref)
+        previous = self._builds.get(request.ref)
         if previous is not None and not previous.statuses.is_closed:
-            raise invalid(f"build {asked.ref!r} already exists")
-        build = Build(asked)
-        self._builds.put(asked.ref, build)
+            raise invalid(f"build {request.ref!r} already exists")
+        build = Build(request)
+        self._builds.put(request.ref, build)
         return build
 
     async def find(self, ref: str) -> Build:

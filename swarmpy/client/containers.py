@@ -373,8 +373,8 @@ def _window_size(size: tuple[int, int] | None) -> pb.WindowSize:
     return pb.WindowSize(width=width, height=height)
 
 
-def _identity(answer: Any) -> Any:
-    return answer
+def _identity(response: Any) -> Any:
+    return response
 
 
 def _to_struct(message: Any, kind: type[M]) -> M:

@@ -240,9 +240,9 @@ def _report_progress(watch: Watch | None, step: Any) -> None:
         watch(PullStep(step.reference, step.digest, step.stage, step.done_bytes, step.total_bytes))
 
 
-def _to_removed_images(answer: pb.RemoveImagesResponse) -> RemovedImages:
-    return RemovedImages(tuple(answer.untagged), tuple(answer.deleted), answer.reclaimed_bytes)
+def _to_removed_images(response: pb.RemoveImagesResponse) -> RemovedImages:
+    return RemovedImages(tuple(response.untagged), tuple(response.deleted), response.reclaimed_bytes)
 
 
-def _identity(answer: Any) -> Any:
-    return answer
+def _identity(response: Any) -> Any:
+    return response

@@ -87,7 +87,7 @@ class UnsavedDatabases:
         self._before: Sequence[UnsavedDatabase] = ()
         self._lost: list[UnsavedDatabase] = []
 
-    async def look_before(self, steps: Sequence[DeployStep]) -> None:
+    async def inspect_before(self, steps: Sequence[DeployStep]) -> None:
         """Find the databases of the running tasks that these steps replace."""
         updates = (step for step in steps if step.action is DeployAction.UPDATE)
         self._replaced = {
@@ -104,7 +104,7 @@ class UnsavedDatabases:
         running = (database for database in self._before if not database.volume)
         self._lost = [database for database in running if not database.path.startswith(carried[database.service])]
 
-    async def look_after(self) -> None:
+    async def inspect_after(self) -> None:
         """Add the databases that were found only when their task stopped.
 
         A node scans running tasks only once a minute.

@@ -97,7 +97,7 @@ async def plan_stack(
     for warning in await data_warnings(client, steps):
         listener.warn(f"Warning: {warning}")
     databases = UnsavedDatabases(listener, client, cluster, name)
-    await databases.look_before(steps)
+    await databases.inspect_before(steps)
     databases.report_warnings()
     behaviors = await StackBehavior(client, cluster, checked, resolver).predict(steps, existing)
     names = {network.id: network.name for network in networks}

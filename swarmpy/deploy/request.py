@@ -77,7 +77,7 @@ class DeployOptions:
 
 
 @dataclass(frozen=True)
-class MovingIn:
+class MigrationOptions:
     """The options for migrating a stack from Docker Compose.
 
     Attributes:
@@ -137,12 +137,17 @@ class DeployRequest:
     no_backup: bool = False
     allow_regressions: bool = False
     takes_new_images: bool = False
-    moving_in: MovingIn = MovingIn()
+    migration: MigrationOptions = MigrationOptions()
     take_over: Callable[[Client], Awaitable[None]] | None = None
 
 
 async def read_request(
-    listener: DeployListener, client: Client, options: DeployOptions, *, upload: bool, adoption: MovingIn | None = None
+    listener: DeployListener,
+    client: Client,
+    options: DeployOptions,
+    *,
+    upload: bool,
+    adoption: MigrationOptions | None = None,
 ) -> DeployRequest:
     """Read the Compose files, and get the data of their secrets and configs.
 
@@ -197,7 +202,7 @@ async def read_request(
         no_backup=options.no_backup,
         allow_regressions=options.allow_regressions,
         takes_new_images=options.resolve_image == "always",
-        moving_in=_moving_in(options, loaded, adoption or MovingIn()),
+        migration=_migration_options(options, loaded, adoption or MigrationOptions()),
     )
 
 
@@ -210,7 +215,7 @@ def _upgrade_command(options: DeployOptions, service: str) -> str:
     return shlex.join([*words, options.name, service])
 
 
-def _moving_in(options: DeployOptions, loaded: LoadedStack, adoption: MovingIn) -> MovingIn:
+def _migration_options(options: DeployOptions, loaded: LoadedStack, adoption: MigrationOptions) -> MigrationOptions:
     named = loaded.document.mapping.get("name")
     derived = loaded.variables.get("COMPOSE_PROJECT_NAME") or (named and named.value) or loaded.directory.name
     projects = (options.name.lower(), re.sub(r"[^-_a-z0-9]", "", str(derived).lower()).lstrip("-_"))

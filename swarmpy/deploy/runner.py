@@ -72,7 +72,7 @@ class DeployRunner:
                     await await_released_ports(listener.console, client, request.name, self._existing)
                 origin = DeployOrigin(request.images.directory, request.environ, request.started_at)
                 summary, warnings = await conclude(listener, client, request.name, outcome, origin)
-                await self._databases.look_after()
+                await self._databases.inspect_after()
         except SwarmError:
             self._listener.close()
             self._databases.report_warnings()
@@ -157,7 +157,7 @@ class DeployRunner:
         services = self._with_dependencies([with_payloads(service, payloads) for service in joined], existing)
         self._services, self._existing = services, existing
         self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
-        await self._databases.look_before(self._steps)
+        await self._databases.inspect_before(self._steps)
         if not request.quiet:
             report_behaviors(listener, request.name, await self._behavior.changes(self._steps, existing))
 

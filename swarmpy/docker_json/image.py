@@ -88,7 +88,7 @@ def distribution_document(found: RegisteredImage) -> Document:
     """Return the distribution document of an image in a registry: its descriptor and platforms."""
     descriptor = {"mediaType": found.media_type, "digest": found.digest, "size": found.size_bytes}
     platforms = [
-        dict(zip(("os", "architecture", "variant"), each.split("/"), strict=False)) for each in found.platforms
+        dict(zip(("os", "architecture", "variant"), platform.split("/"), strict=False)) for platform in found.platforms
     ]
     return {"Descriptor": descriptor, "Platforms": platforms}
 

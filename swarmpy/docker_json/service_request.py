@@ -285,8 +285,10 @@ def _parse_placement(fields: JsonObject) -> Placement:
 
 def _parse_preferences(placement: JsonObject) -> list[str]:
     return [
-        each if isinstance(each, str) else f"spread={JsonObject(each).get_object('Spread').get_str('SpreadDescriptor')}"
-        for each in placement.get_list("Preferences")
+        preference
+        if isinstance(preference, str)
+        else f"spread={JsonObject(preference).get_object('Spread').get_str('SpreadDescriptor')}"
+        for preference in placement.get_list("Preferences")
     ]
 
 

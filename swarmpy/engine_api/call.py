@@ -32,7 +32,7 @@ from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.projects import ProjectSocketScope
 from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
-from swarmpy.model.labels import PruneFilter, asked_pruning
+from swarmpy.model.labels import PruneFilter, parse_prune_filter
 from swarmpy.model.states import NodeRole
 from swarmpy.parsing import lenient_json
 
@@ -234,7 +234,7 @@ class ApiCall:
 
     def prune_filters(self, filters: queries.Filters) -> PruneFilter:
         """Parse the filters of a prune request (those in `PRUNE_FILTERS`)."""
-        return asked_pruning(filters, lambda text: queries.parse_time(text, self.engine.now()))
+        return parse_prune_filter(filters, lambda text: queries.parse_time(text, self.engine.now()))
 
     @asynccontextmanager
     async def stream(

@@ -54,7 +54,7 @@ def parse_filters(text: str, known: Iterable[str], *, others: bool = False) -> d
     try:
         given = (lenient_json.parse(text) if text else None) or {}
         rows = {
-            key: [each for each in values if not isinstance(values, dict) or values[each]]
+            key: [value for value in values if not isinstance(values, dict) or values[value]]
             for key, values in given.items()
         }
     except (ValueError, TypeError, AttributeError) as error:

@@ -49,7 +49,7 @@ class TaskFate(enum.Enum):
     LOST = enum.auto()
 
 
-class Ruling(NamedTuple):
+class FateDecision(NamedTuple):
     """A task's fate, and the Unix time at which that changes if nothing else happens."""
 
     fate: TaskFate
@@ -74,7 +74,7 @@ class SlotData(enum.Enum):
     ABANDONED = enum.auto()
 
 
-UNAFFECTED: Final = Ruling(TaskFate.UNAFFECTED)
+UNAFFECTED: Final = FateDecision(TaskFate.UNAFFECTED)
 
 
 def node_absence(node: Node) -> NodeAbsence | None:
@@ -106,7 +106,7 @@ def rule_on_task(
     *,
     data: SlotData = SlotData.NONE,
     is_needed: bool = False,
-) -> Ruling:
+) -> FateDecision:
     """Return the fate of a task that has not been reported as stopped.
 
     Args:
@@ -118,20 +118,20 @@ def rule_on_task(
     if not task.node_id:
         return UNAFFECTED
     if node is None:
-        return Ruling(TaskFate.LOST)
+        return FateDecision(TaskFate.LOST)
     if (absence := node_absence(node)) is None:
         return UNAFFECTED
     if awaits_confirmation(spec, task, node):
-        return Ruling(TaskFate.AWAITS_CONFIRMATION)
+        return FateDecision(TaskFate.AWAITS_CONFIRMATION)
     if data is not SlotData.NONE:
-        return Ruling(TaskFate.AWAITS_DATA if data is SlotData.REQUIRED else TaskFate.LOST)
+        return FateDecision(TaskFate.AWAITS_DATA if data is SlotData.REQUIRED else TaskFate.LOST)
     if not _may_run(task, node):
-        return Ruling(TaskFate.REPLACEABLE)
+        return FateDecision(TaskFate.REPLACEABLE)
     if spec.mode.kind.is_job:
         return _wait(TaskFate.AWAITS_RESULT, absence, JOB_WAIT_S, now)
     if task.is_wanted and absence.cause is AbsenceCause.NETWORK and not is_needed:
         return _wait(TaskFate.AWAITS_NETWORK, absence, NETWORK_WAIT_S, now)
-    return Ruling(TaskFate.REPLACEABLE)
+    return FateDecision(TaskFate.REPLACEABLE)
 
 
 def _may_run(task: Task, node: Node) -> bool:
@@ -139,8 +139,8 @@ def _may_run(task: Task, node: Node) -> bool:
     return task.occupies_node and task.desired_state is not TaskState.READY and may_run_tasks(node)
 
 
-def _wait(fate: TaskFate, absence: NodeAbsence, duration_s: float, now: float) -> Ruling:
+def _wait(fate: TaskFate, absence: NodeAbsence, duration_s: float, now: float) -> FateDecision:
     """Return `fate` until the node has been down for `duration_s`. Setting the clock back at most doubles the wait."""
     if abs(now - absence.since) < duration_s:
-        return Ruling(fate, absence.since + duration_s)
-    return Ruling(TaskFate.REPLACEABLE)
+        return FateDecision(fate, absence.since + duration_s)
+    return FateDecision(TaskFate.REPLACEABLE)

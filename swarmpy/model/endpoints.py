@@ -63,21 +63,21 @@ class ServicePort(Model, frozen=True):
 WILDCARD_ADDRESS: Final = "0.0.0.0"
 
 
-def addresses_conflict(one: str, other: str) -> bool:
+def addresses_conflict(first: str, other: str) -> bool:
     """Return whether two bind addresses conflict. An empty one, the node's data address, may conflict with any."""
-    return one == other or not {"", WILDCARD_ADDRESS}.isdisjoint((one, other))
+    return first == other or not {"", WILDCARD_ADDRESS}.isdisjoint((first, other))
 
 
-def published_ports_conflict(one: ServicePort, other: ServicePort) -> bool:
+def published_ports_conflict(first: ServicePort, other: ServicePort) -> bool:
     """Return whether the published ports of two services conflict.
 
     Two host-mode ports never conflict, because their tasks are placed on different nodes.
     """
     return (
-        0 < one.published == other.published
-        and one.transport is other.transport
-        and addresses_conflict(one.address, other.address)
-        and not PublishMode.HOST is one.mode is other.mode
+        0 < first.published == other.published
+        and first.transport is other.transport
+        and addresses_conflict(first.address, other.address)
+        and not PublishMode.HOST is first.mode is other.mode
     )
 
 

@@ -38,7 +38,7 @@ Pruning = PruneFilter
 """The former name of `PruneFilter`."""
 
 
-def asked_pruning(filters: Mapping[str, Sequence[str]], parse_time: Callable[[str], float]) -> PruneFilter:
+def parse_prune_filter(filters: Mapping[str, Sequence[str]], parse_time: Callable[[str], float]) -> PruneFilter:
     """Build a `PruneFilter` from prune filters. Of several `until` values, the earliest applies.
 
     Args:

@@ -120,11 +120,11 @@ class _PortMapping:
 
 def _with_schemes(routes: Iterable[RouteSpec], new: ServiceSpec, earlier: ServiceSpec) -> tuple[RouteSpec, ...]:
     """Give each route that was mapped to another port the scheme that the earlier version speaks there."""
-    asked = {route.address: route.port for route in new.routes}
+    requested_ports = {route.address: route.port for route in new.routes}
     tls_ports = {route.port for route in earlier.routes if route.backend_tls}
     return tuple(
         route
-        if asked.get(route.address, route.port) == route.port
+        if requested_ports.get(route.address, route.port) == route.port
         else replace(route, backend_tls=route.port in tls_ports)
         for route in routes
     )

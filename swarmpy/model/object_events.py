@@ -17,33 +17,33 @@ from swarmpy.model.states import enum_name
 _KINDS: Final = {Node: "node", Service: "service", Config: "config", Secret: "secret", Network: "network"}
 
 
-def object_event(one: object, before: object, at: float, *, removed: bool = False) -> NodeEvent | None:
+def object_event(row: object, before: object, at: float, *, removed: bool = False) -> NodeEvent | None:
     """Return the event for a stored object that was created, updated or removed; None if users get none.
 
     Args:
         before: the object as it was; None if it is new or that is not known.
     """
-    if not isinstance(one, Node | Service | Config | Secret | Network):
+    if not isinstance(row, Node | Service | Config | Secret | Network):
         return None
-    is_new = before is None and one.created_at == one.updated_at
-    if isinstance(one, Network) and not is_new and not removed:
+    is_new = before is None and row.created_at == row.updated_at
+    if isinstance(row, Network) and not is_new and not removed:
         return None  # only the allocation cursor changed
-    if isinstance(one, Service) and isinstance(before, Service) and _is_only_judged(one, before):
+    if isinstance(row, Service) and isinstance(before, Service) and _is_only_judged(row, before):
         return None
     action = "remove" if removed else "create" if is_new else "update"
-    attributes = {"name": one.name}
-    if isinstance(one, Service):
-        attributes |= _service_attributes(one, before if isinstance(before, Service) else None)
-        if not removed and isinstance(before, Service) and one.autoscaled is not None and _was_autoscaled(one, before):
-            action, attributes["reason"] = "autoscale", one.autoscaled.reason
-        left = one.data_left_behind
+    attributes = {"name": row.name}
+    if isinstance(row, Service):
+        attributes |= _service_attributes(row, before if isinstance(before, Service) else None)
+        if not removed and isinstance(before, Service) and row.autoscaled is not None and _was_autoscaled(row, before):
+            action, attributes["reason"] = "autoscale", row.autoscaled.reason
+        left = row.data_left_behind
         if left is not None and isinstance(before, Service) and left != before.data_left_behind:
             action = "data-left-behind"
             attributes |= {"slot": str(left.slot), "source": left.source, "task": left.task_id}
             attributes |= {"node.old": left.old_node, "node.new": left.new_node}
-    if isinstance(one, Node):
-        attributes |= {"state.new": enum_name(one.state), "availability.new": enum_name(one.spec.availability)}
-    return NodeEvent(_KINDS[type(one)], action, one.id, at, attributes)
+    if isinstance(row, Node):
+        attributes |= {"state.new": enum_name(row.state), "availability.new": enum_name(row.spec.availability)}
+    return NodeEvent(_KINDS[type(row)], action, row.id, at, attributes)
 
 
 def _is_only_judged(after: Service, before: Service) -> bool:

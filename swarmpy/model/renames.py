@@ -66,13 +66,13 @@ def may_be_second_copy(old: ServiceSpec, new: ServiceSpec) -> bool:
     return new.at_most_one or has_same_command(old, new)
 
 
-def has_same_settings(one: ServiceSpec, other: ServiceSpec) -> bool:
+def has_same_settings(first: ServiceSpec, other: ServiceSpec) -> bool:
     """Return whether two services have the same image, command and environment.
 
     Secrets are not compared, because their names contain the stack's name.
     """
-    has_same_environment = set(one.task.container.env) == set(other.task.container.env)
-    return has_same_image(one, other) and has_same_command(one, other) and has_same_environment
+    has_same_environment = set(first.task.container.env) == set(other.task.container.env)
+    return has_same_image(first, other) and has_same_command(first, other) and has_same_environment
 
 
 def _environment(spec: ServiceSpec) -> tuple[set[str], dict[str, str]]:
@@ -103,21 +103,21 @@ def is_per_service(mount: Mount) -> bool:
     return ".Service." in mount.source
 
 
-def is_same_path(one: Mount, other: Mount) -> bool:
-    return normalize_path(one.target) == normalize_path(other.target)
+def is_same_path(first: Mount, other: Mount) -> bool:
+    return normalize_path(first.target) == normalize_path(other.target)
 
 
-def has_same_command(one: ServiceSpec, other: ServiceSpec) -> bool:
-    first, second = one.task.container, other.task.container
+def has_same_command(spec: ServiceSpec, other: ServiceSpec) -> bool:
+    first, second = spec.task.container, other.task.container
     return (first.command, first.args) == (second.command, second.args)
 
 
-def has_same_image(one: ServiceSpec, other: ServiceSpec) -> bool:
+def has_same_image(first: ServiceSpec, other: ServiceSpec) -> bool:
     """Return whether the images of two services differ at most in tag and digest.
 
     All built images count as the same, because each is named after its service.
     """
-    return _repository(one.task.container.image) == _repository(other.task.container.image)
+    return _repository(first.task.container.image) == _repository(other.task.container.image)
 
 
 def _repository(image: str) -> str:

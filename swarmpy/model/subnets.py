@@ -51,9 +51,9 @@ def range_contains(outer: AddressRange, inner: AddressRange | None) -> bool:
     return inner is not None and outer[0] <= inner[0] and inner[1] <= outer[1]
 
 
-def ranges_overlap(one: AddressRange, other: AddressRange | None) -> bool:
+def ranges_overlap(first: AddressRange, other: AddressRange | None) -> bool:
     """Return whether two ranges overlap."""
-    return other is not None and one[0] <= other[1] and other[0] <= one[1]
+    return other is not None and first[0] <= other[1] and other[0] <= first[1]
 
 
 def check_address(text: str, network: Network) -> None:

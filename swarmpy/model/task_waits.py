@@ -6,7 +6,7 @@ import shlex
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
-from swarmpy.model.absence import JOB_WAIT_S, NETWORK_WAIT_S, Ruling, SlotData, TaskFate, rule_on_task
+from swarmpy.model.absence import JOB_WAIT_S, NETWORK_WAIT_S, FateDecision, SlotData, TaskFate, rule_on_task
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
@@ -20,7 +20,7 @@ class TaskWait(NamedTuple):
     service: Service
     task: Task
     node: Node
-    ruling: Ruling
+    ruling: FateDecision
 
     @property
     def task_name(self) -> str:

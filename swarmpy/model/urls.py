@@ -25,8 +25,8 @@ _WEB_PORTS: Final = frozenset({80, 81, 1880, 2368, 3000, 3001, 4000, 5000, 5001,
 def is_web_port(port: ServicePort) -> bool:
     """Return whether a port is known to serve plain HTTP: by its protocol, or by its target or published number."""
     is_other = port.target in NON_HTTP_PORTS or port.target in _TLS_PORTS
-    is_usual = port.target in _WEB_PORTS or port.published in _WEB_PORTS
-    return port.app_protocol is AppProtocol.HTTP or (is_usual and not is_other)
+    is_web_port = port.target in _WEB_PORTS or port.published in _WEB_PORTS
+    return port.app_protocol is AppProtocol.HTTP or (is_web_port and not is_other)
 
 
 def route_url(route: RouteSpec, edge: EdgeSpec) -> str:

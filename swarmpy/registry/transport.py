@@ -230,16 +230,16 @@ class Transport:
             reply.close()
 
     def response_error(
-        self, answer: BufferedRegistryResponse, request: Request, *, authenticated: bool
+        self, response: BufferedRegistryResponse, request: Request, *, authenticated: bool
     ) -> RegistryError:
         """Build the `RegistryError` for an error response."""
         return status_error(
-            answer.status,
+            response.status,
             host=host_of(request.url),
             what=request.what,
-            body=answer.body,
+            body=response.body,
             authenticated=authenticated,
-            wait_s=retry_after_s(answer.headers.get("retry-after", ""), self._clock.now()),
+            wait_s=retry_after_s(response.headers.get("retry-after", ""), self._clock.now()),
         )
 
     async def _follow(self, request: Request) -> aiohttp.ClientResponse:

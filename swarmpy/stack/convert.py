@@ -211,8 +211,8 @@ def _required_data(
     seen = used_data(specs)
     return tuple(
         declared
-        for kind, declared_ones in data.items()
-        for declared in declared_ones.values()
+        for kind, of_kind in data.items()
+        for declared in of_kind.values()
         if declared.spec is not None or (kind, declared.name) in seen
     )
 

@@ -11,7 +11,7 @@ from typing import Final
 from swarmpy.model.cluster import DEFAULT_ADDR_POOL, ClusterSpec
 from swarmpy.stack.convert import ConvertedStack
 
-_USUAL_ADDRESSES: Final = ("172.17.0.1", "172.18.0.2")
+_DEFAULT_ADDRESSES: Final = ("172.17.0.1", "172.18.0.2")
 """Addresses on the first two networks that Docker creates by default. Any container reaches its host at the first."""
 _RANGE: Final = re.compile(r"(?<![\w.])\d{1,3}(?:\.\d{1,3}){3}(?:/\d{1,2})?(?!\w|\.\d)")
 
@@ -33,7 +33,7 @@ def stale_address_warnings(
         )
     pools = [IPv4Network(pool) for pool in cluster.default_addr_pools or (DEFAULT_ADDR_POOL,)]
     kept = [IPv4Network(network.spec.subnet) for network in stack.networks if network.spec and network.spec.subnet]
-    known = map(IPv4Address, (*addresses, *_USUAL_ADDRESSES))
+    known = map(IPv4Address, (*addresses, *_DEFAULT_ADDRESSES))
     old = [address for address in known if not any(address in subnet for subnet in kept)]
     for name, text in texts.items():
         ranges = list(_ranges(text))

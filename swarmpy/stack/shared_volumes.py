@@ -89,9 +89,9 @@ class GroupReview:
         specs = self.group.specs
         found = colocation.common_nodes(specs, colocation.available_nodes(self.nodes))
         with_data = colocation.data_nodes(specs, found, self.placed)
-        return with_data or [node for node in found if self._has_room(node)] or found
+        return with_data or [node for node in found if self._has_capacity(node)] or found
 
-    def _has_room(self, node: Node) -> bool:
+    def _has_capacity(self, node: Node) -> bool:
         have, taken = node.description.resources, self.reserved.get(node.id, NO_RESOURCES)
         free = (have.nano_cpus - taken.nano_cpus, have.memory_bytes - taken.memory_bytes)
         return covers(*free, total_reservations(self.group.specs))

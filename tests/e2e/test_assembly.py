@@ -22,7 +22,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.provision.archive import Manifest
 from swarmpy.provision.assembly.assembler import Assembler
 from swarmpy.provision.assembly.contents import INTERPRETER, SITE_PACKAGES, STDLIB, UNCOMPILED, UNIT
-from swarmpy.provision.assembly.lock import PYTHON, Part, Parts
+from swarmpy.provision.assembly.lock import PYTHON, ArchiveParts, Part
 from tests.support.ports import free_port
 from tests.support.sshd import write_script
 
@@ -115,7 +115,7 @@ class Laptop:
             Part(name, "1.0", file_name, hashlib.sha256(data).hexdigest(), len(data))
             for name, (file_name, data) in zip(("python", "tiny"), mirror.files.items(), strict=True)
         )
-        self.lock = {"aarch64": Parts("linux-aarch64", (python,), (tiny,))}
+        self.lock = {"aarch64": ArchiveParts("linux-aarch64", (python,), (tiny,))}
 
     def assemble(self, architecture="aarch64"):
         assembler = Assembler(self.environ, self.output.append, lock=self.lock, package=self.package)

@@ -25,7 +25,7 @@ from swarmpy.worker.edge.config import COUNTER_TABLES
 from swarmpy.worker.edge.health import RouteHealthCheck
 from swarmpy.worker.edge.maps import build_table, has_loaded_routes
 from swarmpy.worker.edge.plan import (
-    Contents,
+    HaproxyContents,
     Server,
     Source,
     desired_contents,
@@ -103,7 +103,7 @@ class EdgeController:
         self._has_endpoints = False
         self._unresponsive: frozenset[tuple[str, int]] = frozenset()
         self._on_applied: Callable[[], None] | None = None
-        self._contents: Contents | None = None  # None: it must be read from HAProxy
+        self._contents: HaproxyContents | None = None  # None: it must be read from HAProxy
         self._is_stale = True
         self._loaded: EdgeState | None = None  # the state that HAProxy got last
         self._certificates: set[str] = set()
@@ -334,7 +334,7 @@ class EdgeController:
             self.status = (revision, problems)
             self._on_status()
 
-    async def _reconcile(self) -> Contents:
+    async def _reconcile(self) -> HaproxyContents:
         """Bring HAProxy up to date, and return its contents."""
         current = self._contents
         if current is None or not has_loaded_routes(await self._api.read_map("settings")):  # HAProxy may have restarted
@@ -375,7 +375,7 @@ class EdgeController:
         current = {name: (await self._api.read_map(name)).keys() for name in ADMISSION_MAPS}
         await self._api.execute(plan_admission(current, desired))
 
-    async def _sync_contents(self, current: Contents, desired: Contents) -> None:
+    async def _sync_contents(self, current: HaproxyContents, desired: HaproxyContents) -> None:
         if (interim := with_removed_routes(current, desired)) is not None:
             await self._api.execute(plan_commands(current, interim, self._source()))
             await self._clock.sleep(ROUTE_REMOVAL_GRACE_S)
@@ -406,7 +406,7 @@ class EdgeController:
                 await self._api.remove_certificate(name)
                 self._certificates.remove(name)
 
-    async def _drain(self, contents: Contents) -> frozenset[str]:
+    async def _drain(self, contents: HaproxyContents) -> frozenset[str]:
         """Return the tasks that get no new requests but still have some, and delete servers that are long unused."""
         now_s, waiting = self._clock.monotonic(), contents.maps["waiting"]
         retired = [server for server, on in contents.servers.items() if not on or server.route_id in waiting]
@@ -438,7 +438,7 @@ class EdgeController:
         return []
 
 
-def _newly_avoided(before: Contents, after: Contents, endpoints: EndpointTable) -> list[Server]:
+def _newly_avoided(before: HaproxyContents, after: HaproxyContents, endpoints: EndpointTable) -> list[Server]:
     """Return the servers that were just disabled because their node is unreachable."""
     disabled = [server for server, on in before.servers.items() if on and not after.servers[server]]
     service_ids = {server.service_id for server in disabled}

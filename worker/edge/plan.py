@@ -96,7 +96,7 @@ class Source(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class Contents:
+class HaproxyContents:
     """The maps and servers in HAProxy. `servers` tells whether each is enabled; `weights` omits weights of 1."""
 
     maps: Maps = field(default_factory=lambda: {name: {} for name in MAP_NAMES})
@@ -111,7 +111,7 @@ class Contents:
     def is_cut_off(self) -> bool:
         return CUT_OFF in self.maps["settings"]
 
-    def with_health(self, *, is_cut_off: bool) -> Contents:
+    def with_health(self, *, is_cut_off: bool) -> HaproxyContents:
         """Return a copy whose health path fails if `is_cut_off`, and otherwise passes. The routes must be loaded."""
         settings = {key: value for key, value in self.maps["settings"].items() if key not in (READY, CUT_OFF)}
         settings[CUT_OFF if is_cut_off else READY] = PRESENT
@@ -126,10 +126,10 @@ class Contents:
 def desired_contents(
     table: RouteTable,
     backends: Callable[[str], Sequence[Backend]],
-    current: Contents,
+    current: HaproxyContents,
     expecting_task: Container[str] = (),
     unresponsive: Container[tuple[str, int]] = (),
-) -> Contents:
+) -> HaproxyContents:
     """Return what HAProxy should contain. Servers that are no longer needed stay, disabled, to finish their requests.
 
     Args:
@@ -165,7 +165,7 @@ def desired_contents(
     servers.update((server, True) for server in last if (server.address, server.port) not in unresponsive)
     slot_map = {route_id: str(slot) for route_id, slot in slots.items()}
     maps = {**table.maps, "slots": slot_map, "waiting": waiting, "latency": latency, "sticky": sticky}
-    return Contents(maps, servers, weights)
+    return HaproxyContents(maps, servers, weights)
 
 
 def ready_ports(table: RouteTable, backends: Callable[[str], Sequence[Backend]]) -> set[tuple[str, int]]:
@@ -189,7 +189,7 @@ def _weights(backends: Sequence[Backend]) -> list[int]:
     return [canary if backend.canary_weight else stable for backend in backends]
 
 
-def _assign_slots(table: RouteTable, current: Contents) -> dict[str, int]:
+def _assign_slots(table: RouteTable, current: HaproxyContents) -> dict[str, int]:
     """Keep each route's slot. A new route gets a free one, if possible without servers of a removed route."""
     slots = {route_id: int(slot) for route_id, slot in current.maps["slots"].items() if route_id in table.routes}
     draining = {server.slot for server in current.servers}
@@ -198,7 +198,7 @@ def _assign_slots(table: RouteTable, current: Contents) -> dict[str, int]:
     return slots | dict(zip((route_id for route_id in table.routes if route_id not in slots), free, strict=False))
 
 
-def with_removed_routes(current: Contents, desired: Contents) -> Contents | None:
+def with_removed_routes(current: HaproxyContents, desired: HaproxyContents) -> HaproxyContents | None:
     """If `desired` removes routes, return an intermediate state in which they work but match no new request.
 
     A request is matched in steps: its host, the host's routes, and then a route's options, slot and servers. A route
@@ -219,10 +219,10 @@ def with_removed_routes(current: Contents, desired: Contents) -> Contents | None
         maps[name] = maps[name] | kept
     servers = {server: on for server, on in current.servers.items() if server.route_id in removed}
     weights = {server: weight for server, weight in current.weights.items() if server in servers}
-    return Contents(maps, desired.servers | servers, desired.weights | weights)
+    return HaproxyContents(maps, desired.servers | servers, desired.weights | weights)
 
 
-def plan_commands(current: Contents, desired: Contents, source: Source) -> Iterator[Command]:
+def plan_commands(current: HaproxyContents, desired: HaproxyContents, source: Source) -> Iterator[Command]:
     """Yield the commands that turn `current` into `desired`, in an order that keeps the remaining routes working."""
     slots_in_use = set(desired.maps["slots"].values())
     for route_id, slot in current.maps["slots"].items():

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.edge.config import CERTIFICATE_LIST, RELAY_BACKEND
 from swarmpy.worker.edge.maps import MAP_NAMES
-from swarmpy.worker.edge.plan import Command, Contents, Server
+from swarmpy.worker.edge.plan import Command, HaproxyContents, Server
 
 TIMEOUT_S: Final = 10.0
 MAX_REQUEST_BYTES: Final = 15_000  # a request must fit in one of HAProxy's buffers
@@ -95,12 +95,12 @@ class RuntimeApi:
         rows = (line.split(" ") for line in await self._query(("show", "map", f"{name}.map")))
         return {key: value for _pointer, key, value in rows}
 
-    async def read_contents(self) -> Contents:
+    async def read_contents(self) -> HaproxyContents:
         maps = {name: await self.read_map(name) for name in MAP_NAMES}
         _version, _header, *lines = await self._query(("show", "servers", "state"))
         rows = {Server.parse(row[1], row[3]): row for row in map(str.split, lines) if row[1] != RELAY_BACKEND}
         servers = {server: not int(row[6]) & _DISABLED_BY_COMMAND for server, row in rows.items()}
-        return Contents(maps, servers, {server: int(row[7]) for server, row in rows.items() if row[7] != "1"})
+        return HaproxyContents(maps, servers, {server: int(row[7]) for server, row in rows.items() if row[7] != "1"})
 
     async def read_stats(self, backends: Iterable[str] = ("-1",)) -> dict[Server, ServerStats]:
         """Return the stats of the servers in these backends; by default, in all."""

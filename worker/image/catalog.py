@@ -148,7 +148,7 @@ class ImageCatalog:
             raise precondition(f"image {text} is used by {_format_containers(row.used_by)}: remove those first")
         return await self._delete([(row, names, not remaining)])
 
-    async def prune(self, asked: PruneFilter, *, every: bool = False) -> ImageRemovalResult:
+    async def prune(self, prune_filter: PruneFilter, *, every: bool = False) -> ImageRemovalResult:
         """Remove images that no container uses: those without a tag, or with `every` all of them.
 
         With `every`, an image in use also loses the tags that no container was created from, except its last one.
@@ -156,7 +156,7 @@ class ImageCatalog:
         referenced = {_short_name(container.image) for container in await self._client.containers.list()}
         chosen = []
         for row in await self.list():
-            if not (every or not row.tags) or not asked.takes(_labels(row), row.created_at_s):
+            if not (every or not row.tags) or not prune_filter.takes(_labels(row), row.created_at_s):
                 continue
             if not row.used_by:
                 chosen.append((row, row.names, True))

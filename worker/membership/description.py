@@ -62,7 +62,7 @@ class NodeDescriber:
         description = replace(description, firewall=self._reported_ufw)
         self._reported_reboot_status = status = await self._runtime.rebooter.capabilities()
         if self.is_leaving:
-            kept = tuple(each for each in description.capabilities if each in _KEPT_WHILE_LEAVING)
+            kept = tuple(capability for capability in description.capabilities if capability in _KEPT_WHILE_LEAVING)
             return replace(description, capabilities=kept)
         return replace(description, capabilities=(*description.capabilities, *status), image_port=self.image_port)
 

@@ -211,8 +211,8 @@ def plan_rewiring(old: TaskNetworkConfig, wanted: TaskNetworkConfig) -> TaskNetw
 
 def public_node_ports(published: Iterable[HostPortForward]) -> tuple[NodePort, ...]:
     """Return those of a task's published ports that are public and on all of the node's addresses."""
-    open_ones = sorted(port for port in published if port.address.is_unspecified and not port.private)
-    return tuple(NodePort(transport=port.transport, port=port.port) for port in open_ones)
+    public_ports = sorted(port for port in published if port.address.is_unspecified and not port.private)
+    return tuple(NodePort(transport=port.transport, port=port.port) for port in public_ports)
 
 
 def task_namespace(wiring: TaskNetworkConfig, namespace: Path) -> TaskNamespace | None:

@@ -9,7 +9,7 @@ from swarmpy.model.spec import Resources
 from swarmpy.reasons import Reason
 from swarmpy.worker.machine.kernel_files import read_file, read_number, sum_values
 from swarmpy.worker.machine.memory import read_memory, resident_bytes
-from swarmpy.worker.reserve.policy import Reading
+from swarmpy.worker.reserve.policy import ResourceReading
 from swarmpy.worker.task.outcome import format_size
 
 _MAX_BURST_BYTES: Final = 2 << 30
@@ -28,7 +28,7 @@ class Meter(Protocol):
     reason: Reason
     tolerance: int
 
-    def read(self) -> Reading:
+    def read(self) -> ResourceReading:
         """Return the current state, or raise OSError."""
 
     def default_reserve(self, total: int) -> int: ...
@@ -61,7 +61,7 @@ class MemoryMeter:
         self._high_bytes: int | None = None
         self._usable_swap_bytes = 0
 
-    def read(self) -> Reading:
+    def read(self) -> ResourceReading:
         if (memory := read_memory(self._proc, self._sys)) is None:
             raise OSError(f"cannot read MemAvailable from {self._proc}/meminfo")
         high_bytes = self._high_bytes
@@ -70,7 +70,7 @@ class MemoryMeter:
         # MemAvailable leaves out up to half of the page cache. Count all of it, since the reserve already covers the
         # cache.
         available_bytes = max(memory.available_bytes, memory.page_cache_bytes) + self._usable_swap_bytes
-        return Reading(memory.total_bytes, available_bytes, self.used_by(self.cgroup))
+        return ResourceReading(memory.total_bytes, available_bytes, self.used_by(self.cgroup))
 
     def default_reserve(self, total: int) -> int:
         """Return a reserve that is large enough for the page cache of running programs, and for an admin to log in."""
@@ -114,14 +114,14 @@ class ProcessMeter:
     def __init__(self, cgroup: Path, proc: str = "/proc", sys: str = "/sys") -> None:
         self.cgroup, self._proc, self._sys = cgroup, proc, sys
 
-    def read(self) -> Reading:
+    def read(self) -> ResourceReading:
         total = min(int(_read_required(f"{self._proc}/sys/kernel/{name}")) for name in ("pid_max", "threads-max"))
         existing = int(_read_required(f"{self._proc}/loadavg").partition(b"/")[2].partition(b" ")[0])
         available = total - existing
         for container in (f"{self._sys}/fs/cgroup", f"{self._sys}/fs/cgroup/pids"):  # the v2 and the v1 path
             if (limit := read_number(f"{container}/pids.max")) is not None:
                 total, available = min(total, limit), min(available, limit - _read_use(f"{container}/pids.current"))
-        return Reading(total, available, self.used_by(self.cgroup))
+        return ResourceReading(total, available, self.used_by(self.cgroup))
 
     def default_reserve(self, total: int) -> int:
         return total // 8

@@ -26,7 +26,7 @@ NEVER_KILLED: Final = -1000
 
 
 @dataclass(frozen=True, slots=True)
-class Reading:
+class ResourceReading:
     """The state of one resource: what the machine has in total, what is left of it, and what all tasks use."""
 
     total: int
@@ -80,11 +80,11 @@ class Reserve:
         self._significant_growth = max(amount // 2, tolerance)
         self._noise = max(tolerance // 4, 1)
         self._accepted_use = 0
-        self._last: Reading | None = None
+        self._last: ResourceReading | None = None
         self.limit = 0
         self.interval_s = MAX_INTERVAL_S
 
-    def observe(self, reading: Reading, elapsed_s: float) -> bool:
+    def observe(self, reading: ResourceReading, elapsed_s: float) -> bool:
         """Return whether the tasks have grown into the reserve. Whatever they use at the first reading is accepted."""
         spare = reading.available - self._amount
         if spare >= 0 or self._last is None:
@@ -95,13 +95,13 @@ class Reserve:
         self._last = reading
         return reading.used_by_tasks > self._accepted_use + self._tolerance
 
-    def accept(self, reading: Reading) -> None:
+    def accept(self, reading: ResourceReading) -> None:
         """Let the tasks keep what they use now, even if that is part of the reserve."""
         self._accepted_use = reading.used_by_tasks
         spare = max(reading.available - self._amount, 0)
         self.limit = reading.used_by_tasks + spare + max(self._amount // 3, 2 * self._tolerance)
 
-    def choose_victim(self, candidates: Iterable[Candidate], reading: Reading) -> Candidate | None:
+    def choose_victim(self, candidates: Iterable[Candidate], reading: ResourceReading) -> Candidate | None:
         """Return the task to evict; None if the choice can wait, or if all tasks are exempt or tiny.
 
         Growth is significant if it amounts to half of the reserve. While at least half of the reserve is still free,

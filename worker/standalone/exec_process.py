@@ -78,25 +78,25 @@ class ExecProcess:
         self.output: OutputReader | None = None
         self.stdin: StdinWriter | None = None
 
-    async def start(self, process: Mapping[str, Any], asked: ExecParams) -> None:
+    async def start(self, process: Mapping[str, Any], params: ExecParams) -> None:
         """Create the FIFOs and start the process.
 
         Raises:
             SwarmError: if it cannot be started; the message gives the reason.
         """
         paths = {"stdin": "", "stdout": "", "stderr": ""}
-        if not asked.detach:
+        if not params.detach:
             stdout, stderr = self._files.create_fifos(self.id)
-            outputs = {Stream.STDOUT: stdout} if asked.tty else {Stream.STDOUT: stdout, Stream.STDERR: stderr}
-            self.output = OutputReader(outputs, lent=asked.lend_pipes)
-            paths.update(stdout=str(stdout), stderr="" if asked.tty else str(stderr))
-            if asked.stdin:
+            outputs = {Stream.STDOUT: stdout} if params.tty else {Stream.STDOUT: stdout, Stream.STDERR: stderr}
+            self.output = OutputReader(outputs, lent=params.lend_pipes)
+            paths.update(stdout=str(stdout), stderr="" if params.tty else str(stderr))
+            if params.stdin:
                 stdin = stdout.with_name("stdin")
                 os.mkfifo(stdin, 0o600)
                 self.stdin = StdinWriter(stdin)
                 paths["stdin"] = str(stdin)
         try:
-            await self._tasks.exec(self._id, self.id, process, terminal=asked.tty, **paths)
+            await self._tasks.exec(self._id, self.id, process, terminal=params.tty, **paths)
             try:
                 self.pid = await self._tasks.start(self._id, self.id)
             except BaseException:

@@ -142,7 +142,7 @@ class VolumeApi:
             raise not_found(f"there is no volume {name!r} on this node")
         await self.remove(name)
 
-    async def prune(self, asked: PruneFilter, *, every: bool) -> PrunedVolumes:
+    async def prune(self, prune_filter: PruneFilter, *, every: bool) -> PrunedVolumes:
         """Delete unused anonymous volumes, with `every` also named ones.
 
         Like Docker, skips plugin volumes and volumes with driver options. Also skips volumes that services still need.
@@ -151,7 +151,7 @@ class VolumeApi:
         removed = []
         reclaimed_bytes = 0
         for volume in await self._list_local(await self._catalog.users.usage()):
-            chosen = (every or ANONYMOUS in volume.labels) and asked.takes(volume.labels, volume.created_at)
+            chosen = (every or ANONYMOUS in volume.labels) and prune_filter.takes(volume.labels, volume.created_at)
             is_reserved = ANONYMOUS not in volume.labels and any(
                 fnmatchcase(volume.name, pattern) for pattern in reserved
             )

@@ -135,7 +135,9 @@ async def workers_power_loss(swarm: Swarm) -> AsyncIterator[Figure]:
         await hosts.power_off(*(node for node in hosts.workers if node not in remaining))
         await asyncio.sleep(lost_s + _MASS_FAILOVER_S + SETTLE_S - time.time())
         for service in swarm.services:
-            requests = [each for each in swarm.operations() if each.client.startswith(f"{service.route}@")]
+            requests = [
+                operation for operation in swarm.operations() if operation.client.startswith(f"{service.route}@")
+            ]
             failing_s = figures.last_failure_s(requests, lost_s)
             yield Figure(f"{service.name} fails its last request after", failing_s, _MASS_FAILOVER_S, "s")
         for figure in swarm.undisturbed(lost_s + _MASS_FAILOVER_S):

@@ -157,14 +157,14 @@ def update(session: Session, /, refs: Sequence[str], **values: Any) -> int:
         raise usage_error("nothing to update: specify at least one flag, such as --restart always or --memory 64m")
     policy = flags.parse("restart", parse_restart)
 
-    async def one(client: Client, ref: str) -> Container:
+    async def update_container(client: Client, ref: str) -> Container:
         config = (await client.containers.get(ref)).config
         changed = with_limits(config, flags, whole=True)
         if changed != config:
             await warn_of_ignored_limits(session, client, changed)
         return await client.containers.update(ref, policy, config=changed if changed != config else None)
 
-    return apply_to_each(session, refs, one)
+    return apply_to_each(session, refs, update_container)
 
 
 @click.command()
@@ -189,10 +189,10 @@ def rm(session: Session, refs: Sequence[str], force: bool, volumes: bool) -> int
 def wait(session: Session, refs: Sequence[str]) -> int:
     """Wait until containers stop, then print their exit codes."""
 
-    async def one(client: Client, ref: str) -> None:
+    async def wait_for_exit(client: Client, ref: str) -> None:
         session.echo(str(await client.containers.wait(ref)))
 
-    return collect_each(session, refs, one)[1]
+    return collect_each(session, refs, wait_for_exit)[1]
 
 
 @click.command()

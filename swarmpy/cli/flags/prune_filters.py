@@ -9,7 +9,7 @@ import click
 
 from swarmpy.cli.flags.times import parse_time_flag
 from swarmpy.cli.output.filters import parse_filters
-from swarmpy.model.labels import PRUNE_FILTERS, PruneFilter, asked_pruning
+from swarmpy.model.labels import PRUNE_FILTERS, PruneFilter, parse_prune_filter
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 
@@ -27,4 +27,4 @@ def prune_filter_option(command: Command) -> Command:
 
 def parse_prune_filters(filters: Iterable[str], now: float) -> PruneFilter:
     """Parse the `--filter` values of a prune command."""
-    return asked_pruning(parse_filters(filters, PRUNE_FILTERS), lambda text: parse_time_flag("filter", text, now))
+    return parse_prune_filter(parse_filters(filters, PRUNE_FILTERS), lambda text: parse_time_flag("filter", text, now))

@@ -82,7 +82,7 @@ def build(session: Session, /, path: str, **values: Any) -> None:
         raise usage_error("--tag cannot contain a digest: use NAME[:TAG]")
     quiet = flags.enabled("quiet") or flags.parse("progress", _parse_progress) == "quiet"
     file = flags.text("file")
-    arguments = dict(each.partition("=")[::2] for each in parse_env(flags.items("build-arg"), session.environ))
+    arguments = dict(argument.partition("=")[::2] for argument in parse_env(flags.items("build-arg"), session.environ))
     options = (
         *(f"--{flag.name}={value}" for flag in BUILDAH_FLAGS for value in flags.items(flag.name)),
         *(f"--{flag.name}" for flag in BUILDAH_BOOLEAN_FLAGS if flags.enabled(flag.name)),
@@ -93,7 +93,7 @@ def build(session: Session, /, path: str, **values: Any) -> None:
             context=context,
             names=names,
             file=_resolve_dockerfile(file) if file else "",
-            contexts=dict(each.partition("=")[::2] for each in flags.items("build-context")),
+            contexts=dict(argument.partition("=")[::2] for argument in flags.items("build-context")),
             arguments={**await proxy_env(session), **arguments},
             platform=",".join(flags.items("platform")),
             refresh=flags.enabled("pull"),

@@ -81,8 +81,8 @@ def push(session: Session, name: str, every: bool, quiet: bool, swarm: bool, sta
 
     if not is_repository(name):
         raise usage_error(f"--all-tags takes a repository: omit the tag from {name}")
-    for each in repository_tags(session.run(lambda client: client.images.list()), name):
-        _push(session, each, quiet=quiet)
+    for tagged in repository_tags(session.run(lambda client: client.images.list()), name):
+        _push(session, tagged, quiet=quiet)
 
 
 def _push(session: Session, name: str, *, quiet: bool) -> None:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.confirmation import confirm
 from swarmpy.deploy.adoption.runner import AdoptionRunner
-from swarmpy.deploy.adoption.start import Start
+from swarmpy.deploy.adoption.start import FirstStep
 from swarmpy.deploy.entry import run_deploy
 
 if TYPE_CHECKING:
@@ -19,19 +19,19 @@ def adopt_stack(session: Session, board: StatusBoard, request: DeployRequest) ->
     """Plan an adoption, ask for confirmation, run it, and return the exit status. `board` must not be entered yet."""
     command = AdoptionRunner(board, request)
     start = session.run(command.prepare)
-    if request.moving_in.prepare:
-        if start is not Start.DONE:
+    if request.migration.prepare:
+        if start is not FirstStep.DONE:
             session.echo(command.describe())
             with board:
                 board.session.run(command.rehearse)
-        session.echo(f"Stack {request.name} is {'already' if start is Start.DONE else 'ready to be'} adopted.")
+        session.echo(f"Stack {request.name} is {'already' if start is FirstStep.DONE else 'ready to be'} adopted.")
         return 0
-    if start is Start.DONE:
+    if start is FirstStep.DONE:
         session.warn(f"Note: stack {request.name} has been adopted, so this is an ordinary deploy")
         with board:
             board.session.run(lambda client: run_deploy(board, client, request))
         return 0
-    if not confirm(session, command.describe(), yes=request.moving_in.yes):
+    if not confirm(session, command.describe(), yes=request.migration.yes):
         session.echo("Nothing was changed.")
         return 1
     with board, session.if_interrupted(f"To finish the adoption, run `{command.repeat}`."):

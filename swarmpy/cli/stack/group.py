@@ -32,7 +32,7 @@ from swarmpy.model.states import enum_name
 if TYPE_CHECKING:
     from swarmpy.client import Client, ListedService
     from swarmpy.deploy.plan import StackPlan
-    from swarmpy.deploy.request import DeployOptions, MovingIn
+    from swarmpy.deploy.request import DeployOptions, MigrationOptions
     from swarmpy.stack.files.tree import YamlNode
 
 _compose_file_option: Final = click.option(
@@ -129,10 +129,10 @@ def deploy(session: Session, /, quiet: bool, adopt: bool, **flags: Any) -> int:
     from swarmpy.cli.console import PromptingConsole
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.deploy import DeployOptions, deploy_stack
-    from swarmpy.deploy.request import MovingIn, read_request
+    from swarmpy.deploy.request import MigrationOptions, read_request
     from swarmpy.stack.files.load import working_directory
 
-    adoption = MovingIn(
+    adoption = MigrationOptions(
         project=flags.pop("from_project"),
         node=flags.pop("from_node"),
         yes=flags.pop("yes"),
@@ -160,7 +160,7 @@ def deploy(session: Session, /, quiet: bool, adopt: bool, **flags: Any) -> int:
     return 0
 
 
-def _check_adoption_flags(options: DeployOptions, adoption: MovingIn, *, adopt: bool) -> None:
+def _check_adoption_flags(options: DeployOptions, adoption: MigrationOptions, *, adopt: bool) -> None:
     if (adoption.project or adoption.node) and not adopt:
         raise usage_error("--from-project and --from-node need --adopt")
     if (adoption.prepare or adoption.ignore_networks) and not adopt:

@@ -24,7 +24,7 @@ from swarmpy.cli.volume.restore import restore
 from swarmpy.cli.volume.transfers import cancel, export, import_, move, transfers
 from swarmpy.docker_json.filters import VOLUME_FILTERS, matches_volume
 from swarmpy.docker_json.volume import volume_with_users
-from swarmpy.model.labels import PruneFilter, asked_pruning
+from swarmpy.model.labels import PruneFilter, parse_prune_filter
 from swarmpy.model.volume import LOCAL, LocalVolume
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.mounts import parse_driver_options
@@ -145,7 +145,7 @@ def prune(session: Session, every: bool, force: bool, filters: Sequence[str], no
     if node is None:
         session.require_one_host("`swarmpy volume prune`", "add --node NODE")
     wanted = parse_filters(filters, ("all", "label", "label!"))
-    prune_filter = asked_pruning(wanted, float)  # no `until` filter, so the time parser is unused
+    prune_filter = parse_prune_filter(wanted, float)  # no `until` filter, so the time parser is unused
     every = every or any(map(parse_bool, wanted["all"]))
     if force or confirm(session, warning_for_node(PRUNE_ALL_WARNING if every else PRUNE_ANONYMOUS_WARNING, node)):
         print_reclaimed_space(session, remove_unused(session, prune_filter, every=every, node=node))

@@ -76,7 +76,7 @@ def _anonymous_data(
 ) -> Iterator[tuple[NewData, str, DockerObject]]:
     """Yield each image volume whose data Docker has in an anonymous volume, with the id of that node."""
     for node_id, node_survey in survey.nodes.items():
-        projects = [name for name in request.moving_in.projects if name in node_survey.projects]
+        projects = [name for name in request.migration.projects if name in node_survey.projects]
         for project, service in itertools.product(projects, services):
             mounted = {normalize_path(mount.target) for mount in service.spec.task.container.mounts if mount.source}
             for path in node_survey.projects[project].anonymous.get(service.short, ()):
@@ -94,7 +94,7 @@ async def check_first_use(
     Raises:
         SwarmError: FAILED_PRECONDITION, with the commands to adopt the data or to start empty.
     """
-    options, deployed = request.moving_in, {service.name for service in existing}
+    options, deployed = request.migration, {service.name for service in existing}
     new = (service for service in request.desired.services if service.spec.name not in deployed)
     services = [service for service in new if service.spec.task.runtime is Runtime.CONTAINER]
     if not services or cluster.feature_level < features.ADOPTIONS or (options.start_empty and options.share_data):
@@ -162,7 +162,7 @@ class FirstUseVerdict:
             return
         self._add(NewData(first, "name"), problem)
         self._offer_adoption(adoption.project)
-        self._fix(f"To deploy without Docker's data: {self._request.moving_in.command('--start-empty')}")
+        self._fix(f"To deploy without Docker's data: {self._request.migration.command('--start-empty')}")
 
     def _second_writer(self, data: NewData, node_id: str, writer: DockerObject) -> None:
         self._add(
@@ -173,7 +173,7 @@ class FirstUseVerdict:
         if not self._offer_adoption(writer.project):
             self._fix("To take its place, remove that container first")
         self._fix("To start empty, mount another directory or a volume")
-        self._fix(f"If both are meant to write there: {self._request.moving_in.command('--share-data')}")
+        self._fix(f"If both are meant to write there: {self._request.migration.command('--share-data')}")
 
     def _empty_start(self, data: NewData, node_id: str, volume: DockerObject) -> None:
         node = self._name(node_id)
@@ -181,12 +181,12 @@ class FirstUseVerdict:
         if not self._offer_adoption(volume.project):
             command = shlex.join(["swarmpy", "volume", "import", "--node", node, data.volume, "DIRECTORY"])
             self._fix(f"To copy the data, stop what writes to it, and run: {command}")
-        self._fix(f"To start empty: {self._request.moving_in.command('--start-empty')}")
+        self._fix(f"To start empty: {self._request.migration.command('--start-empty')}")
 
     def _offer_adoption(self, project: str) -> bool:
         if project and self._may_adopt:
             flags = ("--adopt",) if project == self._request.name else ("--adopt", "--from-project", project)
-            command = self._request.moving_in.command(*flags)
+            command = self._request.migration.command(*flags)
             self.fixes = {f"To take over the Compose project with its data, as an admin: {command}": None, **self.fixes}
         return bool(project) and self._may_adopt
 

@@ -17,7 +17,7 @@ from swarmpy.deploy.adoption.local_project import read_local_project, read_setti
 from swarmpy.deploy.adoption.peers import OVERRIDE, NetworkPeers
 from swarmpy.deploy.adoption.plan import AdoptionPlan, plan_adoption
 from swarmpy.deploy.adoption.start import (
-    Start,
+    FirstStep,
     check_same_project,
     check_still_stopped,
     choose_project,
@@ -62,14 +62,14 @@ class AdoptionRunner:
 
     def __init__(self, listener: DeployListener, request: DeployRequest) -> None:
         self._listener, self._request = listener, request
-        self.repeat = request.moving_in.command("--adopt", *([OVERRIDE] if request.moving_in.ignore_networks else ()))
-        self._start = Start.COPY
+        self.repeat = request.migration.command("--adopt", *([OVERRIDE] if request.migration.ignore_networks else ()))
+        self._start = FirstStep.COPY
         self._has_record = False  # this command has stored the record
         self._may_be_copied = False  # this command has tried to store `copied_at`
 
-    async def prepare(self, client: Client) -> Start:
+    async def prepare(self, client: Client) -> FirstStep:
         """Choose the step to start at, and make the plan. This changes nothing."""
-        request, options = self._request, self._request.moving_in
+        request, options = self._request, self._request.migration
         self._cluster = await _check_swarm(client)
         stored = await client.adoptions.get(request.name)
         existing = await list_stack_services(client, request.name)
@@ -81,11 +81,11 @@ class AdoptionRunner:
             request.name, stored, survey, has_services=bool(existing), has_succeeded=has_succeeded
         )
         node_id = (await client.nodes.get(options.node)).id if options.node else ""
-        if stored is not None and self._start is not Start.COPY:
+        if stored is not None and self._start is not FirstStep.COPY:
             check_same_project(stored, options.project, node_id)
-        if self._start is Start.DONE:
+        if self._start is FirstStep.DONE:
             return self._start
-        if self._start is Start.DEPLOY:
+        if self._start is FirstStep.DEPLOY:
             assert stored is not None
             self._node = await client.nodes.get(stored.node_id)
             self._plan, self._record = AdoptionPlan(stored), stored
@@ -134,7 +134,7 @@ class AdoptionRunner:
 
     async def _check_peers(self, client: Client) -> list[str]:
         """Return the lines of an error if the adoption would separate containers that share a Docker network."""
-        request, options = self._request, self._request.moving_in
+        request, options = self._request, self._request.migration
         peers = NetworkPeers(self._project, [network.name for network in request.desired.networks])
         if self._project.members is None:
             self._plan.warnings.append("the node's release cannot tell which containers share the project's networks")
@@ -162,7 +162,7 @@ class AdoptionRunner:
     def describe(self) -> str:
         record, plan = self._record, self._plan
         heading = f"Adopting the Compose project {record.project} on node {self._node.name} as stack {record.id} will:"
-        if self._start is Start.DEPLOY:
+        if self._start is FirstStep.DEPLOY:
             step = "deploy the stack on the data that an earlier command has copied, without what Compose wrote since"
             return format_effects(heading, [step])
         running = ", ".join(container.name for container in record.containers if container.was_running)
@@ -177,21 +177,21 @@ class AdoptionRunner:
 
     async def rehearse(self, client: Client) -> None:
         """Run all steps before the takeover, so that the adoption itself is quick and unlikely to be refused."""
-        if self._start is Start.COPY:
+        if self._start is FirstStep.COPY:
             await self._provide_images(client)
         request = await self._adopted_request(client)
         request = await check_stack(self._listener, client, self._cluster, request, request.resolver_factory(client))
         await request.images.provide(client, self._cluster, request.desired)
 
     async def run(self, client: Client) -> None:
-        if self._start is Start.COPY:
+        if self._start is FirstStep.COPY:
             await self._provide_images(client)
         undo = AdoptionUndo(self._listener, client, self._node.name, self.repeat)
         try:
             request = await self._adopted_request(client)
             await race(run_deploy(self._listener, client, request), undo.watch_tasks())
         except SwarmError as error:
-            if self._start is Start.COPY and not self._has_record:
+            if self._start is FirstStep.COPY and not self._has_record:
                 raise
             try:
                 outcome = await undo.run(self._record, self._start, may_be_copied=self._may_be_copied)
@@ -210,7 +210,7 @@ class AdoptionRunner:
         ]
         images = adopted_specs.candidate_images(request, record)
         for service in services:
-            if self._start is Start.DEPLOY and service.short in images:
+            if self._start is FirstStep.DEPLOY and service.short in images:
                 adopted = with_image(service.spec, images[service.short].image)
                 # A later image may have run on the data since it was copied. If so, keep that image.
                 if last := (await client.services.check(adopted)).data_image:
@@ -231,7 +231,7 @@ class AdoptionRunner:
 
     async def _take_over(self, client: Client) -> None:
         """Stop the project and copy its data. The deploy calls this after its checks, and before its first change."""
-        if self._start is Start.DEPLOY:
+        if self._start is FirstStep.DEPLOY:
             # The deploy already has its ticket. So if the managers abandon the copied data after this check, they also
             # refuse the deploy.
             if await client.adoptions.get(self._record.id) != self._record:

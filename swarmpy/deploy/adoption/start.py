@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from swarmpy.model.node import Node
 
 
-class Start(enum.Enum):
+class FirstStep(enum.Enum):
     COPY = enum.auto()
     DEPLOY = enum.auto()  # an earlier command has copied the data, and tasks may have written to it since
     DONE = enum.auto()
@@ -22,7 +22,7 @@ class Start(enum.Enum):
 
 def choose_start(
     stack: str, stored: model.Adoption | None, survey: model.Survey, *, has_services: bool, has_succeeded: bool
-) -> Start:
+) -> FirstStep:
     """Return the step at which a command starts, given a survey of the stored adoption's volumes.
 
     Raises:
@@ -37,14 +37,14 @@ def choose_start(
     if has_services:
         if stored is not None and survey.runs(stored):
             raise _diverged(stored)
-        return Start.DONE if has_succeeded else Start.DEPLOY
+        return FirstStep.DONE if has_succeeded else FirstStep.DEPLOY
     if stored is None or not is_copied or survey.present.isdisjoint(stored.volumes):
-        return Start.COPY
+        return FirstStep.COPY
     if missing := sorted(set(stored.volumes) - survey.present):
         raise precondition(
             f"the adopted volume {missing[0]} is gone, but the others remain: restore it, or {_start_over(stored)}"
         )
-    return Start.DEPLOY
+    return FirstStep.DEPLOY
 
 
 def check_still_stopped(stored: model.Adoption, project: model.ComposeProject) -> None:

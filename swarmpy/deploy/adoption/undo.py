@@ -14,7 +14,7 @@ from swarmpy.aio.cancellation import race
 from swarmpy.client import ObjectKind, TaskFilter
 from swarmpy.client.waiting import tasks_gone
 from swarmpy.deploy.adoption.accepted_work import may_have_served
-from swarmpy.deploy.adoption.start import Start
+from swarmpy.deploy.adoption.start import FirstStep
 from swarmpy.deploy.data import list_stack_data, remove_data
 from swarmpy.deploy.networks import list_stack_networks, remove_networks
 from swarmpy.deploy.state import list_stack_services
@@ -52,7 +52,7 @@ class AdoptionUndo:
         self._seen = None
         await asyncio.Event().wait()
 
-    async def run(self, record: model.Adoption, start: Start, *, may_be_copied: bool) -> str:
+    async def run(self, record: model.Adoption, start: FirstStep, *, may_be_copied: bool) -> str:
         """Stop the new tasks, start the old project if that loses nothing, and return a message for the user.
 
         Args:
@@ -66,12 +66,12 @@ class AdoptionUndo:
                 return f"The adoption has changed meanwhile, so nothing was undone. To finish it, run: {self._repeat}"
             # The managers have given this attempt up, but it may have stopped the project again since.
             record = await client.adoptions.store(stored)
-        elif may_be_copied or start is Start.DEPLOY:
+        elif may_be_copied or start is FirstStep.DEPLOY:
             latest = max(await client.deploys.list(record.id), key=lambda deploy: deploy.number, default=None)
             if latest is not None and (latest.is_active or latest.result is DeployResult.SUCCEEDED):
                 return f"The Compose project stays stopped. To finish the adoption, run: {self._repeat}"
             served = await self._remove_services(record.id)
-            if record.volumes and (served or start is Start.DEPLOY):
+            if record.volumes and (served or start is FirstStep.DEPLOY):
                 return (
                     f"The new tasks have been stopped. {served[0] if served else 'They'} may have accepted work, so "
                     "both copies of the data are kept, and NEITHER SITE IS RUNNING.\n"

@@ -44,7 +44,7 @@ class ExceptionKind(enum.StrEnum):
     PRIVILEGED = "privileged"
 
 
-class Need(NamedTuple):
+class NeededException(NamedTuple):
     """Something in a spec that is refused by default.
 
     Attributes:
@@ -72,7 +72,7 @@ class Need(NamedTuple):
         """Whether an exception can allow it. None matches a path with `..`, for example."""
         return self.kind is not None and Exceptions([self.exception]).allow(self.kind, self.value)
 
-    def under(self, parent: str) -> Need:
+    def under(self, parent: str) -> NeededException:
         """Return the need with its path made relative to the struct that has `parent` as a field."""
         return self._replace(path=f"{parent}.{self.path}".strip("."))
 
@@ -211,6 +211,6 @@ class Exceptions:
         syntax = _SYNTAXES.get(kind)
         return any(syntax is None or syntax.matches(pattern, value) for pattern in self._values.get(kind, ()))
 
-    def unmet(self, needs: Iterable[Need]) -> list[Need]:
+    def unmet(self, needs: Iterable[NeededException]) -> list[NeededException]:
         """Return the needs that no exception allows."""
         return [need for need in needs if need.kind is None or not self.allow(need.kind, need.value)]

@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from swarmpy.model.allowlist import node_access
-from swarmpy.model.allowlist.exceptions import Need
+from swarmpy.model.allowlist.exceptions import NeededException
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import NetworkSpec
 from swarmpy.model.secret import SecretSpec
@@ -34,7 +34,7 @@ class Fields:
         *,
         checked: str = "",
         refused: str = "",
-        needs: Callable[[Any], Iterable[Need]] | None = None,
+        needs: Callable[[Any], Iterable[NeededException]] | None = None,
     ) -> None:
         self.permitted = frozenset((*free.split(), *checked.split()))
         self.refused = frozenset(refused.split())
@@ -65,7 +65,7 @@ SPEC_FIELDS: Final[AllowList] = {
 _UNCLASSIFIED: Final = Fields()
 
 
-def find_needs(spec: msgspec.Struct, allow_list: AllowList = SPEC_FIELDS) -> Iterator[Need]:
+def find_needs(spec: msgspec.Struct, allow_list: AllowList = SPEC_FIELDS) -> Iterator[NeededException]:
     """Yield everything in a spec, at any depth, that the allow-list does not permit without an exception."""
     fields = allow_list.get(type(spec), _UNCLASSIFIED)
     for name, default in defaults(type(spec)).items():
@@ -73,7 +73,7 @@ def find_needs(spec: msgspec.Struct, allow_list: AllowList = SPEC_FIELDS) -> Ite
         if value == default:
             continue
         if name not in fields.permitted:
-            yield Need(name, name.replace("_", " "))
+            yield NeededException(name, name.replace("_", " "))
         elif isinstance(value, msgspec.Struct):
             yield from (need.under(name) for need in find_needs(value, allow_list))
         elif isinstance(value, tuple) and value and isinstance(value[0], msgspec.Struct):

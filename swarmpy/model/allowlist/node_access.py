@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
-from swarmpy.model.allowlist.exceptions import AUTO_PORT, ExceptionKind, Need, is_clean_path
+from swarmpy.model.allowlist.exceptions import AUTO_PORT, ExceptionKind, NeededException, is_clean_path
 from swarmpy.model.kernel import CAPABILITY_PREFIX, DEFAULT_CAPABILITIES, DOMAIN_NAME, capability_name
 from swarmpy.model.network import ADDRESS_FIELDS, HOST, NetworkSpec
 from swarmpy.model.node import RUNC
@@ -29,31 +29,31 @@ _PRIORITY_ULIMITS: Final = ("nice", "rtprio")
 """Raising these lets a process take the CPU from the node's own, as CAP_SYS_NICE does."""
 
 
-def task_needs(task: TaskSpec) -> Iterator[Need]:
+def task_needs(task: TaskSpec) -> Iterator[NeededException]:
     if task.runtime is not Runtime.CONTAINER:
-        yield Need("runtime", "a plain process on the node", ExceptionKind.PROCESS)
+        yield NeededException("runtime", "a plain process on the node", ExceptionKind.PROCESS)
 
 
-def container_needs(container: ContainerSpec) -> Iterator[Need]:
+def container_needs(container: ContainerSpec) -> Iterator[NeededException]:
     """Capabilities of the default set are free, so that hardened specs can drop all and add some back."""
     for number, text in enumerate(container.cap_add):
         if (capability := capability_name(text)) not in DEFAULT_CAPABILITIES:
             name = capability.removeprefix(CAPABILITY_PREFIX)
-            yield Need(f"cap_add[{number}]", f"the capability {name}", ExceptionKind.CAP, name)
+            yield NeededException(f"cap_add[{number}]", f"the capability {name}", ExceptionKind.CAP, name)
     for number, limit in enumerate(container.ulimits):
         if limit.name in _PRIORITY_ULIMITS and limit.hard:
-            yield Need(f"ulimits[{number}]", f"the ulimit {limit.name}", ExceptionKind.CAP, "SYS_NICE")
+            yield NeededException(f"ulimits[{number}]", f"the ulimit {limit.name}", ExceptionKind.CAP, "SYS_NICE")
     if container.oom_score_adj < 0:
-        yield Need("oom_score_adj", "a negative OOM score adjustment", ExceptionKind.CAP, "SYS_RESOURCE")
+        yield NeededException("oom_score_adj", "a negative OOM score adjustment", ExceptionKind.CAP, "SYS_RESOURCE")
     yield from sysctl_needs(container)
 
 
-def sysctl_needs(container: ContainerSpec) -> Iterator[Need]:
+def sysctl_needs(container: ContainerSpec) -> Iterator[NeededException]:
     for name in sorted(container.sysctls.keys() - {DOMAIN_NAME}):
-        yield Need(f"sysctls[{name!r}]", f"setting sysctls ({name})", ExceptionKind.SYSCTL, name)
+        yield NeededException(f"sysctls[{name!r}]", f"setting sysctls ({name})", ExceptionKind.SYSCTL, name)
 
 
-def isolation_needs(isolation: Isolation) -> Iterator[Need]:
+def isolation_needs(isolation: Isolation) -> Iterator[NeededException]:
     for field, what in (
         ("privileged", "privileged mode"),
         ("device_rules", "adding device rules"),
@@ -61,64 +61,66 @@ def isolation_needs(isolation: Isolation) -> Iterator[Need]:
         ("apparmor", "a custom AppArmor profile"),
     ):
         if value := getattr(isolation, field):
-            yield Need(field, what, ExceptionKind.PRIVILEGED, detail=str(value))
+            yield NeededException(field, what, ExceptionKind.PRIVILEGED, detail=str(value))
     for field in ("pid", "ipc", "uts", "cgroup"):
         if getattr(isolation, field) is NamespaceMode.HOST:
-            yield Need(field, f"the host {field} namespace", ExceptionKind.PRIVILEGED)
+            yield NeededException(field, f"the host {field} namespace", ExceptionKind.PRIVILEGED)
     for number, device in enumerate(isolation.devices):
-        yield Need(f"devices[{number}]", f"using host devices ({device.source})", ExceptionKind.DEVICE, device.source)
+        yield NeededException(
+            f"devices[{number}]", f"using host devices ({device.source})", ExceptionKind.DEVICE, device.source
+        )
     if isolation.runtime not in ("", RUNC):
-        yield Need("runtime", f"the runtime {isolation.runtime}", ExceptionKind.RUNTIME, isolation.runtime)
+        yield NeededException("runtime", f"the runtime {isolation.runtime}", ExceptionKind.RUNTIME, isolation.runtime)
 
 
-def mount_needs(mount: Mount) -> Iterator[Need]:
+def mount_needs(mount: Mount) -> Iterator[NeededException]:
     """The options of the `local` driver can mount any directory or device of the node."""
     if mount.driver not in ("", LOCAL) or mount.driver_options:
         what, options = "a volume with a custom driver or driver options", str(sorted(mount.driver_options.items()))
-        yield Need("", what, ExceptionKind.VOLUME_DRIVER, mount.driver or LOCAL, detail=options)
+        yield NeededException("", what, ExceptionKind.VOLUME_DRIVER, mount.driver or LOCAL, detail=options)
     if mount.options.get("propagation", "rprivate") not in ("private", "rprivate"):
-        yield Need("options['propagation']", "mount propagation", ExceptionKind.PRIVILEGED)
+        yield NeededException("options['propagation']", "mount propagation", ExceptionKind.PRIVILEGED)
     if mount.type not in (MountType.VOLUME, MountType.TMPFS):
         is_read_only = mount.read_only and mount.options.get("recursive") != "writable"
-        need = Need(
+        need = NeededException(
             "", f"a bind mount of {mount.source}", ExceptionKind.BIND_READ_ONLY if is_read_only else ExceptionKind.BIND
         )
         hint = "" if is_clean_path(mount.source) else "write the path without placeholders, `..` or extra slashes"
         yield need._replace(value=mount.source, hint=hint)
 
 
-def log_driver_needs(driver: LogDriver) -> Iterator[Need]:
+def log_driver_needs(driver: LogDriver) -> Iterator[NeededException]:
     if driver.name not in _LOCAL_LOG_DRIVERS:
-        yield Need("name", f"the log driver {driver.name}", ExceptionKind.LOG_DRIVER, driver.name)
+        yield NeededException("name", f"the log driver {driver.name}", ExceptionKind.LOG_DRIVER, driver.name)
 
 
-def resource_needs(resources: Resources) -> Iterator[Need]:
+def resource_needs(resources: Resources) -> Iterator[NeededException]:
     """Generic resources, such as GPUs, give a task devices of the node."""
     for name in sorted(resources.generic):
-        yield Need("generic", f"the resource {name}", ExceptionKind.RESOURCE, name)
+        yield NeededException("generic", f"the resource {name}", ExceptionKind.RESOURCE, name)
 
 
-def attachment_needs(attachment: NetworkAttachment) -> Iterator[Need]:
+def attachment_needs(attachment: NetworkAttachment) -> Iterator[NeededException]:
     """`network=*` must not include the host network, on which a task can use any port and reach local services."""
     if attachment.target == HOST:
-        yield Need("", "the host network", ExceptionKind.PRIVILEGED)
+        yield NeededException("", "the host network", ExceptionKind.PRIVILEGED)
 
 
-def port_needs(port: PortSpec) -> Iterator[Need]:
+def port_needs(port: PortSpec) -> Iterator[NeededException]:
     if port.published:
-        yield Need("", f"publishing port {port.published}", ExceptionKind.PORT, str(port.published))
+        yield NeededException("", f"publishing port {port.published}", ExceptionKind.PORT, str(port.published))
     elif port.publish:
-        yield Need("", "publishing a port with an automatic number", ExceptionKind.PORT, AUTO_PORT)
+        yield NeededException("", "publishing a port with an automatic number", ExceptionKind.PORT, AUTO_PORT)
 
 
-def route_needs(route: RouteSpec) -> Iterator[Need]:
+def route_needs(route: RouteSpec) -> Iterator[NeededException]:
     for host in route.hosts:
-        yield Need("", f"a route for {host}", ExceptionKind.HOST, host)
+        yield NeededException("", f"a route for {host}", ExceptionKind.HOST, host)
     if route.is_wildcard and route.tls is TlsMode.ACME:
-        yield Need("", f"ordering a certificate for {route.host}", ExceptionKind.WILDCARD, route.host)
+        yield NeededException("", f"ordering a certificate for {route.host}", ExceptionKind.WILDCARD, route.host)
 
 
-SERVICE_NEEDS: Final[Mapping[type, Callable[[Any], Iterator[Need]]]] = {
+SERVICE_NEEDS: Final[Mapping[type, Callable[[Any], Iterator[NeededException]]]] = {
     TaskSpec: task_needs,
     ContainerSpec: container_needs,
     Isolation: isolation_needs,
@@ -132,10 +134,10 @@ SERVICE_NEEDS: Final[Mapping[type, Callable[[Any], Iterator[Need]]]] = {
 """The check of each struct in a service spec that can need something from its node."""
 
 
-def network_needs(network: NetworkSpec) -> Iterator[Need]:
+def network_needs(network: NetworkSpec) -> Iterator[NeededException]:
     if network.driver not in (NetworkDriver.OVERLAY, NetworkDriver.BRIDGE):
-        yield Need("driver", "a network on the host's LAN")
+        yield NeededException("driver", "a network on the host's LAN")
     if network.config_only or network.config_from:
-        yield Need("config_from", "a config-only or config-from network")
+        yield NeededException("config_from", "a config-only or config-from network")
     if field := next((name for name in ADDRESS_FIELDS if getattr(network, name)), ""):
-        yield Need(field, "choosing a network's addresses", ExceptionKind.SUBNETS)
+        yield NeededException(field, "choosing a network's addresses", ExceptionKind.SUBNETS)

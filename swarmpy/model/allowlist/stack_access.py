@@ -16,7 +16,7 @@ from typing import Final, Protocol
 from msgspec.structs import replace
 
 from swarmpy.model import constraints
-from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, Need
+from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, NeededException
 from swarmpy.model.allowlist.fields import find_needs
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import PREDEFINED, NetworkSpec
@@ -54,11 +54,11 @@ class StackAccess:
     exceptions: Exceptions
     neighbors: Neighbors
 
-    def refusals(self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec) -> list[Need]:
+    def refusals(self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec) -> list[NeededException]:
         """Return what the spec needs and the exceptions do not allow."""
         needs = list(find_needs(spec))
         if self.stack and not self._owns_name(spec.name):
-            needs.append(Need("name", f"the name {spec.name}", hint=self._name_hint(spec.name)))
+            needs.append(NeededException("name", f"the name {spec.name}", hint=self._name_hint(spec.name)))
         if isinstance(spec, ServiceSpec):
             needs += self._service_needs(spec)
         return self.exceptions.unmet(needs)
@@ -92,10 +92,12 @@ class StackAccess:
             return attachment
         return replace(attachment, aliases=tuple(alias for alias in attachment.aliases if alias.lower() != short))
 
-    def _service_needs(self, spec: ServiceSpec) -> Iterator[Need]:
+    def _service_needs(self, spec: ServiceSpec) -> Iterator[NeededException]:
         container = spec.task.container
         if is_swarm_image(container.image) and not belongs_to(container.image, self.stack):
-            yield Need("task.container.image", "a swarm image of another stack", hint="upload it for this stack")
+            yield NeededException(
+                "task.container.image", "a swarm image of another stack", hint="upload it for this stack"
+            )
         yield from self._placement_needs(spec)
         yield from self._label_needs("task.container.labels", container.labels)
         for number, mount in enumerate(container.mounts):
@@ -118,52 +120,56 @@ class StackAccess:
                     "task.container.hostname", spec, container.hostname, is_private=is_private
                 )
 
-    def _placement_needs(self, spec: ServiceSpec) -> Iterator[Need]:
+    def _placement_needs(self, spec: ServiceSpec) -> Iterator[NeededException]:
         if not _has_constraint(spec, _OFF_MANAGERS):
-            yield Need(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS)
+            yield NeededException(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS)
         for constraint in map(constraints.parse, spec.task.placement.constraints):
             # Where such a task is placed shows where the other service runs.
             if constraint.key == constraints.SERVICE and self.stack:
                 for name in constraint.value.split("|"):
                     if not self._owns_name(name):
-                        yield Need(CONSTRAINTS_PATH, f"a constraint on the service {name} outside the stack")
+                        yield NeededException(CONSTRAINTS_PATH, f"a constraint on the service {name} outside the stack")
 
-    def _label_needs(self, path: str, labels: Mapping[str, str]) -> Iterator[Need]:
+    def _label_needs(self, path: str, labels: Mapping[str, str]) -> Iterator[NeededException]:
         if labels.get(STACK_LABEL, self.stack) != self.stack:
-            yield Need(path, f"the label {STACK_LABEL} of another stack", hint="remove it")
+            yield NeededException(path, f"the label {STACK_LABEL} of another stack", hint="remove it")
 
-    def _mount_needs(self, path: str, spec: ServiceSpec, mount: Mount) -> Iterator[Need]:
+    def _mount_needs(self, path: str, spec: ServiceSpec, mount: Mount) -> Iterator[NeededException]:
         if mount.type is MountType.BIND:
             for parent in map(str, PurePosixPath(mount.source).parents):
                 if self.exceptions.allow(ExceptionKind.BIND, parent):
                     hint = f"mount {parent} instead: a task that mounts it could make this path a symbolic link"
-                    yield Need(path, f"a bind mount of {mount.source}", hint=hint)
+                    yield NeededException(path, f"a bind mount of {mount.source}", hint=hint)
         yield from self._label_needs(path, mount.labels)
         if mount.type is not MountType.VOLUME or not mount.source:
             return
         name = _sample(mount.source, spec)
         if "{{" in name:
-            yield Need(path, f"the volume {mount.source}", hint=_TEMPLATE_HINT)
+            yield NeededException(path, f"the volume {mount.source}", hint=_TEMPLATE_HINT)
         elif not self._owns_name(name):
-            yield Need(
+            yield NeededException(
                 path, f"the volume {mount.source} outside the stack", ExceptionKind.VOLUME, _volume_pattern(mount)
             )
 
-    def _object_needs(self, path: str, kind: ExceptionKind, ref: str) -> Iterator[Need]:
+    def _object_needs(self, path: str, kind: ExceptionKind, ref: str) -> Iterator[NeededException]:
         if name := self._foreign_name(kind, ref):
-            yield Need(path, f"the {kind} {name} outside the stack", kind, name)
+            yield NeededException(path, f"the {kind} {name} outside the stack", kind, name)
 
-    def _dns_name_needs(self, path: str, spec: ServiceSpec, text: str, *, is_private: bool) -> Iterator[Need]:
+    def _dns_name_needs(
+        self, path: str, spec: ServiceSpec, text: str, *, is_private: bool
+    ) -> Iterator[NeededException]:
         """Another stack's service may join a private network too, so qualified names are restricted there as well."""
         name = _sample(text, spec).lower()
         if "{{" in name:
-            yield Need(path, f"the DNS name {text}", hint=_TEMPLATE_HINT)
+            yield NeededException(path, f"the DNS name {text}", hint=_TEMPLATE_HINT)
             return
         is_plain = name == self._short_name(spec) or not {".", "_"} & set(name)
         is_own = name == spec.name.lower() or ("." not in name and self._owns_name(name, ignore_case=True))
         if not is_own and not (is_plain and is_private):
             value = "*" if "{{" in text else name
-            yield Need(path, f"the DNS name {text}", ExceptionKind.ALIAS, value, f"use a name like {self.stack}_NAME")
+            yield NeededException(
+                path, f"the DNS name {text}", ExceptionKind.ALIAS, value, f"use a name like {self.stack}_NAME"
+            )
 
     def _is_private(self, attachment: NetworkAttachment) -> bool:
         return attachment.target in PREDEFINED or not self._foreign_name(ExceptionKind.NETWORK, attachment.target)

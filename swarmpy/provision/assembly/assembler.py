@@ -18,7 +18,7 @@ from swarmpy.provision.assembly import contents
 from swarmpy.provision.assembly.cache import DIRECTORY_VARIABLE, Cache, default_directory
 from swarmpy.provision.assembly.contents import File, Files
 from swarmpy.provision.assembly.downloads import Downloader
-from swarmpy.provision.assembly.lock import Parts, read_lock
+from swarmpy.provision.assembly.lock import ArchiveParts, read_lock
 
 PACKAGE: Final = Path(__file__).parents[2]
 TERMINAL: Final = f"{contents.SITE_PACKAGES}/swarmpy/dashboard/static/vendor/xterm.mjs"
@@ -38,7 +38,7 @@ class Assembler:
         environ: Mapping[str, str],
         report: Callable[[str], None],
         *,
-        lock: Mapping[str, Parts] | None = None,
+        lock: Mapping[str, ArchiveParts] | None = None,
         package: Path = PACKAGE,
     ) -> None:
         self._report, self._lock, self._package = report, lock or read_lock(), package
@@ -72,7 +72,7 @@ class Assembler:
             )
         return archive
 
-    async def _find_or_assemble(self, architecture: str, parts: Parts) -> ReleaseArchive:
+    async def _find_or_assemble(self, architecture: str, parts: ArchiveParts) -> ReleaseArchive:
         files = await asyncio.to_thread(contents.own_files, self._package)
         key = hashlib.sha256(msgspec.msgpack.encode((parts, sorted(files.items())))).hexdigest()
         name = f"swarmpy-{__version__}-linux-{architecture}-{key[:16]}.tar.gz"

@@ -22,7 +22,7 @@ from yarl import URL
 from swarmpy.aio.processes import run_process
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.provision.assembly.cache import Cache
-from swarmpy.provision.assembly.lock import Part, Parts, pip_download_arguments
+from swarmpy.provision.assembly.lock import ArchiveParts, Part, pip_download_arguments
 from swarmpy.security.tls_client import client_context
 from swarmpy.units import human_bytes
 
@@ -53,7 +53,7 @@ class Downloader:
     def __init__(self, environ: Mapping[str, str], cache: Cache, report: Callable[[str], None]) -> None:
         self._environ, self._cache, self._report = environ, cache, report
 
-    async def fetch(self, architecture: str, parts: Parts) -> dict[Part, Path]:
+    async def fetch(self, architecture: str, parts: ArchiveParts) -> dict[Part, Path]:
         """Return the verified file of each part. Finished downloads stay in the cache if a later download fails.
 
         Raises:

@@ -23,7 +23,7 @@ class Part(msgspec.Struct, frozen=True):
     size_bytes: int
 
 
-class Parts(msgspec.Struct, frozen=True):
+class ArchiveParts(msgspec.Struct, frozen=True):
     """The parts for one architecture. `subdir` is its directory in conda-forge, such as `linux-64`."""
 
     subdir: str
@@ -31,9 +31,9 @@ class Parts(msgspec.Struct, frozen=True):
     wheels: tuple[Part, ...]
 
 
-def read_lock() -> dict[str, Parts]:
+def read_lock() -> dict[str, ArchiveParts]:
     """Return the parts by architecture, as in `uname -m`."""
-    return msgspec.json.decode(LOCK_FILE.read_bytes(), type=dict[str, Parts])
+    return msgspec.json.decode(LOCK_FILE.read_bytes(), type=dict[str, ArchiveParts])
 
 
 def pip_download_arguments(architecture: str) -> list[str]:

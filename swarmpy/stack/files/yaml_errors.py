@@ -93,9 +93,9 @@ def explain_yaml_error(error: yaml.MarkedYAMLError, text: str) -> YamlSyntaxProb
         opening = {"]": "[", "}": "{"}[match[1]]
         return YamlSyntaxProblem(line + 1, f"{opening} on line {start_line + 1} has no closing {match[1]} up to here")
     if problem == "could not find expected ':'":
-        has_one = start_line < len(lines) and re.match(r"\s*(?:- +)?[\w.-]+:\S", lines[start_line])
+        lacks_space = start_line < len(lines) and re.match(r"\s*(?:- +)?[\w.-]+:\S", lines[start_line])
         return YamlSyntaxProblem(
-            start_line + 1, f"a key without a {'space after its colon' if has_one else 'colon after it'}"
+            start_line + 1, f"a key without a {'space after its colon' if lacks_space else 'colon after it'}"
         )
     if problem == "mapping values are not allowed here":
         return YamlSyntaxProblem(line + 1, _explain_extra_colon(lines, line))

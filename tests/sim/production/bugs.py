@@ -19,7 +19,7 @@ from swarmpy.manager.operations import arbiter, holds
 from swarmpy.manager.orchestrator import judge, slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.reboots import plan as reboot_plan
-from swarmpy.manager.reboots.plan import Turn
+from swarmpy.manager.reboots.plan import NodeRebootPlanner
 from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.transfers import plan as transfer_plan
 from swarmpy.manager.transfers import requests as transfer_requests
@@ -146,7 +146,10 @@ def _judging_any_listener(original):
 
 BUGS = {
     "a reboot waits for a replica on a drained node": Bug(
-        (Patch(Turn, "_is_stranded", always(False)), Patch(reboot_plan, "affinity_of", _blaming_the_reboot)),
+        (
+            Patch(NodeRebootPlanner, "_is_stranded", always(False)),
+            Patch(reboot_plan, "affinity_of", _blaming_the_reboot),
+        ),
         needed={"drain_and_reboot"},
         symptom="rule 16: the canceled reboot",
         seed=70,

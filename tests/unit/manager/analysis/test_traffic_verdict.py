@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from scripts.bench.false_rollbacks import SimulatedRollout, seconds_until_failed
-from swarmpy.manager.analysis.traffic_verdict import Contenders, TrafficJudge
+from swarmpy.manager.analysis.traffic_verdict import ComparedVersions, TrafficJudge
 from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.version_counts import VersionCounts
@@ -43,7 +43,7 @@ def run(lines):
     seconds = [options for duration, options in map(parse, lines[1:]) for _ in range(int(duration[:-1]))]
     for now_s, options in enumerate(seconds, 1):
         is_ready, is_alone = "unready" not in options, "alone" in options
-        contenders = Contenders("canary shop.1", 7, is_ready, is_alone, silent_node=options.get("silent", ""))
+        contenders = ComparedVersions("canary shop.1", 7, is_ready, is_alone, silent_node=options.get("silent", ""))
         verdict, message = judge.step(policy, contenders, counts(options, "new"), counts(options, "old"), now_s)
         if verdict not in (last, AnalysisVerdict.PENDING) and last is not AnalysisVerdict.FAILED:
             output.append(f"{now_s}s {verdict.name}: {message}")

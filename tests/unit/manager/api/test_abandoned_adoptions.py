@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.deploy.adoption.start import Start
+from swarmpy.deploy.adoption.start import FirstStep
 from swarmpy.deploy.adoption.undo import AdoptionUndo
 from swarmpy.errors import Code, precondition
 from swarmpy.manager.alerts.deploys import adoption_issues
@@ -190,5 +190,5 @@ async def test_a_client_that_wakes_up_leaves_a_later_attempt_alone(rig):
     first = await rig.client.adoptions.store(RECORD)
     await rig.wait(LONG_S)
     await rig.client.adoptions.store(replace(await rig.client.adoptions.get("shop"), copied_at=2.0))
-    outcome = await AdoptionUndo(None, rig.client, "a", "again").run(first, Start.COPY, may_be_copied=False)
+    outcome = await AdoptionUndo(None, rig.client, "a", "again").run(first, FirstStep.COPY, may_be_copied=False)
     assert "nothing was undone" in outcome

@@ -11,7 +11,14 @@ from swarmpy.model.endpoints import Backend, HostPort
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.worker.edge.config import MAX_ROUTES, Listener
 from swarmpy.worker.edge.maps import build_table, hex_prefixes
-from swarmpy.worker.edge.plan import Contents, Server, Source, desired_contents, plan_commands, with_removed_routes
+from swarmpy.worker.edge.plan import (
+    HaproxyContents,
+    Server,
+    Source,
+    desired_contents,
+    plan_commands,
+    with_removed_routes,
+)
 from swarmpy.worker.edge.process import choose_listeners, describe_bind_error
 from swarmpy.worker.edge.runtime_api import MAX_REQUEST_BYTES, ServerStats, format_command, join_commands
 from swarmpy.worker.edge.state import EdgeState, Route
@@ -26,7 +33,7 @@ def table_of(*specs):
 
 def contents(table, *tasks, current=None):
     backends = [Backend(task, "web", 1, "node", "10.0.0.1", (HostPort(80, 20000),)) for task in tasks]
-    return desired_contents(table, lambda _: backends, current or Contents())
+    return desired_contents(table, lambda _: backends, current or HaproxyContents())
 
 
 SHOP = RouteSpec(host="shop.test", port=80)
@@ -62,7 +69,7 @@ def test_hex_prefixes_match_exactly_the_addresses_of_the_network(address, length
 
 def test_a_restricted_path_is_added_before_its_parent_and_the_host_last():
     table = table_of(SHOP, RouteSpec(host="shop.test", port=80, path="/admin", basic_auth="users"))
-    commands = plan_commands(Contents(), contents(table, "a"), SOURCE)
+    commands = plan_commands(HaproxyContents(), contents(table, "a"), SOURCE)
     keys = [command[3] for command in commands if command[2] in ("routes.map", "hosts.map")]
     assert keys == ["shop.test/admin/", "shop.test/", "shop.test"]
 
@@ -80,7 +87,7 @@ def test_routes_beyond_the_limit_are_reported_and_displace_none():
     full, table = contents(table_of(*specs), "a"), table_of(SHOP, *specs)
     assert contents(table, "a", current=full).maps["slots"] == full.maps["slots"]
     assert f"at most {MAX_ROUTES} routes" in table.problems[0]
-    assert max(map(len, join_commands(plan_commands(Contents(), full, SOURCE)))) <= MAX_REQUEST_BYTES
+    assert max(map(len, join_commands(plan_commands(HaproxyContents(), full, SOURCE)))) <= MAX_REQUEST_BYTES
 
 
 def test_a_removed_route_loses_its_slot_before_another_routes_tasks_enter_it():

@@ -11,7 +11,7 @@ from swarmpy.model.spec import ContainerSpec, Resources, TaskSpec
 from swarmpy.reasons import Reason
 from swarmpy.worker.reserve.guard import RELEASE_TIMEOUT_S, RETRY_DELAY_S, ReserveGuard, keep_reserve
 from swarmpy.worker.reserve.history import SAMPLE_INTERVAL_S
-from swarmpy.worker.reserve.policy import Reading
+from swarmpy.worker.reserve.policy import ResourceReading
 from tests.support.clock import FakeClock
 
 
@@ -52,7 +52,7 @@ class FakeNode:
         if self.read_error:
             raise self.read_error
         used = sum(self.used.values())
-        return Reading(1000, 1000 - used - self.used_by_others, used)
+        return ResourceReading(1000, 1000 - used - self.used_by_others, used)
 
     def used_by(self, cgroup):
         return self.used.get(cgroup.name, 0)

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.worker.reserve.history import SAMPLE_INTERVAL_S, Growth, UsageHistory
-from swarmpy.worker.reserve.policy import Candidate, Reading, Reserve
+from swarmpy.worker.reserve.policy import Candidate, Reserve, ResourceReading
 
 MIB = 1 << 20
 TOTAL_MIB, RESERVE_MIB = 1000, 138
@@ -53,7 +53,7 @@ def first_victim(tasks, *, since=-3 * HOUR, until=6 * HOUR, with_data=("db",), r
             reserve = Reserve(RESERVE_MIB * MIB, 16 * MIB)
             histories |= {name: UsageHistory(is_new=False) for name in tasks if uses[name]}
         total_use = sum(uses.values())
-        reading = Reading(TOTAL_MIB * MIB, int((TOTAL_MIB - others_mib) * MIB) - total_use, total_use)
+        reading = ResourceReading(TOTAL_MIB * MIB, int((TOTAL_MIB - others_mib) * MIB) - total_use, total_use)
         if reserve.observe(reading, SAMPLE_INTERVAL_S):
             candidates = (
                 Candidate(name, used, tuple(histories[name].growth(used)), has_data=name in with_data)

@@ -3,7 +3,7 @@
 import pytest
 
 from swarmpy.worker.reserve.meters import MemoryMeter, ProcessMeter
-from swarmpy.worker.reserve.policy import Reading
+from swarmpy.worker.reserve.policy import ResourceReading
 
 MEMINFO = "MemTotal: 1000 kB\nMemFree: 1 kB\nMemAvailable: 200 kB\nSwapTotal: 500 kB\nSwapFree: 100 kB\n"
 
@@ -18,7 +18,7 @@ def make_meter(kind, directory, files):
 def test_memory_includes_swap_and_tmpfs_but_no_cache(tmp_path):
     stat = "anon 1\nfile 9000\nkernel 7100\nshmem 10\nactive_file 8000\nslab_reclaimable 7000\n"
     files = {"meminfo": MEMINFO, "memory.current": "99999", "memory.stat": stat, "memory.swap.current": "1000\n"}
-    assert make_meter(MemoryMeter, tmp_path, files).read() == Reading(1000 << 10, 300 << 10, 1111)
+    assert make_meter(MemoryMeter, tmp_path, files).read() == ResourceReading(1000 << 10, 300 << 10, 1111)
 
 
 def test_a_task_does_not_grow_by_being_swapped(tmp_path):
@@ -74,10 +74,10 @@ PROCESSES = {"sys/kernel/pid_max": "32768\n", "sys/kernel/threads-max": "8000\n"
 
 def test_process_ids_end_at_the_lower_of_the_kernels_limits(tmp_path):
     files = PROCESSES | {"pids.current": "40\n", "fs/cgroup/pids.max": "max\n"}
-    assert make_meter(ProcessMeter, tmp_path, files).read() == Reading(8000, 7700, 40)
+    assert make_meter(ProcessMeter, tmp_path, files).read() == ResourceReading(8000, 7700, 40)
 
 
 @pytest.mark.parametrize("root", ["fs/cgroup", "fs/cgroup/pids"])
 def test_process_ids_end_at_the_limit_of_the_nodes_container(tmp_path, root):
     files = PROCESSES | {"pids.current": "40\n", f"{root}/pids.max": "2048\n", f"{root}/pids.current": "148\n"}
-    assert make_meter(ProcessMeter, tmp_path, files).read() == Reading(2048, 1900, 40)
+    assert make_meter(ProcessMeter, tmp_path, files).read() == ResourceReading(2048, 1900, 40)

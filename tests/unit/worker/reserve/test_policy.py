@@ -5,11 +5,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.worker.reserve.history import Growth
-from swarmpy.worker.reserve.policy import MAX_INTERVAL_S, Candidate, Reading, Reserve
+from swarmpy.worker.reserve.policy import MAX_INTERVAL_S, Candidate, Reserve, ResourceReading
 
 
 def observe(reserve, *readings):
-    return [reserve.observe(Reading(1000, available, used), MAX_INTERVAL_S) for used, available in readings]
+    return [reserve.observe(ResourceReading(1000, available, used), MAX_INTERVAL_S) for used, available in readings]
 
 
 def test_only_the_growth_of_tasks_into_the_reserve_causes_an_eviction():
@@ -64,7 +64,7 @@ VICTIMS = {
 def test_the_victim(victim, other):
     candidates = [Candidate("other", **other), Candidate("victim", **victim)]
     for ordered in (candidates, candidates[::-1]):
-        assert Reserve(100, 16).choose_victim(ordered, Reading(1000, 0, 1000)).task_id == "victim"
+        assert Reserve(100, 16).choose_victim(ordered, ResourceReading(1000, 0, 1000)).task_id == "victim"
 
 
 @pytest.mark.parametrize(
@@ -74,10 +74,10 @@ def test_the_victim(victim, other):
 )
 def test_a_task_that_may_not_be_a_leak_is_evicted_only_when_half_of_the_reserve_is_gone(fields):
     candidates = [Candidate("server", 200, reserved=fields.get("reserved", 0)), Candidate("victim", **fields)]
-    assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 60, 520)) is None
-    assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 40, 520)).task_id == "victim"
+    assert Reserve(100, 16).choose_victim(candidates, ResourceReading(1000, 60, 520)) is None
+    assert Reserve(100, 16).choose_victim(candidates, ResourceReading(1000, 40, 520)).task_id == "victim"
 
 
 def test_exempt_and_tiny_tasks_are_not_evicted():
     candidates = [Candidate("exempt", 900, oom_score_adj=-1000), Candidate("tiny", 3)]
-    assert Reserve(100, 16).choose_victim(candidates, Reading(1000, 0, 1000)) is None
+    assert Reserve(100, 16).choose_victim(candidates, ResourceReading(1000, 0, 1000)) is None

@@ -10,7 +10,7 @@ from swarmpy.deploy.adoption import adopted_specs
 from swarmpy.deploy.adoption.accepted_work import may_have_served
 from swarmpy.deploy.adoption.local_project import LocalProject
 from swarmpy.deploy.adoption.plan import plan_adoption
-from swarmpy.deploy.adoption.start import Start, check_still_stopped, choose_project, choose_start
+from swarmpy.deploy.adoption.start import FirstStep, check_still_stopped, choose_project, choose_start
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.scheduler.data_locality import start_nodes
 from swarmpy.manager.store.tables import SERVICE_VERSIONS
@@ -192,12 +192,12 @@ def test_a_repeat_remembers_the_containers_from_before_the_interrupted_stop():
 @pytest.mark.parametrize(
     ("stored", "claimed", "has_services", "has_succeeded", "expected"),
     [
-        (None, "", False, False, Start.COPY),
-        (replace(STORED, copied_at=0.0), "", False, False, Start.COPY),
-        (STORED, "blog_a blog_b", False, False, Start.DEPLOY),
-        (STORED, "blog_a blog_b", True, False, Start.DEPLOY),
-        (STORED, "blog_a blog_b", True, True, Start.DONE),
-        (STORED, "", False, False, Start.COPY),
+        (None, "", False, False, FirstStep.COPY),
+        (replace(STORED, copied_at=0.0), "", False, False, FirstStep.COPY),
+        (STORED, "blog_a blog_b", False, False, FirstStep.DEPLOY),
+        (STORED, "blog_a blog_b", True, False, FirstStep.DEPLOY),
+        (STORED, "blog_a blog_b", True, True, FirstStep.DONE),
+        (STORED, "", False, False, FirstStep.COPY),
         (STORED, "blog_a", False, False, "blog_b is gone"),
         (None, "", True, True, "already deployed"),
     ],
@@ -209,7 +209,7 @@ def test_data_is_copied_again_only_if_no_task_can_have_used_a_copy(
         survey = Survey(claimed=frozenset(claimed.split()))
         return choose_start("blog", stored, survey, has_services=has_services, has_succeeded=has_succeeded)
 
-    if isinstance(expected, Start):
+    if isinstance(expected, FirstStep):
         assert choose() is expected
     else:
         with pytest.raises(SwarmError, match=expected):
@@ -231,7 +231,7 @@ def test_an_adoption_is_not_done_while_its_project_runs_again():
         survey = Survey({node_id: NodeSurvey(projects={"blog": model.ProjectSummary(is_running=True)})})
         return choose_start("blog", STORED, survey, has_services=True, has_succeeded=True)
 
-    assert choose("another") is Start.DONE
+    assert choose("another") is FirstStep.DONE
     with pytest.raises(SwarmError, match="both copies may have new writes"):
         choose("n")
 

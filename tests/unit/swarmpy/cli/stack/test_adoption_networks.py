@@ -7,7 +7,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.deploy.adoption.peers import NetworkPeers
-from swarmpy.deploy.request import MovingIn
+from swarmpy.deploy.request import MigrationOptions
 from swarmpy.model.adoption import Adoption, ComposeProject, DockerNetwork, NetworkMember, OldContainer
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Capability
@@ -36,7 +36,9 @@ def peers(*members, declared=()):
 
 
 def refusal(*members, existing=(), declared=()):
-    return list(peers(*members, declared=declared).refusal(MovingIn(arguments=("blog",)).command, ".", existing))
+    return list(
+        peers(*members, declared=declared).refusal(MigrationOptions(arguments=("blog",)).command, ".", existing)
+    )
 
 
 def commands(lines):
