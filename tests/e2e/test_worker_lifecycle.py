@@ -9,6 +9,7 @@ from contextlib import AsyncExitStack
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import EndpointsUpdate
 from swarmpy.model.spec import Healthcheck
@@ -234,6 +235,20 @@ async def test_unacknowledged_statuses_are_resent_to_the_next_manager() -> None:
         for task_id in ("task1", "task2"):
             new.set_desired_state(task_id, TaskState.SHUTDOWN)
             await new.status(task_id, TaskState.COMPLETE)
+
+
+async def test_node_is_described_again_only_when_its_description_is_outdated() -> None:
+    async with TaskHostProcess() as host, FakeDispatcher() as old, FakeDispatcher() as new, AsyncExitStack() as stack:
+        old.managers = new.managers = [old.address, new.address]
+        worker = WorkerParts(host.directory, old.managers)
+        await worker.start(stack)
+        await until(lambda: worker.session.connected_to == old.address, what="the first session is open")
+        old.end_session()
+        await until(lambda: worker.session.connected_to == new.address, what="the next session is open")
+        assert worker.descriptions == 1
+        worker.session.resend_description("the machine has changed")
+        await until(lambda: worker.session.sessions == 3, what="the third session is open")
+        assert worker.descriptions == 2
 
 
 async def test_full_assignment_set_stops_unlisted_tasks(bench: WorkerHarness) -> None:

@@ -96,6 +96,7 @@ class WorkerParts:
         seed: int | None = None,
     ) -> None:
         clock, rng = SystemClock(), random.Random(seed)
+        self.descriptions = 0
         self.timers = Timers(clock)
         self.logs = LogStore(state_dir / "tasks", clock)
         mountinfo = Path("/proc/self/mountinfo").read_text()
@@ -143,6 +144,7 @@ class WorkerParts:
         )
 
     async def _describe(self) -> NodeDescription:
+        self.descriptions += 1
         return self._machine.describe()
 
     def _process_executor(

@@ -31,6 +31,8 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.rpc.status import TO_ANY_LEADER
 
 SILENT_AFTER_PERIODS: Final = 1.5
+SILENT_AFTER_PERIODS_IN_FAILOVER: Final = 2.5
+"""Still less than the timeout of a leader that has not changed."""
 LEAD_TIME_S: Final = 3.0
 """With a long period, backup heartbeats start only this long before the timeout, to spare a slow leader the load."""
 _ROUND_TRIP_STEPS: Final = 10
@@ -48,6 +50,7 @@ class BackupHeartbeats:
         self._managers, self._boot_id, self._clock = managers, boot_id, clock
         self.period_s = ClusterSpec().heartbeat_period_s
         self._acknowledged_s = clock.monotonic()
+        self._silent_after_periods = SILENT_AFTER_PERIODS
         self._expects_acks = True
         self._changed = asyncio.Event()
 
@@ -63,6 +66,14 @@ class BackupHeartbeats:
         self.on_ack()
         self._changed.set()
 
+    def on_leader_lost(self) -> None:
+        """Record that the leader's side has closed the session. If it worked until now, allow time for a failover.
+
+        A new leader waits six periods, and the backup connections of all nodes would only delay their new sessions.
+        """
+        if self._remaining_s() > 0:
+            self._silent_after_periods = SILENT_AFTER_PERIODS_IN_FAILOVER
+
     def on_session_end(self) -> None:
         if not self._expects_acks:
             self._expects_acks = True
@@ -74,6 +85,7 @@ class BackupHeartbeats:
         if self.has_given_up:
             self._changed.set()
         self.period_s = period_s or self.period_s
+        self._silent_after_periods = SILENT_AFTER_PERIODS
         self._acknowledged_s = self._clock.monotonic()
 
     async def run(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
@@ -98,7 +110,8 @@ class BackupHeartbeats:
             await wait_with_timeout(self._clock, min(_ROUND_TRIP_STEPS * lag_s, self.period_s), self._changed.wait())
 
     def _remaining_s(self) -> float:
-        silence_s = max(SILENT_AFTER_PERIODS * self.period_s, MAX_MISSED_HEARTBEATS * self.period_s - LEAD_TIME_S)
+        timeout_s = MAX_MISSED_HEARTBEATS * self.period_s
+        silence_s = max(self._silent_after_periods * self.period_s, timeout_s - LEAD_TIME_S)
         return self._acknowledged_s + silence_s - self._clock.monotonic()
 
     async def _send_while_silent(self, dial: Callable[[str], grpc.aio.Channel]) -> None:

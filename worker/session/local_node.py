@@ -23,7 +23,7 @@ class SessionHelloInfo:
     """The node details for a session's hello message.
 
     Attributes:
-        describe: returns the node description; called at the start of each session.
+        describe: returns the node description; the session reuses the result when it fails over to another manager.
         node_id: this node's ID in the cluster.
         manager_addr: returns `host:port` of this node's manager, or an empty string if it runs none.
         feature_level: the store feature level that this manager supports.

@@ -32,7 +32,7 @@ class Outbox:
         self.heartbeat_s = heartbeat_s
         self._wake = asyncio.Event()
         self._beat_due = False
-        self._closing = False
+        self.is_closing = False
         self._goodbye: pb.WorkerMessage | None = None
         self._applied: tuple[int, tuple[str, ...]] | None = None
         self._ports: tuple[UnservedPort, ...] | None = None
@@ -90,7 +90,7 @@ class Outbox:
 
     def end(self) -> None:
         """Make `drain_to` return once all pending messages are sent, which closes the stream."""
-        self._closing = True
+        self.is_closing = True
         self._wake.set()
 
     def announce_leave(self, *, is_join_aborted: bool) -> None:
@@ -134,7 +134,7 @@ class Outbox:
             message = self._next()
             if message is not None:
                 await write(message)
-            elif self._closing:
+            elif self.is_closing:
                 return
             else:
                 await self._wake.wait()

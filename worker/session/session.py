@@ -204,6 +204,7 @@ class Session:
         self._outbox: Outbox | None = None
         self._volumes: VolumeReport | None = None
         self._edge: EdgeStatus | None = None
+        self._description: NodeDescription | None = None
         self._left = self._is_outdated = False
         self._ping_s = PING_S
         self._subscriptions: LogSubscriptions | None = None
@@ -255,6 +256,7 @@ class Session:
             rounds = selector.record_end(self.last_error, (*self.managers, *self._moved_to), settled=settled)
             returning_period_s = self._backup.period_s if self._backup.has_given_up else 0.0
             if delay_s := retry_delay_s(rounds, returning_period_s, self._rng, was_open=was_open):
+                self._description = None
                 await self._clock.sleep(delay_s)
 
     def on_move_notice(self, notice: MoveNotice) -> None:
@@ -274,6 +276,7 @@ class Session:
         """End the current session, if any, so that the next one resynchronizes all state."""
         if self._outbox is not None:
             _log.info("session_restart_requested", reason=reason)
+            self._description = None
             self._outbox.end()
 
     def resend_description(self, reason: str) -> None:
@@ -309,10 +312,16 @@ class Session:
         if self._outbox is not None:
             self._outbox.announce_leave(is_join_aborted=is_join_aborted)
 
+    async def _describe(self) -> NodeDescription:
+        """Return the node's description. An attempt that directly follows a lost session or a refusal reuses it."""
+        if self._description is None or self._is_outdated:
+            self._is_outdated = False
+            self._description = await self._hello_info.describe()
+        return self._description
+
     async def _run_once(self, dialer: Dialer, address: str) -> SwarmError:
         """Run one session with the manager at `address` and return the error that ended it."""
-        self._is_outdated = False
-        description = await self._hello_info.describe()
+        description = await self._describe()
         channel, self._dialed = dialer.dial(address, self._ping_s), address
         leader = self._selector.unreachable_leader
         try:
@@ -417,6 +426,8 @@ class Session:
                 writer = group.create_task(_write(call, outbox))
                 prober = group.create_task(self._leave_relay(dialer))
                 ended = await self._read_all(call)
+                if not outbox.is_closing:
+                    self._backup.on_leader_lost()
                 writer.cancel()
                 prober.cancel()
                 subscriptions.close()

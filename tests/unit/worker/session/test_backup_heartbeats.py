@@ -76,6 +76,25 @@ async def test_heartbeats_go_through_one_manager_until_the_session_works_again()
         assert (len(managers.received), managers.open_channels) == (4, 0)
 
 
+async def test_they_start_later_in_a_failover_but_before_the_timeout_of_an_unchanged_leader():
+    async with open_session() as (backup, managers):
+        await managers.clock.advance(1.9)
+        backup.on_leader_lost()
+        await managers.clock.advance(4.1)
+        assert managers.received == [(5.0, "m2"), (5.0, "m3")]
+        backup.on_session_start(2.0, acks_heartbeats=True)
+        await managers.clock.advance(3.0)
+        assert managers.received[2:] == [(9.0, "m2"), (9.0, "m3")], "the next silence has the normal limit"
+
+
+async def test_the_end_of_a_silent_session_does_not_interrupt_them():
+    async with open_session() as (backup, managers):
+        await managers.clock.advance(3.5)
+        backup.on_leader_lost()
+        await managers.clock.advance(2.0)
+        assert managers.received == [(3.0, "m2"), (3.0, "m3"), (5.0, "m2")]
+
+
 async def test_a_swarm_that_has_grown_allows_a_longer_silence():
     async with open_session() as (backup, managers):
         backup.on_ack(4.0)
