@@ -145,12 +145,7 @@ class LayerDiffClient:
         response = await self._transport.call(
             self._stub.Apply, request, f"unpack layer {layer.digest}", _LAYER_TIMEOUT_S
         )
-        for directory in filter(None, (mount.writable_directory for mount in mounts)):
-            try:
-                await run_tree_operation(sync_file_system, directory)
-            except OSError as error:
-                message = f"cannot write layer {layer.digest} to {directory}: {error.strerror}"
-                raise SwarmError(Code.FAILED_PRECONDITION, message) from error
+        await flush_layer(layer, mounts)
         return descriptor_from_proto(response.applied)
 
     async def compare(
@@ -179,3 +174,13 @@ def _snapshot_from_proto(message: pb.Info) -> Snapshot:
         to_unix_time(message.updated_at),
         dict(message.labels),
     )
+
+
+async def flush_layer(layer: Descriptor, mounts: Sequence[Mount]) -> None:
+    """Sync the files of a layer that have been unpacked onto `mounts` so far."""
+    for directory in filter(None, (mount.writable_directory for mount in mounts)):
+        try:
+            await run_tree_operation(sync_file_system, directory)
+        except OSError as error:
+            message = f"cannot write layer {layer.digest} to {directory}: {error.strerror}"
+            raise SwarmError(Code.FAILED_PRECONDITION, message) from error

@@ -14,9 +14,10 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.manifests import Descriptor, oci_layer_type
 from swarmpy.trees import ignore_error, remove_contents
 from swarmpy.units import human_bytes
+from swarmpy.worker.concurrency.flushing import flushing
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection
-from swarmpy.worker.containerd.snapshots import SnapshotsClient
+from swarmpy.worker.containerd.snapshots import SnapshotsClient, flush_layer
 from swarmpy.worker.image.holds import suppress_cleanup_errors
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import DIFF_ID_LABEL, UPLOADED_LABEL, LayerOrigin, chain_ids, classify_error
@@ -167,7 +168,7 @@ class LayerUnpacker:
     ) -> containerd.Descriptor:
         layer = containerd.Descriptor(oci_layer_type(job.layer.media_type), job.layer.digest, job.layer.size)
         with unwrap_exception_group():
-            async with asyncio.TaskGroup() as group:
+            async with flushing(self._clock, partial(flush_layer, layer, mounts)), asyncio.TaskGroup() as group:
                 guard = group.create_task(self._enforce_size_limit(job, key))
                 applied = await job.client.diff.apply(layer, mounts)
                 guard.cancel()

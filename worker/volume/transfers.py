@@ -13,18 +13,19 @@ import shutil
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.aio.exception_groups import unwrap_exception_group
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.files import sync_file_system
 from swarmpy.model.volume import LOCAL, check_volume_name, owning_stack
 from swarmpy.model.volume_transfer import TRANSFER_LABEL, replaced_name, staging_labels, staging_name
 from swarmpy.units import human_bytes
 from swarmpy.worker.concurrency.fairness import run_tree_operation
+from swarmpy.worker.concurrency.flushing import flushing
 from swarmpy.worker.containerd.types import Process
 from swarmpy.worker.volume import programs
 from swarmpy.worker.volume.catalog import VolumeCatalog, format_containers
@@ -37,7 +38,6 @@ from swarmpy.worker.volume.store import Volume, copy_metadata
 
 RESERVED_BYTES: Final = 64 * 1024 * 1024
 """The space that a move must leave free, for the node's own state."""
-FLUSH_INTERVAL_S: Final = 2.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,26 +112,9 @@ class VolumeTransfers:
         async with exclusive_directory(directory) as lock:
             if size_bytes:
                 _check_space(name, directory, size_bytes - await self._size_bytes(staged))
-            async with self._flushing(staged) if size_bytes else contextlib.nullcontext():
+            async with flushing(self._clock, partial(self._sync, staged)) if size_bytes else contextlib.nullcontext():
                 yield StagingVolume(name, directory, lock, self._clock)
             await self._sync(staged)
-
-    @asynccontextmanager
-    async def _flushing(self, name: str) -> AsyncIterator[None]:
-        """Have the disk write during the block. The kernel would keep gigabytes in memory for the final flush."""
-        is_done = asyncio.Event()
-
-        async def flush() -> None:
-            await wait_with_timeout(self._clock, FLUSH_INTERVAL_S, is_done.wait())
-            while not is_done.is_set():
-                await self._sync(name)
-                await wait_with_timeout(self._clock, FLUSH_INTERVAL_S, is_done.wait())
-
-        with unwrap_exception_group():
-            async with asyncio.TaskGroup() as group:
-                group.create_task(flush())
-                yield
-                is_done.set()  # a cancelled flush could hide a write error, which the kernel reports only once
 
     @asynccontextmanager
     async def open_staged(self, transfer_id: str, name: str) -> AsyncIterator[StagingVolume]:

@@ -13,6 +13,7 @@ from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.types import chain_ids
 from swarmpy.worker.image.unpack import LayerUnpacker, UnpackLimits
+from tests.support.clock import FakeClock
 from tests.support.registries import InstantClock
 
 DIFF_IDS = ("sha256:1", "sha256:2")
@@ -127,16 +128,33 @@ async def test_size_limit_applies_to_small_compressed_layers() -> None:
     assert client.made == {}
 
 
-async def test_layer_is_scanned_only_when_it_could_have_reached_its_limit() -> None:
-    clock, scans = InstantClock(), []
+class StalledLayer(FakeContainerd):
+    async def apply(self, layer, mounts):
+        await asyncio.Event().wait()
 
-    class GrowingLayer(FakeContainerd):
+
+async def test_layer_is_scanned_only_when_it_could_have_reached_its_limit() -> None:
+    clock, scans = FakeClock(0.0), []
+
+    class GrowingLayer(StalledLayer):
         async def usage(self, key):
-            scans.append(sum(clock.slept))
+            scans.append(clock.monotonic())
             return containerd.SnapshotUsage(int(scans[-1] * (1 << 30)), 1)
 
-    client = GrowingLayer()
-    client.endless.add(DIFF_IDS[0])
     with pytest.raises(SwarmError, match="exceeds the limit"):
-        await unpack(client, limits=UnpackLimits(32 << 30, 1 << 40), clock=clock)
+        await clock.run_until_complete(unpack(GrowingLayer(), limits=UnpackLimits(32 << 30, 1 << 40), clock=clock))
     assert scans == [16, 24, 28, 30, 31, 31.5, 32, 32.5]
+
+
+async def test_layer_is_flushed_while_it_is_unpacked_and_removed_after_a_write_error(monkeypatch) -> None:
+    clock, client, flushes = FakeClock(0.0), StalledLayer(), []
+
+    async def flush(layer, mounts):
+        flushes.append(clock.monotonic())
+        if len(flushes) == 2:
+            raise SwarmError(Code.FAILED_PRECONDITION, "Input/output error")
+
+    monkeypatch.setattr("swarmpy.worker.image.unpack.flush_layer", flush)
+    with pytest.raises(SwarmError, match="Input/output error"):
+        await clock.run_until_complete(unpack(client, clock=clock))
+    assert (flushes, client.made) == ([1, 2], {})
