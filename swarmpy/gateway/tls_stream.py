@@ -52,9 +52,16 @@ class TlsStream:
     async def read(self) -> bytes:
         """Return the next data, or empty bytes once the client has sent close_notify."""
         while True:
-            with contextlib.suppress(ssl.SSLWantReadError):
-                return self._tls.read(READ_BYTES)
-            await self._exchange()
+            # Each call of the TLS object returns one record of at most 16 kB. Relaying them singly would be slow.
+            records = []
+            try:
+                while record := self._tls.read(READ_BYTES):
+                    records.append(record)
+            except ssl.SSLWantReadError:
+                if not records:
+                    await self._exchange()
+                    continue
+            return b"".join(records)
 
     async def write(self, data: bytes) -> None:
         self._tls.write(data)
