@@ -74,7 +74,7 @@ def pack(path: Path, name: str, out: IO[bytes]) -> None:
             with data or contextlib.nullcontext():
                 if entry_name:
                     _add_entry(archive, info, data, seen)
-                    _clear_member_cache(archive)
+                    clear_member_cache(archive)
 
 
 def _names_if_present(directory: Path) -> Iterator[str]:
@@ -82,7 +82,7 @@ def _names_if_present(directory: Path) -> Iterator[str]:
         yield from iter_names(directory)
 
 
-def _clear_member_cache(archive: tarfile.TarFile) -> None:
+def clear_member_cache(archive: tarfile.TarFile) -> None:
     """Clear tarfile's cache of processed entries, which could grow to millions."""
     archive.members.clear()  # type: ignore[attr-defined]  # it has them, whatever its type says
 
@@ -216,7 +216,7 @@ def unpack(
             for info in archive:
                 info.uid, info.gid = owner or (info.uid, info.gid)
                 extractor.extract(archive, info)
-                _clear_member_cache(archive)
+                clear_member_cache(archive)
     except tarfile.TarError as error:
         raise invalid(f"the input is not a tar archive, or is truncated: {error}") from error
     extractor.finish()

@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
-from swarmpy.shipping.layers import decompressed, open_tar_stream
+from swarmpy.shipping.layers import decompressed, read_members
 
 
 def find_copies(files: Collection[Path], layers: Iterable[Path]) -> dict[Path, str]:
@@ -15,10 +15,10 @@ def find_copies(files: Collection[Path], layers: Iterable[Path]) -> dict[Path, s
     wanted = {(file.name, len(data)) for file, data in contents.items()}
     found: dict[Path, str] = {}
     for layer in layers if wanted else ():
-        with layer.open("rb") as packed, decompressed(packed) as plain, open_tar_stream(plain) as archive:
-            for member in archive:
+        with layer.open("rb") as packed, decompressed(packed) as plain:
+            for member, copy in read_members(plain):
                 name = posixpath.basename(member.name)
-                if member.isreg() and (name, member.size) in wanted and (copy := archive.extractfile(member)):
+                if copy is not None and (name, member.size) in wanted:
                     data = copy.read()
                     same = (file for file, own in contents.items() if (file.name, own) == (name, data))
                     found |= dict.fromkeys(same, posixpath.normpath(f"/{member.name.lstrip('/')}"))

@@ -11,18 +11,18 @@ import gzip
 import hashlib
 import os
 import shutil
-import sys
 import tarfile
 import tempfile
 import zlib
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, Any, Final, cast
+from typing import IO, Final, cast
 
 from isal import igzip_threaded
 
 from swarmpy.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
+from swarmpy.archive.tar import clear_member_cache
 from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import ImageBlob
@@ -49,10 +49,13 @@ class Packing:
     Attributes:
         on_packed: called from any thread with a layer that is ready, and the diff IDs of all the image's layers. It
             may be called twice for a layer.
+        needs_content_digests: a build may later be compared with the layers. Without this, their content digests
+            may be empty.
     """
 
     uses_zstd: bool = False
     on_packed: Callable[[PackedLayer, Sequence[str]], None] | None = None
+    needs_content_digests: bool = True
 
 
 GZIP: Final = Packing()
@@ -82,7 +85,7 @@ def describe_layer(path: Path, packing: Packing = GZIP) -> PackedLayer:
         if packing.uses_zstd or not _magic(file).startswith(GZIP_MAGIC):
             return pack_layer(file, path.parent, packing)
         with decompressed(file) as archive:
-            return _packed(path, OCI_LAYER_GZIP, *_archive_digests(archive))
+            return _packed(path, OCI_LAYER_GZIP, *_archive_digests(archive, packing))
 
 
 def receive_layer(source: IO[bytes], path: Path, packing: Packing = GZIP) -> PackedLayer | None:
@@ -100,7 +103,7 @@ def receive_layer(source: IO[bytes], path: Path, packing: Packing = GZIP) -> Pac
                 if packing.uses_zstd:
                     packed = _compress(cast(IO[bytes], archive), path.parent, packing)
                 else:
-                    digests = _archive_digests(cast(IO[bytes], archive))
+                    digests = _archive_digests(cast(IO[bytes], archive), packing)
         shutil.copyfileobj(source, file, _CHUNK_BYTES)
     return _packed(path, OCI_LAYER_GZIP, *digests) if digests else packed
 
@@ -115,13 +118,12 @@ def decompressed(source: IO[bytes]) -> contextlib.AbstractContextManager[IO[byte
     return contextlib.nullcontext(source)
 
 
-def open_tar_stream(source: IO[bytes]) -> tarfile.TarFile:
-    """Open an uncompressed tar archive for one sequential read.
-
-    On Python 3.13 and later, its members are not cached.
-    """
-    options: dict[str, Any] = {"stream": True} if sys.version_info >= (3, 13) else {}
-    return tarfile.open(fileobj=source, mode="r|", bufsize=64 * 1024, **options)
+def read_members(source: IO[bytes]) -> Iterator[tuple[tarfile.TarInfo, IO[bytes] | None]]:
+    """Yield each member of an uncompressed tar stream, with its content if it is a regular file."""
+    with tarfile.open(fileobj=source, mode="r|", bufsize=64 * 1024) as archive:
+        while (member := archive.next()) is not None:
+            yield member, archive.extractfile(member) if member.isreg() else None
+            clear_member_cache(archive)
 
 
 def _magic(source: IO[bytes]) -> bytes:
@@ -132,7 +134,7 @@ def _magic(source: IO[bytes]) -> bytes:
 
 def _compress(archive: IO[bytes], directory: Path, packing: Packing, diff_id: str = "") -> PackedLayer:
     with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file, _compressor(file, packing) as write:
-        digests = _archive_digests(archive, write, diff_id=diff_id)
+        digests = _archive_digests(archive, packing, write, diff_id=diff_id)
     return _packed(Path(file.name), OCI_LAYER_ZSTD if packing.uses_zstd else OCI_LAYER_GZIP, *digests)
 
 
@@ -162,7 +164,9 @@ def _packed(path: Path, media_type: str, diff_id: str, content_digest: str) -> P
     return PackedLayer(blob, path)
 
 
-def _archive_digests(source: IO[bytes], *copies: Callable[[bytes], object], diff_id: str = "") -> tuple[str, str]:
+def _archive_digests(
+    source: IO[bytes], packing: Packing, *copies: Callable[[bytes], object], diff_id: str = ""
+) -> tuple[str, str]:
     """Return the diff ID and the content digest of an uncompressed archive.
 
     The diff ID is computed only if it is not given. Each function in `copies` receives all bytes of the archive.
@@ -170,8 +174,8 @@ def _archive_digests(source: IO[bytes], *copies: Callable[[bytes], object], diff
     hasher = hashlib.sha256()
     archive = _TeeReader(source, copies if diff_id else (hasher.update, *copies))
     try:
-        content_digest = _content_digest(cast(IO[bytes], archive))
-        while archive.read(_CHUNK_BYTES):  # the padding after the last file counts for the diff ID
+        content_digest = _content_digest(cast(IO[bytes], archive)) if packing.needs_content_digests else ""
+        while archive.read(_CHUNK_BYTES):  # the diff ID covers all bytes, including the padding after the last file
             pass
     except (tarfile.TarError, gzip.BadGzipFile, zlib.error, zstd.ZstdError, EOFError) as error:
         raise _corrupt(error) from error
@@ -184,14 +188,12 @@ def _corrupt(error: Exception) -> SwarmError:
 
 def _content_digest(stream: IO[bytes]) -> str:
     hasher = hashlib.sha256()
-    with open_tar_stream(stream) as archive:
-        for member in archive:
-            headers = sorted(item for item in member.pax_headers.items() if item[0] not in _TIME_HEADERS)
-            identity = (member.name, member.type, member.linkname, member.size, member.devmajor, member.devminor)
-            hasher.update(ascii((*identity, member.mode, member.uid, member.gid, headers)).encode())
-            content = archive.extractfile(member) if member.isreg() else None
-            while content is not None and (chunk := content.read(_CHUNK_BYTES)):
-                hasher.update(chunk)
+    for member, content in read_members(stream):
+        headers = sorted(item for item in member.pax_headers.items() if item[0] not in _TIME_HEADERS)
+        identity = (member.name, member.type, member.linkname, member.size, member.devmajor, member.devminor)
+        hasher.update(ascii((*identity, member.mode, member.uid, member.gid, headers)).encode())
+        while content is not None and (chunk := content.read(_CHUNK_BYTES)):
+            hasher.update(chunk)
     return f"sha256:{hasher.hexdigest()}"
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.model import features
@@ -40,19 +41,23 @@ class Shipment:
         gzipped = {layer.diff_id for layer in layers if LAYERS.get(layer.media_type) == "gzip"}
         self._lost_gzip_layers = gzipped - self.known.keys()
 
-    async def pack(self, name: str, read: ImageReader, *, reuse: bool = False) -> PackedImage:
+    async def pack(
+        self, name: str, read: ImageReader, *, reuse: bool = False, is_from_build: bool = True
+    ) -> PackedImage:
         """Pack the image's new layers, and meanwhile send the large ones.
 
         Args:
             reuse: replace a new layer with a known one that differs from it only in timestamps.
+            is_from_build: the stack file builds this image, so later builds will be compared with its layers.
         """
+        packing = Packing(self._uses_zstd, needs_content_digests=is_from_build)
         if self._uses_zstd and self._lost_gzip_layers:
             image = await self._pack_lost_image(read)
         elif self._uses_parts:
             async with send_parts(self._upload, name, self.known, reuse=reuse) as on_packed:
-                image = await read(Packing(self._uses_zstd, on_packed))
+                image = await read(replace(packing, on_packed=on_packed))
         else:
-            image = await read(Packing(self._uses_zstd))
+            image = await read(packing)
         return reuse_layers(image, self.known) if reuse else image
 
     async def _pack_lost_image(self, read: ImageReader) -> PackedImage:

@@ -70,7 +70,7 @@ def push_to_swarm(session: Session, source: str, stack: str, choice: str | None,
                 return image
 
         with temporary_directory(SessionConsole(session)) as directory:
-            image = await shipment.pack(name, read)
+            image = await shipment.pack(name, read, is_from_build=False)
             result = await finish_upload(session, shipment, name, image)
         if not quiet:
             session.echo(uploaded_line(name, result))

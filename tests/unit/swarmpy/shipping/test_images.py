@@ -7,6 +7,7 @@ import io
 import json
 import random
 import tarfile
+import tracemalloc
 import zlib
 
 import pytest
@@ -20,7 +21,7 @@ from swarmpy.registry.platforms import parse_platform
 from swarmpy.shipping.archives import read_archive
 from swarmpy.shipping.copied_secrets import find_copies
 from swarmpy.shipping.images import PackedImage, assemble, parse_config, reuse_layers
-from swarmpy.shipping.layers import Packing, describe_layer, pack_layer
+from swarmpy.shipping.layers import Packing, describe_layer, pack_layer, read_members
 from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
 from tests.support.images import Entry, ImageBuilder, index, tar_bytes, write_docker_tar, write_layout_tar
 
@@ -117,6 +118,27 @@ def test_a_layer_is_packed_to_the_same_zstd_file_from_any_source(tmp_path):
     gzipped = pack_layer(io.BytesIO(plain), tmp_path).blob
     assert (blob.diff_id, blob.content_digest) == (gzipped.diff_id, gzipped.content_digest)
     assert blob.media_type.endswith("+zstd") and zstd.decompress(layers[0].path.read_bytes()) == plain
+
+
+@pytest.mark.parametrize("uses_zstd", [False, True])
+def test_a_layer_without_a_content_digest_is_packed_to_the_same_file(tmp_path, uses_zstd):
+    plain = tar_bytes([Entry(str(number), random.Random(number).randbytes(1000) * 900) for number in range(12)])
+    whole = pack_layer(io.BytesIO(plain), tmp_path, Packing(uses_zstd)).blob
+    blob = pack_layer(io.BytesIO(plain), tmp_path, Packing(uses_zstd, needs_content_digests=False)).blob
+    assert (blob.digest, blob.diff_id, blob.content_digest) == (whole.digest, whole.diff_id, "")
+
+
+def test_the_memory_for_reading_a_layer_does_not_grow_with_its_files():
+    def peak_bytes(count):
+        stream = io.BytesIO(tar_bytes([Entry(str(number)) for number in range(count)]))
+        tracemalloc.start()
+        try:
+            assert sum(1 for _ in read_members(stream)) == count
+            return tracemalloc.get_traced_memory()[1]
+        finally:
+            tracemalloc.stop()
+
+    assert peak_bytes(2000) < 1.5 * peak_bytes(400)
 
 
 @pytest.mark.parametrize("uses_zstd", [False, True])
