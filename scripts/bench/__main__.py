@@ -43,6 +43,7 @@ HELPER_MODULES: Final = frozenset(
         "simulated_usage",
         "steady_load",
         "trio",
+        "usage",
     }
 )
 """Modules in this directory that are not benchmarks."""

@@ -1,14 +1,15 @@
 """The time from an image that is built on the client until three nodes run it, beside Docker and Debian's registry.
 
     python -m scripts.bench deploy [--megabytes 500] [--rounds 3]
-    python -m scripts.bench deploy --first [--builder buildah]
+    python -m scripts.bench deploy --first [--builder buildah] [--without-docker]
 
 Needs root. By default the image is a one-line change on a large base, and the nodes already run the previous version.
 `stack deploy --build` is compared with `docker push` and `docker stack deploy`, and the service has the default update
-settings: one task at a time.
+settings: one task at a time. The time until the first new task runs is reported too.
 
 With `--first`, each round has a new stack, and a large image of which neither side has seen a layer. The image is in
-the client's dockerd, and `image push --swarm` takes the place of `docker push`.
+the client's dockerd, and `image push --swarm` takes the place of `docker push`. The CPU time and the peak memory of
+our processes are reported, with the rates of the machine's hashing and disk, which set the floor.
 
 On both sides the client is a fourth host. The two systems take turns, and their task lists are polled up to 0.25 s
 apart. A round of `--first` takes three minutes on two cores.
@@ -22,8 +23,10 @@ import os
 import sys
 import tempfile
 import time
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager
+from collections import defaultdict
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, nullcontext
+from dataclasses import astuple
 from pathlib import Path
 from typing import Final
 
@@ -33,19 +36,23 @@ from scripts.bench.developer import (
     STACK,
     TIMEOUT_S,
     Deployment,
+    Developer,
     Host,
     developer_with_swarm,
     load_base,
+    wait_for_rollout,
 )
 from scripts.bench.dockers import SEARCH_PATH, DockerDaemon, DockerSwarm, docker_unavailable_reason
 from scripts.bench.leader_probe import LeaderProbe
 from scripts.bench.report import median, print_table, report
+from scripts.bench.usage import Usage, machine_rates, sample_usage
 from scripts.cluster import NodeLocation, until
 from tests.support.docker_registry import DockerRegistry
 from tests.support.heartbeats import fast_heartbeats
 
 NODES: Final = 3
 TARGET_RATIO: Final = 0.5
+_PROBE_INTERVAL_S: Final = 0.25
 _REGISTRY_HOST_NUMBER: Final = 101
 _DOCKERD_OPTIONS: Final = ("--storage-driver=overlay2", "--insecure-registry=10.83.0.0/24")
 
@@ -79,14 +86,14 @@ class DockerDeveloper:
             self._manager, "stack", "deploy", "-c", self._app.write_stack(f"image: {image}", NODES), STACK
         )
 
-        async def are_replaced() -> bool:
-            running = [
-                task for task in await self._manager.api.call("GET", "/tasks") if task["Status"]["State"] == "running"
-            ]
-            return [task["Spec"]["ContainerSpec"]["Image"].partition("@")[0] for task in running] == [image] * NODES
+        async def count_running() -> tuple[int, int]:
+            tasks = await self._manager.api.call("GET", "/tasks")
+            images = [task["Spec"]["ContainerSpec"]["Image"] for task in tasks if task["Status"]["State"] == "running"]
+            new_count = sum(running.partition("@")[0] == image for running in images)
+            return new_count, len(images) - new_count
 
-        await until(are_replaced, what="all of Docker's tasks are replaced", deadline_s=TIMEOUT_S)
-        return Deployment(time.monotonic() - started_s, self._host.sent_bytes() - before_bytes)
+        times_s = await wait_for_rollout(count_running, NODES, started_s)
+        return Deployment(*times_s, self._host.sent_bytes() - before_bytes)
 
     async def remove_stack(self) -> None:
         await self._docker(self._manager, "stack", "rm", STACK)
@@ -121,13 +128,15 @@ async def developer_with_docker(app: Application, directory: Path) -> AsyncItera
                 yield DockerDeveloper(swarm.daemons[0], builder, registry.host, app)
 
 
-async def measure_first(directory: Path, megabytes: int, rounds: int, builder: str) -> None:
-    app, archive, probe = Application(directory, 0), directory / "large.tar", LeaderProbe()
-    results: dict[str, list[Deployment]] = {"swarmpy": [], "Docker": []}
+async def measure_first(directory: Path, megabytes: int, rounds: int, builder: str, *, with_docker: bool) -> None:
+    app, archive, probe = Application(directory, 0), directory / "large.tar", LeaderProbe(_PROBE_INTERVAL_S)
+    results: defaultdict[str, list[Deployment]] = defaultdict(list)
+    usages: list[dict[str, Usage]] = []
+    rates = await asyncio.to_thread(machine_rates, directory)
     async with (
         developer_with_swarm(app, NODES) as ours,
         client_dockerd(directory / "our-dockerd", ours.host.location) as dockerd,
-        developer_with_docker(app.checkout("docker"), directory) as docker,
+        developer_with_docker(app.checkout("docker"), directory) if with_docker else nullcontext() as docker,
         fast_heartbeats(ours.cluster),
     ):
         ours.host.environ["DOCKER_HOST"] = f"unix://{dockerd.socket}"
@@ -135,28 +144,61 @@ async def measure_first(directory: Path, megabytes: int, rounds: int, builder: s
         for number in range(rounds):
             name = f"localhost/large:{number}"
             await asyncio.to_thread(write_large_image, archive, name, megabytes, number)
-            await asyncio.gather(ours.host.run(builder, *load), docker.load(archive, name))
+            await asyncio.gather(ours.host.run(builder, *load), *([docker.load(archive, name)] if docker else []))
+            archive.unlink()
             await asyncio.to_thread(os.sync)
-            async with probe.watching(ours.cluster):
+            async with probe.watching(ours.cluster), sample_usage(_process_groups(ours, dockerd)) as usage:
                 results["swarmpy"].append(await ours.deploy_image(name, builder))
+            usages.append(usage)
             print(f"swarmpy: {results['swarmpy'][-1].seconds:.2f} s; so far {probe.results()}", flush=True)
             await ours.remove_stack()
-            await asyncio.to_thread(os.sync)
-            results["Docker"].append(await docker.deploy_image(name))
-            print(f"Docker: {results['Docker'][-1].seconds:.2f} s", flush=True)
-            await docker.remove_stack()
-    seconds = {
-        system: round(median([deployment.seconds for deployment in some]), 3) for system, some in results.items()
+            if docker:
+                await asyncio.to_thread(os.sync)
+                results["Docker"].append(await docker.deploy_image(name))
+                print(f"Docker: {results['Docker'][-1].seconds:.2f} s", flush=True)
+                await docker.remove_stack()
+    _print_usages(usages)
+    medians = _print_deployments(results)
+    peer_s = medians["Docker"].seconds if with_docker else None
+    details = {"megabytes": megabytes, "builder": builder, **rates, **probe.results()}
+    report("first_deploy", medians["swarmpy"].seconds, peer_s, "s", target=TARGET_RATIO, **details)
+
+
+def _process_groups(ours: Developer, dockerd: DockerDaemon) -> dict[str, Callable[[], Iterable[int]]]:
+    programs = {
+        pid: Path(f"/proc/{pid}/comm").read_text().strip() for node in ours.cluster.nodes for pid in node.processes()
     }
+    return {
+        "the client's dockerd": lambda: [dockerd.pid],
+        "the client": lambda: [ours.host.last_pid],
+        "the nodes' swarmpy": lambda: [pid for pid, program in programs.items() if program != "containerd"],
+        "the nodes' containerd": lambda: [pid for pid, program in programs.items() if program == "containerd"],
+    }
+
+
+def _print_usages(rounds: Sequence[Mapping[str, Usage]]) -> None:
     print_table(
-        ("system", "first deploy s", "sent bytes"),
+        ("processes", "CPU s", "peak MB"),
         [
-            (system, seconds[system], median([deployment.sent_bytes for deployment in some]))
-            for system, some in results.items()
+            (name, median([usage[name].cpu_s for usage in rounds]), median([usage[name].peak_mb for usage in rounds]))
+            for name in rounds[0]
         ],
     )
-    details = {"megabytes": megabytes, "builder": builder, **probe.results()}
-    report("first_deploy", seconds["swarmpy"], seconds["Docker"], "s", **details)
+
+
+def _print_deployments(results: Mapping[str, Sequence[Deployment]]) -> dict[str, Deployment]:
+    """Print each system's medians, and return them."""
+    medians = {
+        system: Deployment(
+            round(median([deployment.seconds for deployment in deployments]), 3),
+            round(median([deployment.first_task_s for deployment in deployments]), 3),
+            round(median([deployment.sent_bytes for deployment in deployments])),
+        )
+        for system, deployments in results.items()
+    }
+    headers = ("system", "all tasks s", "first task s", "sent bytes")
+    print_table(headers, [(system, *astuple(deployment)) for system, deployment in medians.items()])
+    return medians
 
 
 async def measure_change(directory: Path, megabytes: int, rounds: int) -> None:
@@ -171,27 +213,18 @@ async def measure_change(directory: Path, megabytes: int, rounds: int) -> None:
             await docker.load_base()
             systems["Docker"] = docker.deploy_change
         async with asyncio.TaskGroup() as group:  # the first deployments ship the base image, and are not timed
-            first = {name: group.create_task(deploy()) for name, deploy in systems.items()}
+            for deploy in systems.values():
+                group.create_task(deploy())
         changes: dict[str, list[Deployment]] = {name: [] for name in systems}
         for _ in range(rounds):
             for name, deploy in systems.items():
                 await asyncio.to_thread(os.sync)
                 changes[name].append(await deploy())
                 print(f"{name}: {changes[name][-1].seconds:.2f} s", flush=True)
-    seconds = {name: round(median([deployment.seconds for deployment in some]), 3) for name, some in changes.items()}
-    print_table(
-        ("system", "change s", "change: sent bytes", "first deploy: sent bytes"),
-        [
-            (
-                name,
-                seconds[name],
-                median([deployment.sent_bytes for deployment in some]),
-                first[name].result().sent_bytes,
-            )
-            for name, some in changes.items()
-        ],
-    )
-    report("deploy", seconds["swarmpy"], seconds.get("Docker"), "s", target=TARGET_RATIO, megabytes=megabytes)
+    medians = _print_deployments(changes)
+    ours, peer = medians["swarmpy"], medians.get("Docker")
+    report("deploy", ours.seconds, peer.seconds if peer else None, "s", megabytes=megabytes)
+    report("deploy_first_task", ours.first_task_s, peer.first_task_s if peer else None, "s", megabytes=megabytes)
 
 
 def main() -> int:
@@ -199,6 +232,7 @@ def main() -> int:
     parser.add_argument("--megabytes", type=int, default=500, help="size of the image")
     parser.add_argument("--first", action="store_true", help="deploy a new image in each round, instead of a change")
     parser.add_argument("--builder", choices=("docker", "buildah"), default="docker", help="with --first: our source")
+    parser.add_argument("--without-docker", action="store_true", help="with --first: leave out Docker Swarm's turns")
     parser.add_argument("--rounds", type=int, default=3)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="deploy-") as directory:
@@ -207,7 +241,8 @@ def main() -> int:
         elif reason := docker_unavailable_reason():
             print(f"skipped: {reason}")
         else:
-            asyncio.run(measure_first(Path(directory), options.megabytes, options.rounds, options.builder))
+            sizes = (options.megabytes, options.rounds)
+            asyncio.run(measure_first(Path(directory), *sizes, options.builder, with_docker=not options.without_docker))
     return 0
 
 

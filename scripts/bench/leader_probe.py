@@ -23,8 +23,12 @@ IDLE_CALLS: Final = 40
 
 @dataclass
 class LeaderProbe:
-    """The durations of `node ls` calls before and during the work. One probe can collect several rounds."""
+    """The durations of `node ls` calls before and during the work. One probe can collect several rounds.
 
+    The probe slows the work down a little, so long work should have a longer `interval_s`.
+    """
+
+    interval_s: float = INTERVAL_S
     idle_ms: list[float] = field(default_factory=list)
     busy_ms: list[float] = field(default_factory=list)
     missed_heartbeats: int = 0
@@ -33,12 +37,12 @@ class LeaderProbe:
     async def watching(self, cluster: Cluster) -> AsyncIterator[None]:
         """Sample the idle swarm for two seconds, and then during the block, which must not block the event loop."""
         client = (await cluster.leader()).client
-        self.idle_ms += [await _time_call_ms(client) for _ in range(IDLE_CALLS)]
+        self.idle_ms += [await _time_call_ms(client, INTERVAL_S) for _ in range(IDLE_CALLS)]
         sessions = _count_sessions(cluster)
 
         async def sample() -> None:
             while True:
-                self.busy_ms.append(await _time_call_ms(client))
+                self.busy_ms.append(await _time_call_ms(client, self.interval_s))
 
         async with asyncio.TaskGroup() as group:
             sampling = group.create_task(sample())
@@ -59,8 +63,8 @@ class LeaderProbe:
         }
 
 
-async def _time_call_ms(client: Client) -> float:
-    await asyncio.sleep(INTERVAL_S)
+async def _time_call_ms(client: Client, delay_s: float) -> float:
+    await asyncio.sleep(delay_s)
     started_s = time.perf_counter()
     await client.nodes.list()
     return (time.perf_counter() - started_s) * 1000
