@@ -69,7 +69,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         stored = view.get(SWARM_IMAGES, image.id)
         if stored is not None and stored.stack != image.stack:
             raise SwarmError(Code.ALREADY_EXISTS, f"{image.id} belongs to another stack: choose another name")
-        if stored is not None and ready_holders(view, stored):
+        if stored is not None and stored.is_verified and ready_holders(view, stored):
             await self._store.update(partial(self._store_upload, image, ""))
             return pb.BeginUploadResponse(image_id=image.id)
         check_platforms(view, image)
@@ -107,16 +107,12 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
             known = plan.known_layers(view, image)
             unverified = [layer for layer in image.layers if layer.digest not in known]
             async with self._connect(node_id) as calls:
+                if image.is_part:
+                    # Once the node has all bytes, a second node may copy them while this node checks the diff IDs.
+                    await calls.image_copies.verify(image, ())
+                    await self._store.update(partial(self._add_holder, image.id, node_id, is_verified=False))
                 await calls.image_copies.verify(image, unverified, unpack=_may_unpack(view, image))
-
-        def commit(tx: Transaction) -> None:
-            stored = _find_upload(tx, image.id)
-            with_node = tuple(filter(None, dict.fromkeys((*stored.holders, node_id))))
-            if not with_node:
-                raise SwarmError(Code.UNAVAILABLE, f"{image.id} has just lost its holders: try again", retryable=False)
-            tx.update(SWARM_IMAGES, replace(stored, pushed_at=self._clock.now(), upload_node="", holders=with_node))
-
-        await self._store.update(commit)
+        await self._store.update(partial(self._add_holder, image.id, node_id, is_verified=True))
         if image.is_part:
             return pb.CommitUploadResponse()
         await wait_with_timeout(self._clock, SECOND_COPY_TIMEOUT_S, self._wait_for_copies(image.id))
@@ -131,6 +127,16 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
             reason = image.problem or "no other node is up, runs containers and has a release with swarm images"
             response.warnings.append(f"only one node holds {image.id} so far: {reason}")
         return response
+
+    def _add_holder(self, image_id: str, node_id: str, tx: Transaction, *, is_verified: bool) -> None:
+        stored = _find_upload(tx, image_id)
+        with_node = tuple(filter(None, dict.fromkeys((*stored.holders, node_id))))
+        if not with_node:
+            raise SwarmError(Code.UNAVAILABLE, f"{image_id} has just lost its holders: try again", retryable=False)
+        upload_node = "" if is_verified else node_id
+        tx.update(
+            SWARM_IMAGES, replace(stored, pushed_at=self._clock.now(), upload_node=upload_node, holders=with_node)
+        )
 
     async def _wait_for_copies(self, image_id: str) -> None:
         while True:

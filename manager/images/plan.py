@@ -83,8 +83,8 @@ def known_layers(view: StoreView, image: SwarmImage) -> set[str]:
 
     Any other layer must be uploaded and verified, even if a node has it: knowing a digest gives no right to a layer.
     """
-    complete = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_complete)
-    proven = {(layer.digest, layer.size_bytes, layer.diff_id) for other in complete for layer in other.layers}
+    verified = (other for other in view.find(SWARM_IMAGES, "stack", image.stack) if other.is_verified)
+    proven = {(layer.digest, layer.size_bytes, layer.diff_id) for other in verified for layer in other.layers}
     return {layer.digest for layer in image.layers if (layer.digest, layer.size_bytes, layer.diff_id) in proven}
 
 

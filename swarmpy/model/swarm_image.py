@@ -69,8 +69,13 @@ class SwarmImage(Model, frozen=True):
 
     @property
     def is_complete(self) -> bool:
-        """Whether the image has been fully uploaded and verified."""
+        """Whether a node has received all of it, so that other nodes may copy it."""
         return bool(self.pushed_at)
+
+    @property
+    def is_verified(self) -> bool:
+        """Whether a node has checked the diff IDs. A complete image always is; a part is checked while it is copied."""
+        return self.is_complete and not (self.is_part and self.upload_node)
 
     @property
     def is_part(self) -> bool:

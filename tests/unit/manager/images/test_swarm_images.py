@@ -54,13 +54,16 @@ def deployer(stack, image_bytes=0):
 
 
 class ImageSwarm(FakeCluster):
-    """Nodes in `full` refuse every copy. `unverified` has the layers of the latest verification."""
+    """Nodes in `full` refuse every copy. `unverified` has the layers of the latest verification.
+
+    The layers in `forged` fail their verification, and those in `absent` have not reached the node.
+    """
 
     def __init__(self, store):
         super().__init__(store, FakeClock())
         self.api = SwarmImagesServicer(GuardedStore(store, (check_roles,), ()), self.clock, self._connect)
         self.directory = ImageDirectoryServicer(store, str, partial(asyncio.sleep, 0))
-        self.full, self.unverified = set(), []
+        self.full, self.forged, self.absent, self.unverified = set(), set(), set(), []
 
     @asynccontextmanager
     async def _connect(self, node_id):
@@ -68,8 +71,12 @@ class ImageSwarm(FakeCluster):
             await self.hold(node_id, image)
             return [pb.MissingBlob(blob={"digest": one.digest}) for one in image.layers if one.digest not in known]
 
-        async def verify(image, unverified, *, unpack):
+        async def verify(image, unverified, *, unpack=False):
             self.unverified, self.has_unpacked = [layer.digest for layer in unverified], unpack
+            if self.absent.intersection(layer.digest for layer in image.layers):
+                raise SwarmError(Code.UNAVAILABLE, "the node has not received a layer")
+            if self.forged.intersection(self.unverified):
+                raise SwarmError(Code.CORRUPT, "a layer is damaged")
 
         yield SimpleNamespace(image_copies=SimpleNamespace(prepare=prepare, verify=verify))
 
@@ -160,6 +167,28 @@ async def test_parts_are_checked_and_copied_once_and_end_with_their_upload():
         assert not (await swarm.begin(image)).missing
         image_id = await swarm.push(image)
         assert (swarm.unverified, swarm.holders(image_id), swarm.image_ids()) == ([], "ab", {image_id})
+
+
+async def test_a_part_is_copied_before_its_check_ends_but_proves_nothing_unless_it_passes():
+    async with image_swarm() as swarm:
+        image = built()
+        swarm.forged.add(image.layers[0])
+        for _ in range(2):
+            with pytest.raises(SwarmError, match="damaged"):
+                await swarm.push_part(image, 1)
+            await settle()
+            assert list(map(swarm.holders, swarm.image_ids())) == ["ab"]
+        with pytest.raises(SwarmError, match="damaged"):
+            await swarm.push(image)
+
+
+async def test_a_part_is_not_copied_before_its_node_has_all_bytes():
+    async with image_swarm() as swarm:
+        swarm.absent.add(built().layers[0])
+        with pytest.raises(SwarmError, match="not received"):
+            await swarm.push_part(built(), 1)
+        await settle()
+        assert list(map(swarm.holders, swarm.image_ids())) == [""]
 
 
 async def test_the_part_of_an_interrupted_upload_cannot_be_deployed_and_yields_its_quota():
