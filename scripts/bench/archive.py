@@ -75,7 +75,10 @@ async def idle_memory_mb(release: Path) -> Figures:
             await asyncio.sleep(idle.SETTLE_S)
             figures[name] = sum(idle.memory_mb(pid)[0] for pid in cluster[1].processes())
     if docker_unavailable_reason() is None:
-        figures["docker"], _, _ = await idle.measure_docker(windows=1, window_s=1.0)
+        async with DockerSwarm(2, options=(), role="Worker") as swarm:
+            await asyncio.sleep(idle.SETTLE_S)
+            daemons = idle.docker_daemons(swarm.daemons[1].pid)
+            figures["docker"] = sum(idle.memory_mb(pid)[0] for pid in daemons.values())
     return figures
 
 

@@ -1,6 +1,8 @@
 """Memory and CPU use of all processes of an idle worker node.
 
-python -m scripts.bench idle [--windows 5] [--window-s 6]
+    python -m scripts.bench idle [--windows 3] [--window-s 40]
+
+Each side is a swarm of one manager and one worker, without services, and each node has its own network namespace.
 """
 
 from __future__ import annotations
@@ -13,32 +15,41 @@ import mmap
 import os
 import sys
 import time
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
 from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason, peer_source
-from scripts.bench.report import Row, median, print_table, report
+from scripts.bench.report import Row, format_cell, median, print_table, report
 from scripts.cluster import Cluster
+from scripts.cluster.network import Namespaces, can_make_namespaces
 
 RSS_TARGET_MB: Final = 167.0  # 1.4 times Docker's
-CPU_TARGET_PERCENT: Final = 1.0
 DOCKER_RSS_MB: Final = 126.0
 """Recorded for idle dockerd and containerd (Docker 20.10.24, swarm mode); used if Docker is not
 measured in this run.
 """
-SETTLE_S: Final = 5.0
+SETTLE_S: Final = 15.0
+"""How long to wait before measuring, so that the node's idle helper processes have exited."""
+WINDOWS: Final = 3
+WINDOW_S: Final = 40.0
+"""Work that is done once a minute falls into two of three such windows, so the median includes it."""
+CPU_UNIT: Final = "% of a core"
+_CPUCLOCK_SCHED: Final = 2
 PAGE_PRESENT: Final = 1 << 63
 PAGE_FILE_BACKED: Final = 1 << 61
 """Bits of an entry in /proc/PID/pagemap."""
 
 
-def cpu_s(pids: list[int]) -> float:
-    """Return the CPU time of all threads of these processes, in seconds."""
-    spent_ns = 0
-    for pid in pids:
-        for thread in Path(f"/proc/{pid}/task").iterdir():
-            spent_ns += int((thread / "schedstat").read_text().split()[0])
-    return spent_ns / 1e9
+def cpu_s(pids: Iterable[int]) -> float:
+    """Return the CPU time of these processes in seconds, including that of threads which have exited."""
+    return sum(time.clock_gettime(~pid << 3 | _CPUCLOCK_SCHED) for pid in pids)  # as in clock_getcpuclockid(3)
+
+
+def reaped_children_cpu_s(pid: int) -> float:
+    """Return the CPU time of the programs that a process has run and waited for, in seconds."""
+    fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
 
 
 def memory_mb(pid: int) -> tuple[float, float]:
@@ -70,26 +81,43 @@ def unique_resident_mb(pids: list[int]) -> float:
     return (own_bytes + len(file_pages) * mmap.PAGESIZE) / 1e6
 
 
-async def cpu_percentages(pids: list[int], windows: int, window_s: float) -> list[float]:
-    """Return the CPU use of these processes in each time window, in percent of one core."""
+async def cpu_percentages(pids: Mapping[str, int], windows: int, window_s: float) -> list[dict[str, float]]:
+    """Return the CPU use of each process and the programs that it runs in each window, in percent of one core."""
+
+    def read() -> dict[str, float]:
+        return {name: cpu_s([pid]) + reaped_children_cpu_s(pid) for name, pid in pids.items()}
+
     shares = []
     for _ in range(windows):
-        started_s, spent_s = time.perf_counter(), cpu_s(pids)
+        started_s, before = time.perf_counter(), read()
         await asyncio.sleep(window_s)
-        shares.append(100 * (cpu_s(pids) - spent_s) / (time.perf_counter() - started_s))
+        elapsed_s = time.perf_counter() - started_s
+        shares.append({name: 100 * (spent_s - before[name]) / elapsed_s for name, spent_s in read().items()})
     return shares
 
 
-async def measure_docker(windows: int, window_s: float) -> tuple[float, float, float]:
-    """Return the total RSS, `unique_resident_mb` and CPU percentage of an idle Docker worker's
-    dockerd and containerd.
-    """
-    async with DockerSwarm(2, options=(), role="Worker") as dockers:
-        pid = dockers.daemons[1].pid
-        await asyncio.sleep(SETTLE_S)
-        pids = [pid, find_containerd_pid(pid)]
-        share = median(await cpu_percentages(pids, windows, window_s))
-        return sum(memory_mb(pid)[0] for pid in pids), unique_resident_mb(pids), share
+def summarize(system: str, unit: str, rounds: list[dict[str, float]]) -> float:
+    """Print the median of each process and the total of each round, and return the median of the totals."""
+    totals = [sum(values.values()) for values in rounds]
+    print_table((system, unit), [(name, median([values[name] for values in rounds])) for name in rounds[0]])
+    print(f"totals: {', '.join(map(format_cell, totals))}")
+    return round(median(totals), 4)
+
+
+async def compare_cpu(
+    bench: str, ours: Mapping[str, int], dockers: Mapping[str, int], windows: int, window_s: float
+) -> None:
+    """Report the CPU use of two sets of processes. They are measured at the same time, and so under the same load."""
+    our_shares, peers_shares = await asyncio.gather(
+        cpu_percentages(ours, windows, window_s), cpu_percentages(dockers, windows, window_s)
+    )
+    share = summarize("swarmpy", CPU_UNIT, our_shares)
+    report(bench, share, summarize("Docker Swarm", CPU_UNIT, peers_shares) if dockers else None, CPU_UNIT)
+
+
+def docker_daemons(pid: int) -> dict[str, int]:
+    """Return the pids of a dockerd and its containerd, by name."""
+    return {"dockerd": pid, "containerd": find_containerd_pid(pid)}
 
 
 def find_containerd_pid(pid: int) -> int:
@@ -103,25 +131,25 @@ def find_containerd_pid(pid: int) -> int:
 
 
 async def measure(windows: int, window_s: float) -> None:
-    async with Cluster(workers=1, environ=environment()) as cluster:
-        node = cluster[1]
+    reason, dockers = docker_unavailable_reason(), dict[str, int]()
+    async with contextlib.AsyncExitStack() as stack:
+        if reason is None:
+            swarm = await stack.enter_async_context(DockerSwarm(2, options=(), role="Worker"))
+            dockers = docker_daemons(swarm.daemons[1].pid)
+        network = Namespaces() if can_make_namespaces() else None  # a node on a loopback address probes no peers
+        node = (await stack.enter_async_context(Cluster(workers=1, network=network, environ=environment())))[1]
         await asyncio.sleep(SETTLE_S)
-        pids = node.processes()
-        shares = await cpu_percentages(pids, windows, window_s)
-        sizes, held = {pid: memory_mb(pid) for pid in pids}, unique_resident_mb(pids)
         names = {pid: name for name, pid in node.pids().items()}
-        rows: list[Row] = [(names[pid], *size) for pid, size in sizes.items()]
+        ours = {names.get(pid, str(pid)): pid for pid in node.processes()}
+        await compare_cpu("idle_cpu", ours, dockers, windows, window_s)
+        sizes, held = {name: memory_mb(pid) for name, pid in ours.items()}, unique_resident_mb([*ours.values()])
+        peer = sum(memory_mb(pid)[0] for pid in dockers.values()) if dockers else DOCKER_RSS_MB
+        peers_held = unique_resident_mb([*dockers.values()]) if dockers else None
     rss, pss = (sum(column) for column in zip(*sizes.values(), strict=True))
-    share = median(shares)
+    rows: list[Row] = [(name, *size) for name, size in sizes.items()]
     print_table(["process", "RSS MB", "PSS MB"], [*rows, ("all", rss, pss), ("target", RSS_TARGET_MB, None)])
-    print(f"CPU: {share:.2f} % of a core (windows: {', '.join(f'{s:.2f}' for s in shares)}; target 1)")
-    reason = docker_unavailable_reason()
-    peer, peers_held, peers_share = (DOCKER_RSS_MB, None, None) if reason else await measure_docker(windows, window_s)
-    cpu_text = "" if peers_share is None else f", {peers_share:.2f} % of a core"
-    print(f"Docker Swarm: {peer:.4g} MB resident{cpu_text}, dockerd and containerd")
     report("idle_rss", rss, peer, "MB", pss_mb=round(pss, 1), **peer_source(reason))
     report("idle_held", held, peers_held, "MB, shared pages once")
-    report("idle_cpu", share, peers_share, "% of a core")
 
 
 def environment() -> dict[str, str]:
@@ -131,8 +159,8 @@ def environment() -> dict[str, str]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--windows", type=int, default=5)
-    parser.add_argument("--window-s", type=float, default=6.0)
+    parser.add_argument("--windows", type=int, default=WINDOWS)
+    parser.add_argument("--window-s", type=float, default=WINDOW_S)
     args = parser.parse_args()
     asyncio.run(measure(args.windows, args.window_s))
     return 0

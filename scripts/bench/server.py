@@ -1,20 +1,21 @@
 """The memory and the idle CPU use of a single server, beside Docker Swarm.
 
     python -m scripts.bench server [--rounds 3]
-    python -m scripts.bench server --cpu [--rounds 3] [--window-s 10]
+    python -m scripts.bench server --cpu [--rounds 3] [--window-s 40]
 
 Needs root. Each side runs one container, and has a proxy with one HTTPS route. Ours has also backed up a volume. The
 result is the proportional set size (PSS) of the daemons, without the container and its shim, which are the same on both
 sides. Traefik (conda-forge) runs as a plain process; without it or Docker, the comparison is skipped.
 
 `--cpu` needs ufw. Each side runs one container and no proxy, and ours has `--mesh --firewall`. The result is the CPU
-time of the same daemons, in one window of time for each round.
+time of the same daemons and of the programs that they run, in one window of time for each round.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import os
 import shutil
 import subprocess
@@ -27,10 +28,10 @@ from msgspec.structs import replace
 from scripts.bench.backup import back_up, wait_for_trials
 from scripts.bench.containers import prepare_docker
 from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason
-from scripts.bench.idle import cpu_percentages, find_containerd_pid, memory_mb
+from scripts.bench.idle import SETTLE_S, WINDOW_S, compare_cpu, docker_daemons, memory_mb, summarize
 from scripts.bench.move import VOLUME
 from scripts.bench.processes import require
-from scripts.bench.report import median, print_table, report
+from scripts.bench.report import report
 from scripts.bench.routes import HOST, PEER_PORT, peer_commands, run_peer
 from scripts.cluster import Node, NodeLocation, until
 from swarmpy.client import BackupMode, BackupPolicy
@@ -41,8 +42,6 @@ from swarmpy.model.spec import Mount
 from swarmpy.model.states import MountType
 from tests.support.overlay_swarm import OverlaySwarm, service
 
-SETTLE_S: Final = 15.0
-"""How long to wait before measuring, so that the node's idle helper processes have exited."""
 _MIB_PER_MB: Final = 1e6 / 2**20
 _COPY_UFW: Final = 'cp -a /etc/ufw "$0" && mount --bind "$0/ufw" /etc/ufw && exec "$@"'
 """Gives a node's mount namespace a copy of ufw's files in the directory `$0`, so that the machine's stay unchanged."""
@@ -93,14 +92,8 @@ async def measure_docker() -> dict[str, float]:
         command = dict(peer_commands(directory, location.address, [f"{location.address}:80"]))["traefik"]
         with run_peer([*location.nsenter, *command], dict(os.environ)) as traefik:
             await wait_for_https(location, PEER_PORT + 3)
-            pids = {"dockerd": daemon.pid, "containerd": find_containerd_pid(daemon.pid), "traefik": traefik}
+            pids = docker_daemons(daemon.pid) | {"traefik": traefik}
             return await settled_pss_mib(pids)
-
-
-def summarize(system: str, unit: str, rounds: list[dict[str, float]]) -> float:
-    """Print the median of each process, and return the median of the rounds' totals."""
-    print_table((system, unit), [(name, median([sizes[name] for sizes in rounds])) for name in rounds[0]])
-    return round(median([sum(sizes.values()) for sizes in rounds]), 2)
 
 
 async def measure(rounds: int) -> None:
@@ -110,14 +103,15 @@ async def measure(rounds: int) -> None:
     report("server_pss", ours, peer, "MiB")
 
 
-async def settled_cpu_percent(pids: Mapping[str, int], rounds: int, window_s: float) -> list[dict[str, float]]:
-    await asyncio.sleep(SETTLE_S)
-    shares = await asyncio.gather(*(cpu_percentages([pid], rounds, window_s) for pid in pids.values()))
-    return [dict(zip(pids, window, strict=True)) for window in zip(*shares, strict=True)]
-
-
-async def measure_swarmpy_cpu(rounds: int, window_s: float) -> list[dict[str, float]]:
-    with tempfile.TemporaryDirectory() as directory:
+async def measure_cpu(rounds: int, window_s: float) -> None:
+    require({"ufw": "ufw"})
+    async with contextlib.AsyncExitStack() as stack:
+        dockers = {}
+        if docker_unavailable_reason() is None:
+            daemon = await (await stack.enter_async_context(DockerSwarm(1, options=()))).leader()
+            await (await prepare_docker(daemon)).create("db", 1)
+            dockers = docker_daemons(daemon.pid)
+        directory = stack.enter_context(tempfile.TemporaryDirectory())
         swarm = OverlaySwarm(1, mesh=True, wrap=("unshare", "--mount", "sh", "-c", _COPY_UFW, directory))
         swarm.spec = replace(swarm.spec, firewall=True, heartbeat_period_s=ClusterSpec().heartbeat_period_s)
 
@@ -125,35 +119,19 @@ async def measure_swarmpy_cpu(rounds: int, window_s: float) -> list[dict[str, fl
             (node,) = await swarm.client.nodes.list()
             return node.description.firewall is not None and not node.description.firewall.problem
 
-        async with swarm:
-            await swarm.create(service("db"))
-            await swarm.running("db", 1)
-            await until(is_firewall_in_force, what="the firewall is in force")
-            return await settled_cpu_percent(daemons(swarm.manager), rounds, window_s)
-
-
-async def measure_docker_cpu(rounds: int, window_s: float) -> list[dict[str, float]]:
-    async with DockerSwarm(1, options=()) as swarm:
-        daemon = await swarm.leader()
-        await (await prepare_docker(daemon)).create("db", 1)
-        pids = {"dockerd": daemon.pid, "containerd": find_containerd_pid(daemon.pid)}
-        return await settled_cpu_percent(pids, rounds, window_s)
-
-
-async def measure_cpu(rounds: int, window_s: float) -> None:
-    require({"ufw": "ufw"})
-    unit = "% of a core"
-    ours, peer = summarize("swarmpy", unit, await measure_swarmpy_cpu(rounds, window_s)), None
-    if docker_unavailable_reason() is None:
-        peer = summarize("Docker Swarm", unit, await measure_docker_cpu(rounds, window_s))
-    report("server_cpu", ours, peer, unit)
+        await stack.enter_async_context(swarm)
+        await swarm.create(service("db"))
+        await swarm.running("db", 1)
+        await until(is_firewall_in_force, what="the firewall is in force")
+        await asyncio.sleep(SETTLE_S)
+        await compare_cpu("server_cpu", daemons(swarm.manager), dockers, rounds, window_s)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--cpu", action="store_true", help="measure the idle CPU use instead")
-    parser.add_argument("--window-s", type=float, default=10.0, help="for --cpu")
+    parser.add_argument("--window-s", type=float, default=WINDOW_S, help="for --cpu")
     args = parser.parse_args()
     if os.geteuid() != 0:
         print("skipped: needs root")
