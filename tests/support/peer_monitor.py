@@ -8,12 +8,13 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, ServiceEndpoint
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from tests.support.clock import FakeClock
 
 OWN, B, C = (NodeAddress(name, f"10.0.0.{number}") for number, name in enumerate("abc", 1))
+WEB = ServiceEndpoint("web", "web")
 
 
 class Rig:
@@ -33,6 +34,7 @@ class Rig:
         self.targets: dict[str, str] = {}
         self.lost: set[str] = set()
         self.is_exhausted = False
+        self.probes_sent = 0
         self._answers: dict[str, int] = {}
 
     def add(self, node_id: str, address: str) -> None:
@@ -45,6 +47,7 @@ class Rig:
     def send(self, node_id: str, attempt: int) -> None:
         if self.is_exhausted:
             raise OSError(errno.EMFILE, "Too many open files")
+        self.probes_sent += 1
         if self.targets[node_id] not in self.lost:
             self._answers.setdefault(node_id, attempt)
 
@@ -62,7 +65,7 @@ async def running(directory: Path, lost: Collection[str] = ()) -> AsyncIterator[
     rig.lost.update(lost)
     async with asyncio.TaskGroup() as group:
         task = group.create_task(rig.monitor.run())
-        rig.monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=(OWN, B, C)))
+        rig.monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=(OWN, B, C), services=(WEB,)))
         await rig.clock.advance(1)
         yield rig
         task.cancel()

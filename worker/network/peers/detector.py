@@ -18,6 +18,9 @@ Three rules keep a bad link from flapping:
 A rebooted peer's kernel answers before its worker can report that its tasks are gone. So after a silence that a reboot
 could explain, the peer stays dropped for up to 10 s, until the managers report it as down or rebooted. This does not
 apply if another peer is lost too: the network is then the likelier cause, and a peer that answers is the better choice.
+
+A swarm without services has no traffic that a quick verdict could save. The detector is then on *standby*, and pauses
+between rounds for as long as all peers answer.
 """
 
 from __future__ import annotations
@@ -30,6 +33,7 @@ from typing import Final
 STEP_S: Final = 0.025
 """How often answers are collected while some are outstanding. This is also the resolution of round-trip times."""
 ROUND_S: Final = 0.3
+STANDBY_PAUSE_S: Final = 4.7
 MAX_PROBES_PER_S: Final = 500
 """This bounds the CPU time. With more than 150 peers, rounds take longer."""
 RETRIES: Final = 12
@@ -105,6 +109,7 @@ class FailureDetector:
 
     def __init__(self, now_s: float) -> None:
         self.unreachable: frozenset[str] = frozenset()
+        self.is_on_standby = False
         self.next_step_s = now_s
         self._next_round_s = now_s
         self._peers: dict[str, _Peer] = {}
@@ -134,6 +139,13 @@ class FailureDetector:
             if peer.silent_since_s is not None:
                 yield node_id, peer.silent_since_s
 
+    @property
+    def is_pausing(self) -> bool:
+        """Whether the next round is postponed. Call `step` early if a peer is added or the standby ends."""
+        if not self.is_on_standby or self._awaited or self.unreachable:
+            return False
+        return all(peer.has_answered and peer.silent_since_s is None for peer in self._peers.values())
+
     def step(self, now_s: float, answers: Mapping[str, int]) -> list[Probe]:
         """Take in the answers since the last step, and return the probes to send now.
 
@@ -147,10 +159,13 @@ class FailureDetector:
             for peer in self._awaited.values():
                 peer.sent_at_s = [now_s]
         probes = self._retry(now_s)
-        if now_s >= self._next_round_s:
+        if now_s >= self._round_due_s():
             probes += self._start_round(now_s)
-        self.next_step_s = min(now_s + STEP_S, self._next_round_s) if self._awaited else self._next_round_s
+        self.next_step_s = min(now_s + STEP_S, self._next_round_s) if self._awaited else self._round_due_s()
         return probes
+
+    def _round_due_s(self) -> float:
+        return self._next_round_s + (STANDBY_PAUSE_S if self.is_pausing else 0.0)
 
     def _on_answer(self, node_id: str, attempt: int, now_s: float) -> None:
         peer = self._peers[node_id]

@@ -9,7 +9,7 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock, until_tick_s
+from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.model.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
 from swarmpy.worker.network.peers.echo import EchoResponder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
@@ -17,6 +17,8 @@ from swarmpy.worker.network.peers.overlay import OverlayPath
 
 TEST_INTERVAL_S: Final = 1.0
 """The interval between two MTU tests, whatever the number of peers."""
+IDLE_INTERVAL_S: Final = 5.0
+"""The interval while no test is due soon, at which a port that could not be bound is tried again."""
 RETEST_AFTER_S: Final = 60.0
 RETEST_FAULT_AFTER_S: Final = 10.0
 WARM_UP_S: Final = 10.0
@@ -70,6 +72,8 @@ class PeerFaultFinder:
         """Run until cancelled. A service that publishes the tests' port gets it, and the tests pause."""
         with contextlib.closing(responder):
             while True:
+                self._monitor.updated.clear()
+                peer = None
                 if self._monitor.echo_port_publishers:
                     responder.listen_on(())
                     self._black_holes.clear()
@@ -77,7 +81,12 @@ class PeerFaultFinder:
                     responder.listen_on(self._monitor.own_addresses)
                     if (peer := self._next_peer()) is not None:
                         await self._test(peer)
-                await self._clock.sleep(until_tick_s(self._clock, TEST_INTERVAL_S))
+                soon_s = self._clock.monotonic() + IDLE_INTERVAL_S
+                if peer is not None or any(due_s < soon_s for due_s in self._due_s.values()):
+                    await self._clock.sleep(until_tick_s(self._clock, TEST_INTERVAL_S))
+                else:
+                    delay_s = until_tick_s(self._clock, IDLE_INTERVAL_S)
+                    await wait_with_timeout(self._clock, delay_s, self._monitor.updated.wait())
 
     def _next_peer(self) -> tuple[str, str] | None:
         now_s, silent = self._clock.monotonic(), self._monitor.silent_for_s()

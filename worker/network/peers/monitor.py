@@ -12,7 +12,7 @@ from typing import Final, Protocol
 import structlog
 
 from swarmpy.addresses import ECHO_PORT, is_ip_address
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, Transport
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.detector import FailureDetector
@@ -46,6 +46,7 @@ class PeerMonitor:
         addresses: the addresses of the peers that are probed, by node ID.
         drops: how often each current peer has been dropped, by node ID.
         echo_port_publishers: the IDs of the services that publish the UDP port of the MTU test.
+        updated: set when `nodes`, `addresses` or `echo_port_publishers` has changed. `PeerFaultFinder` clears it.
     """
 
     busy: frozenset[str] = frozenset()
@@ -73,12 +74,14 @@ class PeerMonitor:
         self._detector = FailureDetector(clock.monotonic())
         self._nodes_changed = asyncio.Event()
         self._cannot_probe = False
+        self._service_ids: set[str] = set()  # a standalone container on an overlay network counts as a service
         self.applied = 0
         self.nodes: dict[str, NodeAddress] = {}
         self.addresses: dict[str, str] = {}
         self.unreachable: frozenset[str] = frozenset()
         self.drops: Counter[str] = Counter()
         self.echo_port_publishers: set[str] = set()
+        self.updated = asyncio.Event()
 
     def reset(self, on_applied: Callable[[], None]) -> None:
         self.applied = 0
@@ -97,14 +100,23 @@ class PeerMonitor:
         self._follow_services(update)
 
     def _follow_services(self, update: EndpointsUpdate) -> None:
+        was_published = bool(self.echo_port_publishers)
         if update.complete:
             self.echo_port_publishers.clear()
+            self._service_ids.clear()
         for service in update.services:
+            self._service_ids.add(service.service_id)
             if any(port.published == ECHO_PORT and port.transport is Transport.UDP for port in service.ports):
                 self.echo_port_publishers.add(service.service_id)
             else:
                 self.echo_port_publishers.discard(service.service_id)
         self.echo_port_publishers.difference_update(update.removed_services)
+        if was_published != bool(self.echo_port_publishers):
+            self.updated.set()
+        self._service_ids.difference_update(update.removed_services)
+        if self._detector.is_on_standby and self._service_ids:
+            self._nodes_changed.set()  # ends the pause
+        self._detector.is_on_standby = not self._service_ids
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
         """Do nothing: the forwarder passes this monitor's own result on to all its tables."""
@@ -135,7 +147,11 @@ class PeerMonitor:
                     self._nodes_changed.clear()
                     self._follow_nodes(prober)
                 self._step(prober)
-                await self._clock.sleep(max(0.0, self._detector.next_step_s - self._clock.monotonic()))
+                delay_s = max(0.0, self._detector.next_step_s - self._clock.monotonic())
+                if self._detector.is_pausing:
+                    await wait_with_timeout(self._clock, delay_s, self._nodes_changed.wait())
+                else:
+                    await self._clock.sleep(delay_s)
 
     def _follow_nodes(self, prober: Prober) -> None:
         wanted = {
@@ -158,6 +174,7 @@ class PeerMonitor:
                 self._detector.record_report(node_id, self._clock.monotonic())
             prober.add(node_id, address)
         self.addresses = wanted
+        self.updated.set()
 
     def _step(self, prober: Prober) -> None:
         now_s = self._clock.monotonic()  # before collecting, so that a stall in between cannot hide an answer

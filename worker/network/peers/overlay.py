@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
 from swarmpy.model.ping import OverlayKind
 from swarmpy.worker.machine.namespace import open_in
@@ -153,7 +153,8 @@ class OverlayMonitor:
     async def run(self) -> None:
         """Test until cancelled."""
         while (tester := self._tester) is not None:
-            await self._clock.sleep(RETEST_BLOCKED_S if self.blocked_since_s else TEST_INTERVAL_S)
+            delay_s = RETEST_BLOCKED_S if self.blocked_since_s else until_tick_s(self._clock, TEST_INTERVAL_S)
+            await self._clock.sleep(delay_s)
             self._tested_s = {path: self._tested_s.get(path, 0.0) for path in tester.paths()}
             for path in self.blocked_since_s.keys() - self._tested_s.keys():
                 self._record(path, works=True)
