@@ -13,7 +13,7 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.types import RaftStatus, SnapshotMark
 from swarmpy.manager.store.store import Store
@@ -56,7 +56,7 @@ class LogCompactor:
     async def run(self) -> None:
         """Take snapshots when they are due, until cancelled. A failed snapshot is retried later."""
         while True:
-            await self._clock.sleep(CHECK_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, CHECK_INTERVAL_S))
             if not self._is_due():
                 continue
             snapshot, applied_bytes = self._store.snapshot(), self._applied_bytes()

@@ -6,7 +6,7 @@ import gc
 from collections.abc import Callable
 from typing import Final
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 
 CHECK_INTERVAL_S: Final = 5.0
 OBJECTS_PER_SESSION: Final = 10
@@ -33,6 +33,6 @@ async def scale_gc_threshold(sessions: Callable[[], int], clock: Clock) -> None:
     try:
         while True:
             gc.set_threshold(max(default, OBJECTS_PER_SESSION * sessions()))
-            await clock.sleep(CHECK_INTERVAL_S)
+            await clock.sleep(until_tick_s(clock, CHECK_INTERVAL_S))
     finally:
         gc.set_threshold(default)

@@ -11,7 +11,7 @@ import msgspec
 import structlog
 
 from swarmpy.api.v1 import node_pb2
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
@@ -42,7 +42,7 @@ class UserPortMonitor:
             async with asyncio.TaskGroup() as group:
                 for node in self._store.view().find(NODES, "group", MANAGERS):
                     group.create_task(self._check(node))
-            await self._clock.sleep(INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, INTERVAL_S))
 
     async def _check(self, node: Node) -> None:
         problem = await self._query(node) if cluster_spec(self._store.view()).access.port else ""

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.manager.alerts.shortages import DISK_CRITICAL
 from swarmpy.manager.membership.group import RaftGroup, responsive_members
 from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, can_take_over, hand_over
@@ -69,7 +69,8 @@ class FullLogMonitor:
     async def run(self) -> None:
         """Poll until cancelled."""
         while True:
-            await self._clock.sleep(max(POLL_INTERVAL_S, self._paused_until_s - self._clock.monotonic()))
+            interval_s = until_tick_s(self._clock, POLL_INTERVAL_S)
+            await self._clock.sleep(max(interval_s, self._paused_until_s - self._clock.monotonic()))
             status, managers = self._raft.status(), self._store.view().find(NODES, "group", MANAGERS)
             if status.log_full and (successor := successor_with_space(managers, status, self._reports())):
                 self._paused_until_s = self._clock.monotonic() + TRANSFER_PAUSE_S

@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.manager.raft.types import NO_MEMBER, LeadershipStatus, RaftStatus
 
 log = structlog.get_logger()
@@ -59,7 +59,7 @@ class RaftStallDetector:
         """Monitor the Raft thread for stalls until cancelled."""
         ticks, missed_checks = raft.ticks, 0
         while True:
-            await self._clock.sleep(CHECK_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, CHECK_INTERVAL_S))
             before, ticks = ticks, raft.ticks
             missed_checks = missed_checks + 1 if ticks == before else 0
             can_be_replaced = self._leadership.is_leader and len(raft.status().conf.voters) >= MIN_VOTERS

@@ -106,7 +106,7 @@ class LinkMonitor:
             is_alone = len(self._raft.status().conf.voters) == 1
             interval_s = until_tick_s(self._clock, LONE_POLL_INTERVAL_S) if is_alone else POLL_INTERVAL_S
             await self._clock.sleep(max(interval_s, self._paused_until_s - self._clock.monotonic()))
-            candidate = await self._find_successor()
+            candidate = NO_MEMBER if is_alone else await self._find_successor()
             count = count + 1 if candidate == successor else 1
             successor = candidate
             if successor and count >= CONFIRMATIONS:

@@ -278,7 +278,7 @@ class RaftThread:
 
     @property
     def ticks(self) -> int:
-        """The Raft thread's tick count. It does not advance while the thread is blocked on disk."""
+        """The Raft thread's tick count. It does not advance while the thread is blocked on disk, or idle and alone."""
         return self._engine.ticks
 
     def _check_running(self) -> None:

@@ -78,6 +78,7 @@ class RaftEngine:
         self._cancel_early_election: Callable[[], object] = lambda: None
         self._is_busy = True  # input is queued until the node has started
         self._has_sent = self._is_stopping = False
+        self._has_input = asyncio.Event()
         self._applied = node.applied_index
         self.status = node.status()
         self.ticks = 0
@@ -119,11 +120,17 @@ class RaftEngine:
             await _wait_for_streams()
 
     async def _tick(self) -> None:
+        """Tick until cancelled. A leader without other members has no timeouts, so it pauses until the next input."""
+        previous = None
         while True:
             await self._clock.sleep(self._tick_s())
             self.inbox.put(RaftNodeCommand(RaftNode.tick))
-            self.status = self._node.status()
+            self.status = status = self._node.status()
             self.ticks += 1
+            if len(status.peers) == 1 and status.log_full is None and status == previous:
+                self._has_input.clear()
+                await self._has_input.wait()
+            previous = status
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> Callable[[], object]:
         task = self._group.create_task(work)
@@ -150,6 +157,7 @@ class RaftEngine:
 
     def _receive(self) -> None:
         """Process as much queued input as fits in one WAL write. The rest follows in a later loop iteration."""
+        self._has_input.set()
         if self._is_busy or self._done.done():
             return
         self._is_busy = True
