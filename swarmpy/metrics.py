@@ -111,16 +111,24 @@ def _build_response(registry: CollectorRegistry, extra: bytes) -> bytes:
 
 
 class EventLoopLagMonitor:
-    """Measures event loop lag once a second; `latest_s` is the latest sample."""
+    """Measures event loop lag once a second. It starts at the first scrape, since most nodes are never scraped."""
 
     def __init__(self) -> None:
-        self.latest_s = 0.0
+        self._latest_s = 0.0
+        self._was_read = asyncio.Event()
+
+    @property
+    def latest_s(self) -> float:
+        """The latest sample, or 0 if there is none yet. Reading it starts the measurement."""
+        self._was_read.set()
+        return self._latest_s
 
     async def measure(self) -> None:
-        """Update `latest_s` until cancelled."""
+        """Take samples until cancelled."""
+        await self._was_read.wait()
         clock = SystemClock()
         while True:
             delay_s = until_tick_s(clock, LAG_INTERVAL_S)
             due_s = clock.monotonic() + delay_s
             await clock.sleep(delay_s)
-            self.latest_s = max(0.0, clock.monotonic() - due_s)
+            self._latest_s = max(0.0, clock.monotonic() - due_s)

@@ -468,7 +468,7 @@ class TaskRuntime:
             self.containers.images.open,
             partial(collector.query_service_images, self.connection),
             partial(collector.query_expired_images, self.connection),
-            partial(collector.containerd_disk_usage, self.containers.client),
+            collector.ContainerdDiskMeter(self.containers.client, self._clock).used_percent,
             self.events,
             self._clock,
         )

@@ -19,7 +19,8 @@ from swarmpy.daemon.node_address import (
     primary_address,
 )
 from swarmpy.daemon.state import StartupError
-from swarmpy.linux.interface_addresses import lasting_addresses
+from swarmpy.linux.epoll_loop import READ
+from swarmpy.linux.interface_addresses import discard_notifications, lasting_addresses, subscribe_to_changes
 from swarmpy.linux.json_lines import log_line
 
 TYPE_CHECKING = False  # `typing` itself is not imported at run time: it costs memory here
@@ -125,18 +126,31 @@ def _interfaces() -> dict[str, str]:
 
 
 class AddressWatcher:
-    """Updates `node.json` and calls `on_change` when a running node must use other addresses."""
+    """Updates `node.json` and calls `on_change` when a running node must use other addresses.
+
+    It polls only while an address is lost or about to be replaced. Otherwise it waits for the kernel's notifications.
+    """
 
     def __init__(self, loop: Loop, state: StateDirectory, settings: Settings, on_change: Callable[[], None]) -> None:
         self._loop, self._state, self._settings, self._on_change = loop, state, settings, on_change
         self._last_choice = ("", "")
         self._last_error = ""
+        self._notifications = subscribe_to_changes()
 
     def start(self) -> None:
         self._loop.call_later(CHECK_INTERVAL_S, self._check)
 
-    def _check(self) -> None:
+    def close(self) -> None:
+        if self._notifications is not None:
+            self._notifications.close()
+
+    def _on_notification(self, descriptor: int) -> None:
+        self._loop.remove(descriptor)
         self.start()
+
+    def _check(self) -> None:
+        if self._notifications is not None:
+            discard_notifications(self._notifications)
         try:
             self._follow()
         except (StartupError, OSError) as error:
@@ -145,6 +159,12 @@ class AddressWatcher:
             self._last_error = str(error)
         else:
             self._last_error = ""
+        is_settled = self._last_choice == (self._state.node["addr"], self._state.node["data_addr"])
+        if is_settled and self._notifications is not None:
+            descriptor = self._notifications.fileno()
+            self._loop.add(descriptor, READ, lambda _events: self._on_notification(descriptor))
+        else:
+            self.start()
 
     def _follow(self) -> None:
         old = self._state.node

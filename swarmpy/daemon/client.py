@@ -241,6 +241,16 @@ class AsyncSupervisorClient:
         """Return the processes, `node.json` and the boot id."""
         return await self.call("status")
 
+    async def wait_for_exit(self, pid: int) -> None:
+        """Wait for as long as the supervisor is the process `pid`. This may return early, but never late.
+
+        It uses a connection of its own, so that other calls can proceed.
+        """
+        client = AsyncSupervisorClient(self._path, timeout_s=self._timeout_s)
+        with contextlib.closing(client), contextlib.suppress(SwarmError):
+            if (await client.status())["pid"] == pid and client._sock is not None:
+                await wait_ready(client._sock, write=False)  # the supervisor sends nothing more, so this is the EOF
+
     async def set_role(self, *, manager: bool) -> None:
         """Set whether this node runs a manager process."""
         await self.call("set_role", manager=manager)

@@ -20,5 +20,6 @@ def search_path(environ: Mapping[str, str]) -> str:
 
 def which(name: str, environ: Mapping[str, str]) -> str:
     """Return the path of an executable, or an empty string if it is not installed. `name` may be an absolute path."""
-    candidates = (os.path.join(directory or ".", name) for directory in search_path(environ).split(os.pathsep))
-    return next((path for path in candidates if os.path.isfile(path) and os.access(path, os.X_OK)), "")
+    directories = search_path(environ).split(os.pathsep)
+    candidates = (name,) if os.path.isabs(name) else (f"{(path or '.').rstrip('/')}/{name}" for path in directories)
+    return next((path for path in candidates if os.access(path, os.X_OK) and os.path.isfile(path)), "")

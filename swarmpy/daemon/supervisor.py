@@ -90,8 +90,10 @@ def supervise(settings: Settings) -> int:
         if not oom_score.protect(os.getpid()) and os.geteuid() == 0:
             log_line("swarmpyd: not protected from the OOM killer: that needs the capability SYS_RESOURCE", "info")
         supervisor.start()
-        AddressWatcher(loop, state, settings, supervisor.apply_addresses).start()
+        addresses = AddressWatcher(loop, state, settings, supervisor.apply_addresses)
+        addresses.start()
         loop.run()
+        addresses.close()
         handover = supervisor.close()
     finally:
         loop.close()

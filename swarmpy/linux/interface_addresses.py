@@ -14,6 +14,7 @@ _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 _IFA_F_UNUSABLE = 0x08 | 0x20 | 0x40  # duplicate, deprecated or tentative
 _IFA_F_TEMPORARY = 0x01  # for IPv4, the same bit means secondary
 _RT_SCOPE_UNIVERSE, _RT_SCOPE_LINK = 0, 253
+_RTMGRP_ADDRESSES = 0x10 | 0x100  # RTMGRP_IPV4_IFADDR and RTMGRP_IPV6_IFADDR
 _READ_BYTES = 1 << 16
 
 
@@ -31,6 +32,31 @@ def lasting_addresses() -> dict[str, str]:
 def all_addresses() -> dict[str, str]:
     """Like `lasting_addresses`, but only link-local addresses are left out."""
     return _read_addresses(only_lasting=False)
+
+
+def subscribe_to_changes() -> socket.socket | None:
+    """Return a socket that becomes readable whenever an address changes, or None if netlink is unavailable."""
+    try:
+        sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE)
+    except OSError:
+        return None
+    try:
+        sock.bind((0, _RTMGRP_ADDRESSES))
+    except OSError:
+        sock.close()
+        return None
+    return sock
+
+
+def discard_notifications(sock: socket.socket) -> None:
+    """Discard all pending messages on a non-blocking netlink socket."""
+    while True:
+        try:
+            sock.recv(_READ_BYTES)
+        except BlockingIOError:
+            return
+        except OSError:  # its buffer has overflowed
+            continue
 
 
 def _read_addresses(*, only_lasting: bool) -> dict[str, str]:

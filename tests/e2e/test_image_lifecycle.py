@@ -20,8 +20,8 @@ from swarmpy.worker.image.access import ImageUser
 from swarmpy.worker.image.collector import (
     EXPIRY_INTERVAL_S,
     HISTORY_MIN_AGE_S,
+    ContainerdDiskMeter,
     ImageGarbageCollector,
-    containerd_disk_usage,
     containerd_free_bytes,
 )
 from swarmpy.worker.image.components import build_image_components
@@ -245,7 +245,7 @@ async def test_the_disk_of_a_containerd_without_images_is_measured():
         try:
             # Only containerd 1.6 has this directory before the first write.
             shutil.rmtree(containerd.directory / "root/io.containerd.content.v1.content", ignore_errors=True)
-            assert 0 < await containerd_disk_usage(client, DRIVER) <= 100
+            assert 0 < await ContainerdDiskMeter(client, SystemClock()).used_percent(DRIVER) <= 100
             assert 0 < await containerd_free_bytes(client) <= shutil.disk_usage(containerd.directory).total
         finally:
             await client.close()

@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Callable
 from typing import Final
 
-from swarmpy.clock import Clock, until_tick_s
+from swarmpy.clock import Clock
 
 _NEVER: Final = float("inf")
 
@@ -56,10 +56,6 @@ class Timers:
     def after(self, delay_s: float, callback: Callable[[], None]) -> Timer:
         """Call `callback` in `delay_s` seconds."""
         return self.at(self._clock.monotonic() + delay_s, callback)
-
-    def at_tick(self, interval_s: float, callback: Callable[[], None]) -> Timer:
-        """Call `callback` within `interval_s` seconds, together with the process's polls. See `until_tick_s`."""
-        return self.after(until_tick_s(self._clock, interval_s), callback)
 
     async def run(self) -> None:
         """Fire timers as they expire, until cancelled."""

@@ -75,20 +75,23 @@ class DataPlaneBalancer(ListenerRegistry, BackendRegistry, Protocol):
 
 
 class EventLoopLagMeter:
-    """Measures how late a periodic sleep wakes up. `total_s` is the cumulative lag."""
+    """Measures how late a periodic sleep wakes up, from the first scrape on. `total_s` is the cumulative lag."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._max_s = 0.0
+        self._was_read = asyncio.Event()
         self.total_s = 0.0
 
     def pop_max_s(self) -> float:
         """Return the maximum lag since the last call, in seconds."""
+        self._was_read.set()
         greatest, self._max_s = self._max_s, 0.0
         return greatest
 
     async def run(self) -> None:
         """Measure until cancelled."""
+        await self._was_read.wait()
         while True:
             delay_s = until_tick_s(self._clock, LAG_PERIOD_S)
             due_s = self._clock.monotonic() + delay_s

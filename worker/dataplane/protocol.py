@@ -191,7 +191,10 @@ class ClientWaiting(Message, frozen=True):
 
 
 class Counters(Message, frozen=True):
-    """Totals since the process started. `loop_lag_max_s` is the maximum since the previous `Counters`."""
+    """Totals since the process started.
+
+    Lag is measured from the first `Counters` on, and `loop_lag_max_s` is the maximum since the previous one.
+    """
 
     dns: dict[str, int]
     balancer: tuple[TrafficCounterRow, ...]

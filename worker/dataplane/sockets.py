@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import errno
 import ipaddress
@@ -12,6 +13,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import structlog
 
+from swarmpy.aio.cancellation import race
 from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.dataplane.proxy.api import TransportName
@@ -105,6 +107,8 @@ class SocketBindingClient(Protocol):
 
     async def status(self) -> dict[str, Any]: ...
 
+    async def wait_for_exit(self, pid: int) -> None: ...
+
     def close(self) -> None: ...
 
 
@@ -119,6 +123,7 @@ class SupervisorSocketProvider:
         self._client = client
         self._clock = clock
         self._supervisor_pid = 0  # PID of the supervisor that last received our sockets
+        self._has_unsent = asyncio.Event()
         self._held: dict[Port, socket.socket] = {}
         self._shared: dict[str, socket.socket] = {}
 
@@ -143,6 +148,7 @@ class SupervisorSocketProvider:
                     await self._client.store_socket(name, sock)
                 except SwarmError:
                     self._supervisor_pid = 0  # resend all sockets once a supervisor responds
+                    self._has_unsent.set()
         return _duplicate(self._shared[name])
 
     async def retain_shared(self, names: Collection[str]) -> None:
@@ -156,7 +162,9 @@ class SupervisorSocketProvider:
 
     async def watch(self) -> None:
         while True:
+            self._has_unsent.clear()
             await self.sync_supervisor()
+            await race(self._client.wait_for_exit(self._supervisor_pid), self._has_unsent.wait())
             await self._clock.sleep(until_tick_s(self._clock, SUPERVISOR_CHECK_INTERVAL_S))
 
     async def sync_supervisor(self) -> None:

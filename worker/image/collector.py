@@ -25,6 +25,7 @@ from swarmpy.worker.image.catalog import ImageEntry
 from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 
+ROOTS_LIFETIME_S: Final = 300.0
 INTERVAL_S: Final = 10.0
 EXPIRY_INTERVAL_S: Final = 30.0
 HISTORY_MIN_AGE_S: Final = 3600.0
@@ -187,18 +188,30 @@ async def query_expired_images(managers: ManagerConnection, names: Sequence[str]
         raise
 
 
-async def containerd_disk_usage(client: ContainerdConnection, driver: str) -> float:
-    """Return the used percentage, as `df` computes it, of the fuller of containerd's content and snapshot disks."""
-    percents = [0.0]
-    for disk in await _plugin_disks(client, _CONTENT_PLUGIN, _snapshot_plugin(driver)):
-        used = disk.f_blocks - disk.f_bfree
-        percents.append(100 * used / max(1, used + disk.f_bavail))
-    return max(percents)
+class ContainerdDiskMeter:
+    """Measures containerd's disks. It seldom asks for their directories, which change only with its configuration."""
+
+    def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
+        self._client, self._clock = client, clock
+        self._roots: list[str] = []
+        self._roots_expire_s = -math.inf
+
+    async def used_percent(self, driver: str) -> float:
+        """Return the used percentage, as `df` computes it, of the fuller of the content and snapshot disks."""
+        if self._clock.monotonic() >= self._roots_expire_s:
+            self._roots = await _plugin_roots(self._client, _CONTENT_PLUGIN, _snapshot_plugin(driver))
+            self._roots_expire_s = self._clock.monotonic() + ROOTS_LIFETIME_S
+        percents = [0.0]
+        for disk in await asyncio.to_thread(_disks_of, self._roots):
+            used = disk.f_blocks - disk.f_bfree
+            percents.append(100 * used / max(1, used + disk.f_bavail))
+        return max(percents)
 
 
 async def containerd_free_bytes(client: ContainerdConnection, driver: str = "") -> float:
     """Return the free disk space for blobs, or for the snapshots of `driver`; infinite if the disk is unknown."""
-    disks = await _plugin_disks(client, _snapshot_plugin(driver) if driver else _CONTENT_PLUGIN)
+    roots = await _plugin_roots(client, _snapshot_plugin(driver) if driver else _CONTENT_PLUGIN)
+    disks = await asyncio.to_thread(_disks_of, roots)
     return min((disk.f_bavail * disk.f_frsize for disk in disks), default=math.inf)
 
 
@@ -206,13 +219,16 @@ def _snapshot_plugin(driver: str) -> str:
     return f"type==io.containerd.snapshotter.v1,id=={driver}"
 
 
-async def _plugin_disks(client: ContainerdConnection, *filters: str) -> list[os.statvfs_result]:
+async def _plugin_roots(client: ContainerdConnection, *filters: str) -> list[str]:
+    plugins = await client.introspection.plugins(*filters)
+    return [plugin.exports["root"] for plugin in plugins if "root" in plugin.exports]
+
+
+def _disks_of(roots: Sequence[str]) -> list[os.statvfs_result]:
     disks = []
-    for root in (
-        plugin.exports["root"] for plugin in await client.introspection.plugins(*filters) if "root" in plugin.exports
-    ):
+    for root in roots:
         try:
-            disks.append(await asyncio.to_thread(_disk_of, Path(root)))
+            disks.append(_disk_of(Path(root)))
         except OSError as error:
             raise precondition(f"cannot measure the disk usage of {root}: {error.strerror}") from error
     return disks

@@ -10,13 +10,13 @@ from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.daemon.client import wait_ready
+from swarmpy.linux.interface_addresses import discard_notifications
 
 TABLE: Final = Path("/proc/net/route")
 MAX_SUBNETS: Final = 256
 """Maximum number of subnets reported, largest first. An Internet router has a million routes."""
 SETTLE_S: Final = 0.5
 _READ_CHARACTERS: Final = 1 << 20
-_READ_BYTES: Final = 1 << 16
 _ROUTE_GROUPS: Final = 0x40 | 0x400  # RTMGRP_IPV4_ROUTE and RTMGRP_IPV6_ROUTE
 MESH_GUARD_METRIC: Final = 2_000_004_788
 """The metric that identifies the `unreachable` route for the mesh's range. Any other route to that range wins."""
@@ -76,15 +76,4 @@ async def watch_changes(clock: Clock, settle_s: float = SETTLE_S) -> AsyncGenera
             yield
             await wait_ready(sock, write=False)
             await clock.sleep(settle_s)
-            _discard_pending(sock)
-
-
-def _discard_pending(sock: socket.socket) -> None:
-    """Discard all pending messages on the socket."""
-    while True:
-        try:
-            sock.recv(_READ_BYTES)
-        except BlockingIOError:
-            return
-        except OSError:
-            continue
+            discard_notifications(sock)

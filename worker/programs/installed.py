@@ -114,10 +114,11 @@ def locate(program: Program, environ: Mapping[str, str]) -> str:
 
 
 def _fingerprint(path: str) -> object:
-    return (path, _file_identity(path), _file_identity(_LIBRARY_CACHE)) if path else ()
+    return (path, file_identity(path), file_identity(_LIBRARY_CACHE)) if path else ()
 
 
-def _file_identity(path: str) -> tuple[int, ...]:
+def file_identity(path: str) -> tuple[int, ...]:
+    """Return a value that differs once the file has been changed or replaced; empty if it does not exist."""
     try:
         status = Path(path).stat()
     except OSError:

@@ -28,7 +28,14 @@ from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs import packages, table
 from swarmpy.worker.programs.containerd import ContainerdObservation, ContainerdUpgradePolicy
 from swarmpy.worker.programs.installed import InstalledProgram
-from swarmpy.worker.programs.running import ProcessState, inspect_process, is_downgrade, listener_search_path
+from swarmpy.worker.programs.running import (
+    ListenerCache,
+    ProcessState,
+    inspect_process,
+    is_downgrade,
+    listener_pid,
+    process_search_path,
+)
 from swarmpy.worker.programs.table import Program
 
 CHECK_INTERVAL_S: Final = 5.0
@@ -76,9 +83,10 @@ class ProgramMonitor:
         self._known_path = state_dir / KNOWN_PROGRAMS_FILE
         self._haproxy_sockets = [state_dir / "run" / name for name in (haproxy.SOCKET, haproxy.PROXY_PROTOCOL_SOCKET)]
         self._known = _read_names(self._known_path)
-        self._containerd_socket = None if containerd is None else containerd.socket
+        socket_path = None if containerd is None else containerd.socket
+        self._listener = None if socket_path is None else ListenerCache(socket_path)
         is_own = containerd is not None and containerd.private
-        self._containerd = ContainerdUpgradePolicy(str(self._containerd_socket), is_own=is_own)
+        self._containerd = ContainerdUpgradePolicy(str(socket_path), is_own=is_own)
         self._restart_containerd, self._clock = restart_containerd, clock
         self._retested_s: dict[str, float] = {}
         self._marking_fault: ProgramFault | None = None
@@ -141,7 +149,8 @@ class ProgramMonitor:
             files = [installed.fingerprint for installed in self._installed.values()]
             if (files != marked or self._marking_fault is not None) and not packages.is_busy():
                 marked, self._marking_fault = files, await packages.keep_installed()
-            await self._clock.sleep(CHECK_INTERVAL_S if self._marking_fault is None else MARK_RETRY_S)
+            idle_s = until_tick_s(self._clock, CHECK_INTERVAL_S)
+            await self._clock.sleep(idle_s if self._marking_fault is None else MARK_RETRY_S)
 
     async def wait_for_change(self) -> None:
         """Wait until `faults` or `can_serve_routes` changes, or a new containerd is running."""
@@ -173,7 +182,7 @@ class ProgramMonitor:
 
     def _follow_external_path(self) -> None:
         external = [installed for installed in self._installed.values() if installed.program.is_external]
-        if external and self._containerd_socket and (path := listener_search_path(self._containerd_socket)):
+        if external and self._listener and (path := process_search_path(self._listener.pid())):
             for installed in external:
                 installed.environ = {"PATH": path}
 
@@ -191,9 +200,9 @@ class ProgramMonitor:
         async with self._lock:
             await self._check_containerd(has_failed_start=has_failed_start)
             installed_haproxy = self._installed[table.HAPROXY.name]
-            states = await asyncio.to_thread(
-                lambda: {inspect_process(path, installed_haproxy.path) for path in self._haproxy_sockets}
-            )
+            states = {
+                await inspect_process(listener_pid(path), installed_haproxy.path) for path in self._haproxy_sockets
+            }
             is_haproxy_running = states != {ProcessState.STOPPED}
             present = {name for name, installed in self._installed.items() if installed.path}
             await self._remember(present | ({table.HAPROXY.name} if is_haproxy_running else set()))
@@ -203,10 +212,10 @@ class ProgramMonitor:
             self._publish(faults, can_serve_routes=installed_haproxy.fault is None or is_haproxy_running)
 
     async def _check_containerd(self, *, has_failed_start: bool) -> None:
-        if self._containerd_socket is None:
+        if self._listener is None:
             return
         own, needed = self._installed.get(table.CONTAINERD.name), self._installed_for(CONTAINERD_USES)
-        state = await asyncio.to_thread(inspect_process, self._containerd_socket, "" if own is None else own.path)
+        state = await inspect_process(self._listener.pid(), "" if own is None else own.path)
         files = tuple(installed.fingerprint for installed in needed)
         observation = ContainerdObservation(state, files)
         if state is ProcessState.CURRENT and self._was_outdated:
@@ -217,7 +226,7 @@ class ProgramMonitor:
             are_tested = not any(installed.fault or installed.has_changed for installed in needed)
             if are_tested and files not in self._is_downgrade:
                 try:
-                    self._is_downgrade = {files: await is_downgrade(self._containerd_socket, own.path)}
+                    self._is_downgrade = {files: await is_downgrade(self._listener.socket_path, own.path)}
                 except OSError as error:  # the next check compares them again
                     _log.warning("containerd_version_unknown", error=str(error))
             observation = ContainerdObservation(

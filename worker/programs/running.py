@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import enum
 import filecmp
 import os
@@ -15,7 +16,7 @@ from typing import Final
 from swarmpy.aio.processes import run_process
 from swarmpy.linux import proc
 from swarmpy.model.version_order import version_key
-from swarmpy.worker.programs.installed import TEST_TIMEOUT_S
+from swarmpy.worker.programs.installed import TEST_TIMEOUT_S, file_identity
 
 _MINOR_RELEASE: Final = re.compile(rb" v?(\d+\.\d+)\.")
 _CREDENTIALS: Final = struct.Struct("3i")  # PID, UID and GID
@@ -29,17 +30,43 @@ class ProcessState(enum.Enum):
     OUTDATED = enum.auto()
 
 
-def inspect_process(socket_path: Path, installed: str) -> ProcessState:
-    """Return the state of the process that listens on a socket. This may read two large files, so use a thread.
+class ListenerCache:
+    """Remembers which process listens on a UNIX socket, because each connection costs containerd a millisecond."""
+
+    def __init__(self, socket_path: Path) -> None:
+        self.socket_path = socket_path
+        self._pid: int | None = None
+        self._identity: object = None
+
+    def pid(self) -> int | None:
+        """Like `listener_pid`, but connect only if the socket's file was replaced or the process has exited."""
+        socket_file = file_identity(str(self.socket_path))
+        if (start_time := _start_time(self._pid)) is None or (socket_file, start_time) != self._identity:
+            self._pid = listener_pid(self.socket_path)
+            self._identity = socket_file, _start_time(self._pid)
+        return self._pid
+
+
+def _start_time(pid: int | None) -> int | None:
+    stat = proc.read_stat(pid) if pid else None
+    return None if stat is None or stat.zombie else stat.start_time
+
+
+async def inspect_process(pid: int | None, installed: str) -> ProcessState:
+    """Return the state of a process.
 
     Args:
+        pid: as `listener_pid` returns it.
         installed: the path of its program; empty if that is not known.
     """
-    pid = _listener_pid(socket_path)
     if pid is None:
         return ProcessState.STOPPED
+    executable = Path(f"/proc/{pid}/exe")
+    if installed and file_identity(str(executable)) == file_identity(installed):
+        return ProcessState.CURRENT
     try:
-        return ProcessState.OUTDATED if _is_outdated(Path(f"/proc/{pid}/exe"), installed) else ProcessState.CURRENT
+        is_outdated = await asyncio.to_thread(_is_outdated, executable, installed)
+        return ProcessState.OUTDATED if is_outdated else ProcessState.CURRENT
     except OSError:  # it has just exited, or its PID is unknown
         return ProcessState.CURRENT
 
@@ -50,7 +77,7 @@ async def is_downgrade(socket_path: Path, installed: str) -> bool:
     Raises:
         OSError: one of the two cannot be run.
     """
-    programs = (installed, f"/proc/{_listener_pid(socket_path)}/exe")
+    programs = (installed, f"/proc/{listener_pid(socket_path)}/exe")
     results = [await run_process(program, "--version", timeout_s=TEST_TIMEOUT_S) for program in programs]
     if any(result.returncode == -signal.SIGKILL for result in results):  # as by the OOM killer
         raise OSError(f"`{installed} --version` was killed")
@@ -58,14 +85,13 @@ async def is_downgrade(socket_path: Path, installed: str) -> bool:
     return bool(new and old and version_key(new[1].decode()) < version_key(old[1].decode()))
 
 
-def listener_search_path(socket_path: Path) -> str:
-    """Return the PATH of the process that listens on a socket; empty if that is not known."""
-    pid = _listener_pid(socket_path)
+def process_search_path(pid: int | None) -> str:
+    """Return the PATH of a process; empty if that is not known."""
     variables = os.fsdecode(proc.read(pid, "environ")).split("\0") if pid else ()
     return next((variable.removeprefix("PATH=") for variable in variables if variable.startswith("PATH=")), "")
 
 
-def _listener_pid(socket_path: Path) -> int | None:
+def listener_pid(socket_path: Path) -> int | None:
     """Return the PID of the process that listens on a UNIX socket: None if there is none, and 0 if it is unknown."""
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as sock:
@@ -79,15 +105,13 @@ def _listener_pid(socket_path: Path) -> int | None:
 
 
 def _is_outdated(executable: Path, installed: str) -> bool:
-    """Return whether a running executable differs from the installed program.
+    """Return whether a running executable differs from the installed program. This may read two large files.
 
     The contents are compared, since reinstalling a package replaces its files with identical copies.
 
     If the installed program is a wrapper script, the contents always differ. The process then counts as outdated only
     if its executable was deleted.
     """
-    if installed and executable.samefile(installed):
-        return False
     if not installed or _is_script(Path(installed)):
         return executable.stat().st_nlink == 0
     return not filecmp.cmp(executable, installed, shallow=False)

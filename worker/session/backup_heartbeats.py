@@ -64,7 +64,6 @@ class BackupHeartbeats:
         """Record a new session. If its leader is too old to acknowledge heartbeats, none are needed until it ends."""
         self.period_s, self._expects_acks = period_s, acks_heartbeats
         self.on_ack()
-        self._changed.set()
 
     def on_leader_lost(self) -> None:
         """Record that the leader's side has closed the session. If it worked until now, allow time for a failover.
@@ -78,12 +77,10 @@ class BackupHeartbeats:
         if not self._expects_acks:
             self._expects_acks = True
             self.on_ack()
-            self._changed.set()
 
     def on_ack(self, period_s: float = 0.0) -> None:
         """Record an acknowledgement. It carries a longer period if the swarm has grown since the session began."""
-        if self.has_given_up:
-            self._changed.set()
+        self._changed.set()  # restart the wait now, so that it does not wake the process later
         self.period_s = period_s or self.period_s
         self._silent_after_periods = SILENT_AFTER_PERIODS
         self._acknowledged_s = self._clock.monotonic()

@@ -15,6 +15,8 @@ from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.rpc.status import TO_ANY_LEADER
 from swarmpy.worker.concurrency.timers import Timer, Timers
 
+STALLED_AFTER_PERIODS: Final = 1.5
+"""The event loop ticks once a period, in the same wake-up as the session's heartbeat. Half a period more is a stall."""
 HUNG_AFTER_S: Final = 60.0
 """An event loop blocked for this long is considered hung. Heartbeats stop so that tasks get rescheduled."""
 _log = structlog.get_logger()
@@ -62,15 +64,21 @@ class HeartbeatThread:
     @property
     def is_due(self) -> bool:
         """Whether the event loop is stalled long enough to miss heartbeats, but not yet considered hung."""
-        return self._period_s < self._monotonic() - self._last_tick_s < HUNG_AFTER_S
+        return STALLED_AFTER_PERIODS * self._period_s <= self._monotonic() - self._last_tick_s < HUNG_AFTER_S
+
+    @property
+    def next_check_s(self) -> float:
+        """How long the thread may sleep: until a stall is possible, or for half a period during one."""
+        remaining_s = self._last_tick_s + STALLED_AFTER_PERIODS * self._period_s - self._monotonic()
+        return remaining_s if remaining_s > 0 else self._period_s / 2
 
     def _tick(self) -> None:
         self._last_tick_s = self._monotonic()
-        self._timer = self._timers.at_tick(self._period_s / 2, self._tick)
+        self._timer = self._timers.after(self._period_s, self._tick)
 
     def _watch(self) -> None:
         channel: grpc.Channel | None = None
-        while not self._stopped.wait(self._period_s / 2):
+        while not self._stopped.wait(self.next_check_s):
             if not self.is_due:
                 continue
             channel = channel or self._connect()

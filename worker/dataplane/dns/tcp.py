@@ -55,6 +55,7 @@ class TcpServer:
         self._server: asyncio.Server | None = None
         self._own_address = ""
         self._active: dict[DnsConnection, float] = {}  # in the order of last activity
+        self._has_connections = asyncio.Event()
 
     async def start(self, sock: socket.socket) -> None:
         """Serve on a listening socket, and take ownership of it."""
@@ -71,6 +72,7 @@ class TcpServer:
     def _on_activity(self, connection: DnsConnection) -> None:
         self._active.pop(connection, None)
         self._active[connection] = self._clock.monotonic()
+        self._has_connections.set()
         if len(self._active) > self._max:
             oldest = next(iter(self._active))
             del self._active[oldest]
@@ -81,8 +83,11 @@ class TcpServer:
         return len(self._active)
 
     async def sweep(self) -> None:
-        """Periodically close idle connections until cancelled."""
+        """Periodically close idle connections until cancelled. No timer runs while there is no connection."""
         while True:
+            if not self._active:
+                self._has_connections.clear()
+                await self._has_connections.wait()
             await self._clock.sleep(until_tick_s(self._clock, SWEEP_INTERVAL_S))
             self.expire()
 

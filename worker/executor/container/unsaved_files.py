@@ -22,7 +22,7 @@ import structlog
 from msgspec.structs import replace
 
 from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.engines import is_scratch
 from swarmpy.model.helper_services import helped_name, is_helper
@@ -85,7 +85,7 @@ class RunningTaskSearch:
         self.found = {key: files for key, files in self.found.items() if key in tasks}
         task = min(tasks.values(), key=lambda container: self._due_s[container.id], default=None)
         if task is None or self._due_s[task.id] > now_s:
-            return POLL_INTERVAL_S
+            return until_tick_s(self._clock, POLL_INTERVAL_S) if task is None else POLL_INTERVAL_S
         self._due_s[task.id] = now_s + SEARCH_INTERVAL_S
         try:
             files, cost_s = await run_tree_operation(_timed_search, task, await self._roots(task))
@@ -147,7 +147,7 @@ class UnsavedFileTracker:
         while True:
             if self._is_outdated:
                 await self._refresh()
-            await self._clock.sleep(POLL_INTERVAL_S)
+            await self._clock.sleep(until_tick_s(self._clock, POLL_INTERVAL_S))
 
     async def _refresh(self) -> None:
         """Reload the list of rescue volumes, and delete the volumes beyond the limits. A failure is retried later."""

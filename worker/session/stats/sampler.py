@@ -6,6 +6,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -34,6 +35,8 @@ log = structlog.get_logger()
 
 MAX_CPU_SHARE: Final = 0.01
 """The share of one core that sampling may use. A node with many tasks or processes samples less often."""
+_MAX_INLINE_TASKS: Final = 50
+"""A report of this many tasks is built on the event loop, because waking a thread would cost more."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +176,8 @@ class StatsSampler:
             now = await self._read()
             # The cheaper of two readings, so that one outlier does not lengthen the period.
             period_s = round_period_s(max(requested_period_s(), min(before.cost_s, now.cost_s) / MAX_CPU_SHARE))
-            report, before = await asyncio.to_thread(build_report, before, now, period_s), now
+            build, before = partial(build_report, before, now, period_s), now
+            report = await asyncio.to_thread(build) if len(now.tasks) > _MAX_INLINE_TASKS else build()
             if (traffic := await self._take_traffic()) is not None:
                 elapsed_s = self._clock.monotonic() - traffic_since_s
                 traffic_since_s += elapsed_s

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -117,19 +119,37 @@ def test_node_of_an_earlier_release_follows_after_one_start(machine: Machine) ->
     assert machine.start(PRIVATE) == (NEW_PRIVATE, NEW_PRIVATE)
 
 
-def test_running_node_follows_a_change_that_lasts(machine: Machine) -> None:
+@pytest.mark.parametrize("has_netlink", [True, False])
+def test_running_node_follows_a_change_that_lasts(
+    machine: Machine, monkeypatch: pytest.MonkeyPatch, has_netlink: bool
+) -> None:
+    kernel, notifications = socket.socketpair(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+    monkeypatch.setattr(address_choice, "subscribe_to_changes", lambda: notifications if has_netlink else None)
     machine.start(PUBLIC)
     now_s, changes = 0.0, []
     loop = Loop(lambda: now_s)
     settings = Settings(machine.state.path, addr=PUBLIC)
     AddressWatcher(loop, machine.state, settings, lambda: changes.append(machine.state.node["addr"])).start()
+
+    def run_for_an_interval() -> None:
+        nonlocal now_s
+        for step_s in (0.0, CHECK_INTERVAL_S):
+            now_s += step_s
+            loop.call_soon(lambda: None)  # so that the iteration does not wait
+            loop.run_once()
+
     old, new = {PUBLIC: "eth0"}, {NEW_PUBLIC: "eth0"}
-    for addresses, expected in ((new, []), (old, []), (new, []), ({}, []), (new, []), (new, [NEW_PUBLIC])):
-        machine.addresses = addresses
-        now_s += CHECK_INTERVAL_S
-        loop.run_once()
-        assert changes == expected
-    loop.close()
+    with kernel, notifications, contextlib.closing(loop):
+        for addresses, expected in ((new, []), (old, []), (new, []), ({}, []), (new, []), (new, [NEW_PUBLIC])):
+            if addresses != machine.addresses:
+                kernel.send(b"changed")
+            machine.addresses = addresses
+            run_for_an_interval()
+            assert changes == expected
+        machine.addresses = old
+        run_for_an_interval()
+        run_for_an_interval()
+        assert changes == ([NEW_PUBLIC] if has_netlink else [NEW_PUBLIC, PUBLIC]), "with netlink, it does not poll"
 
 
 def test_real_addresses_exclude_loopback() -> None:

@@ -30,6 +30,8 @@ class FakeSupervisor:
         self.held: dict[tuple[str, str, int], socket.socket] = {}
         self.named: dict[str, socket.socket] = {}
         self.closed = False
+        self.status_calls = 0
+        self._died = asyncio.Event()
 
     async def bind(self, transport: str, address: str, port: int) -> socket.socket:
         key = (transport, address, port)
@@ -60,12 +62,19 @@ class FakeSupervisor:
             self.named.pop(name).close()
 
     async def status(self) -> dict[str, Any]:
+        self.status_calls += 1
         if self.away:
             raise SwarmError(Code.UNAVAILABLE, "cannot talk to the supervisor: a test says so")
         return {"ok": True, "pid": self.pid}
 
+    async def wait_for_exit(self, pid: int) -> None:
+        if pid == self.pid:
+            await self._died.wait()
+
     def die(self) -> None:
         self.pid += 1
+        self._died.set()
+        self._died = asyncio.Event()
         while self.held:
             self.held.popitem()[1].close()
         while self.named:
@@ -98,6 +107,23 @@ async def test_a_new_supervisor_gets_the_sockets_that_died_with_the_old_one() ->
         assert supervisor.held == {}
     sockets.close()
     assert supervisor.closed
+
+
+async def test_a_living_supervisor_is_not_polled_but_gets_a_socket_that_it_missed() -> None:
+    clock, supervisor = FakeClock(), FakeSupervisor()
+    sockets = SupervisorSocketProvider(supervisor, clock=clock)
+    async with asyncio.TaskGroup() as tasks:
+        watching = tasks.create_task(sockets.watch())
+        await clock.advance(10 * SUPERVISOR_CHECK_INTERVAL_S)
+        assert supervisor.status_calls == 1
+        supervisor.away = True
+        (await sockets.share("dns", socket.socket)).close()
+        supervisor.away = False
+        await clock.advance(SUPERVISOR_CHECK_INTERVAL_S)
+        assert list(supervisor.named) == ["dns"]
+        watching.cancel()
+    supervisor.die()
+    sockets.close()
 
 
 async def test_bind_returns_the_same_socket_until_unbind() -> None:

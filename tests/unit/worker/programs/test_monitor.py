@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import os
+import socket
 import subprocess
 import sys
 
@@ -12,7 +14,7 @@ from swarmpy.reasons import Reason
 from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs import installed, packages
 from swarmpy.worker.programs.monitor import CHECK_INTERVAL_S
-from swarmpy.worker.programs.running import is_downgrade
+from swarmpy.worker.programs.running import ListenerCache, is_downgrade
 from swarmpy.worker.programs.table import Program, node_programs
 from tests.support.clock import FakeClock
 from tests.support.program_monitor import program_monitor
@@ -87,13 +89,13 @@ async def test_a_program_that_hangs_delays_neither_the_first_report_nor_other_pr
 
 
 @contextlib.contextmanager
-def listener(socket, search_path=""):
+def listener(path, search_path=""):
     """Run a stand-in for containerd with this PATH."""
-    code = f"import socket; s = socket.socket(1); s.bind('{socket}'); s.listen(); print(flush=True); input()"
+    code = f"import socket; s = socket.socket(1); s.bind('{path}'); s.listen(); print(flush=True); input()"
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", code], env={"PATH": str(search_path)}, **pipes) as process:
         process.stdout.readline()
-        yield
+        yield process
         process.communicate(b"\n")
 
 
@@ -107,6 +109,29 @@ async def test_the_runtime_of_another_containerd_is_the_one_on_its_own_path(tmp_
         assert await monitor.diagnose(("runtime:",)) is None
         write_script(tmp_path / "other/runc", "echo no library >&2; exit 127")
         assert "runc does not run (no library)" in (await monitor.find_error(("runtime:",))).message
+
+
+def test_a_listener_is_found_again_after_its_exit_or_the_removal_of_its_socket(tmp_path):
+    cache = ListenerCache(path := tmp_path / "sock")
+    assert cache.pid() is None
+    with listener(path) as first:
+        assert cache.pid() == first.pid
+        path.unlink()
+        assert cache.pid() is None
+        with listener(path) as second:
+            assert cache.pid() == second.pid
+        assert cache.pid() is None
+
+
+def test_a_known_listener_gets_no_more_connections(tmp_path):
+    with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as server:
+        server.bind(str(tmp_path / "sock"))
+        server.listen()
+        cache = ListenerCache(tmp_path / "sock")
+        assert cache.pid() == cache.pid() == os.getpid()
+        server.accept()[0].close()
+        with pytest.raises(BlockingIOError):
+            server.accept()
 
 
 async def test_an_interrupted_comparison_of_versions_is_not_taken_for_an_upgrade(tmp_path):

@@ -20,10 +20,10 @@ async def test_heartbeats_are_due_for_a_stalled_loop_but_not_a_hung_one() -> Non
 
     pulse = HeartbeatThread(nobody, Timers(clock), 2.0, clock.monotonic)  # type: ignore[arg-type]  # it is never called
     late = {}
-    for passed_s in (1.0, 2.5, HUNG_AFTER_S - 1.0, HUNG_AFTER_S + 1.0):
+    for passed_s in (2.5, 3.0, HUNG_AFTER_S - 1.0, HUNG_AFTER_S + 1.0):
         await clock.advance(1000.0 + passed_s - clock.monotonic())
-        late[passed_s] = pulse.is_due
-    assert list(late.values()) == [False, True, True, False]
+        late[passed_s] = pulse.is_due, pulse.next_check_s
+    assert list(late.values()) == [(False, 0.5), (True, 1.0), (True, 1.0), (False, 1.0)]
 
 
 async def test_session_continues_if_the_thread_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
