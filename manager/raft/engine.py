@@ -127,7 +127,8 @@ class RaftEngine:
             self.inbox.put(RaftNodeCommand(RaftNode.tick))
             self.status = status = self._node.status()
             self.ticks += 1
-            if len(status.peers) == 1 and status.log_full is None and status == previous:
+            has_backlog = status.log_full is not None or status.applied_index < status.last_index
+            if len(status.peers) == 1 and not has_backlog and status == previous:
                 self._has_input.clear()
                 await self._has_input.wait()
             previous = status

@@ -32,7 +32,7 @@ from tests.support.raft_member import MEMBER_DIR, METADATA, SMALL_CONFIG, new_lo
 class Run:
     """One life of an engine with an only member; `said` is what it handed to the main loop."""
 
-    def __init__(self) -> None:
+    def __init__(self, tick_s: float = 1.0) -> None:
         disk = FakeDisk()
         new_log(disk)
         self.node = RaftNode.open(disk, MEMBER_DIR, METADATA, SMALL_CONFIG, rng=random.Random(1))
@@ -44,7 +44,7 @@ class Run:
         self._files = ThreadPoolExecutor(1)
         self.engine = RaftEngine(
             self.node, METADATA, self._to_main, answers, network=None, clock=FakeClock(), rng=random.Random(1),
-            file_thread=self._files, tick_s=lambda: 1.0, max_frame_bytes=1 << 20,
+            file_thread=self._files, tick_s=lambda: tick_s, max_frame_bytes=1 << 20,
         )  # fmt: skip
 
     def _take(self) -> None:
@@ -72,6 +72,30 @@ async def test_early_inputs_wait_for_the_node_to_start() -> None:
     assert led == [True]
     told = [item.delivery.leadership for item in run.said if isinstance(item, StateMachineWorkItem)]
     assert LeadershipStatus(is_leader=True, term=1, leader_id=7) in told
+
+
+async def test_a_lone_leader_ticks_only_until_everything_is_applied_and_after_each_input() -> None:
+    run, scripts, ticks = Run(tick_s=0.0), [], []
+    engine = run.engine
+
+    async def count_ticks() -> None:
+        before = engine.ticks
+        for _ in range(100):
+            await asyncio.sleep(0)
+        ticks.append(engine.ticks - before)
+
+    async def script() -> None:
+        await count_ticks()
+        engine.applied(engine.status.last_index)
+        await count_ticks()
+        await count_ticks()
+        engine.inbox.put(RaftNodeCommand(lambda node: None))
+        await count_ticks()
+        engine.inbox.put(StopRequest())
+
+    assert await run.with_items(RaftNodeCommand(lambda node: scripts.append(asyncio.create_task(script())))) is None
+    while_applying, _, while_idle, after_input = ticks
+    assert (while_applying > 50, while_idle, after_input) == (True, 0, 1)
 
 
 def explode(_node: RaftNode) -> None:
