@@ -157,12 +157,10 @@ async def read_request(
         upload: see `StackImages`.
         adoption: the flags that only `--adopt` has.
     """
-    name, environ, cwd = options.name, options.environ, options.directory.absolute()
-    started_at = listener.console.now()
+    name, environ, cwd, started_at = options.name, options.environ, options.directory.absolute(), listener.console.now()
     loaded, source = await load_project(listener, cwd, environ, options.files, options.profiles)
     stack = await convert_project(listener, environ, loaded, name, strict=options.strict, build=options.build)
-    desired = select_services(stack, options.services)
-    desired = replace(desired, images=tuple(_with_build_flags(image, options) for image in desired.images))
+    desired = _selected_stack(stack, options)
     whole = stack.services if len(desired.services) < len(stack.services) else []
     images = StackImages(
         listener,
@@ -177,8 +175,7 @@ async def read_request(
         whole,
     )
     policy = parse_choice(options.resolve_image or "always", ResolveImagePolicy)
-    # Take the ticket before running secret commands. They may wait minutes for a password, and a deploy that starts
-    # meanwhile must win.
+    # Take the ticket first: a secret command may wait minutes for a password, and a later deploy must still win.
     ticket = await _take_ticket(client) if upload and any(item.command for item in desired.data) else None
     data = await run_secret_commands(listener, environ, desired.data, is_allowed=options.allow_commands)
     return DeployRequest(
@@ -204,6 +201,12 @@ async def read_request(
         takes_new_images=options.resolve_image == "always",
         migration=_migration_options(options, loaded, adoption or MigrationOptions()),
     )
+
+
+def _selected_stack(stack: ConvertedStack, options: DeployOptions) -> ConvertedStack:
+    """Return the services that the options select, with the build flags applied to their images."""
+    selected = select_services(stack, options.services)
+    return replace(selected, images=tuple(_with_build_flags(image, options) for image in selected.images))
 
 
 def _upgrade_command(options: DeployOptions, service: str) -> str:
