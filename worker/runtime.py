@@ -93,6 +93,7 @@ if TYPE_CHECKING:
     from swarmpy.worker.standalone.event_feed import ContainerEventPublisher
     from swarmpy.worker.standalone.local.store import LocalNetworks
     from swarmpy.worker.task.start_monitor import StartMonitor
+    from swarmpy.worker.volume.peers import VolumePeerServicer
 
 log = structlog.get_logger()
 
@@ -482,9 +483,16 @@ class TaskRuntime:
 
         return ImageCopies(parts.client, parts.images.open, parts.peers, self.connection, self._clock)
 
+    @cached_property
+    def volume_peer(self) -> VolumePeerServicer:
+        """Sends the volumes that move away from this node straight to their new nodes."""
+        from swarmpy.worker.volume.peers import VolumePeerServicer
+
+        return VolumePeerServicer(self._identity)
+
     @asynccontextmanager
     async def serve_images(self, identity: Callable[[], Identity]) -> AsyncIterator[int]:
-        """Serve swarm images to other nodes during the block, and yield the port; 0 if this node cannot."""
+        """Serve swarm images and moving volumes to other nodes during the block, and yield the port; 0 for none."""
         if self.containers is None or (copies := self.image_copies) is None:
             yield 0
             return
@@ -493,7 +501,7 @@ class TaskRuntime:
         await self.runner.recovered.wait()
         taken = {port.port for status in self.runner.statuses.values() for port in status.host_ports}
         servicer = ImagePeerServicer(self.containers.client, self.connection, identity().cluster_id, copies.report)
-        async with serve_peers(servicer, identity, self._node_env.data_addr, taken) as port:
+        async with serve_peers(servicer, self.volume_peer, identity, self._node_env.data_addr, taken) as port:
             yield port
 
     @cached_property

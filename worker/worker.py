@@ -178,12 +178,14 @@ class Worker:
     def _serve_volume_data(self, server: grpc.aio.Server, parts: ContainerSubsystem) -> None:
         from swarmpy.api.v1 import adoptions_pb2_grpc, transfers_pb2_grpc
         from swarmpy.worker.adoption.servicer import NodeAdoptionsServicer
+        from swarmpy.worker.volume.peers import SenderDialer
         from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer
         from swarmpy.worker.volume.transfers import VolumeTransfers
 
         transfers = VolumeTransfers(parts.volume_catalog, parts.client.tasks.list, self._clock)
+        dialer = SenderDialer(lambda: self._membership.identity)
         transfers_pb2_grpc.add_VolumeDataServicer_to_server(
-            VolumeDataServicer(transfers, parts.images.prefetch), server
+            VolumeDataServicer(transfers, parts.images.prefetch, self._runtime.volume_peer, dialer), server
         )
         adoptions = NodeAdoptionsServicer(parts.volume_catalog, transfers, parts.images.prefetch, self._clock)
         adoptions_pb2_grpc.add_NodeAdoptionsServicer_to_server(adoptions, server)

@@ -19,7 +19,7 @@ class TunneledNodeCalls:
     """Implements `NodeCalls` for the manager with this state directory.
 
     Args:
-        open_tunnel: opens a call, given a node's id and a method. A move's data goes through this tunnel. If it went
+        open_tunnel: opens a call, given a node's id and a method. Relayed data goes through this tunnel. If it went
             through the manager's own socket, like the other calls, each byte would cross the event loop three times.
     """
 

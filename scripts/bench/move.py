@@ -9,7 +9,8 @@ or are new files. Heartbeats are sent every second.
 
 `--first-pass` needs sshd, and compares the rate of the first copy with that of `rsync -a` over ssh, straight between
 the same two hosts. Neither is the leader. Both times include flushing the copy to the disk. Ours runs from the request
-until the check of the copy begins. `--round-trip-ms` applies between any two hosts.
+until the check of the copy begins. The rounds of the two alternate, and the result compares their medians.
+`--round-trip-ms` applies between any two hosts.
 """
 
 from __future__ import annotations
@@ -218,8 +219,9 @@ async def measure_first_pass(megabytes: int, rounds: int, round_trip_ms: float) 
             ours.append(megabytes / await time_first_pass(swarm, probe))
             await asyncio.to_thread(os.sync)
             theirs.append(megabytes / await asyncio.to_thread(time_rsync, source, target, laptop, server))
+        relayed = target.log().count("volume_relayed_by_leader")
     print_table(["swarmpy MB/s", "rsync over ssh MB/s"], list(zip(ours, theirs, strict=True)))
-    extra = {"megabytes": megabytes, "round_trip_ms": round_trip_ms, **probe.results()}
+    extra = {"megabytes": megabytes, "round_trip_ms": round_trip_ms, "relayed_rounds": relayed, **probe.results()}
     report("move_first_pass", median(ours), round(median(theirs), 1), "MB/s", target=RATE_TARGET, **extra)
 
 

@@ -42,21 +42,22 @@ class RsyncPass:
         """Copy a volume, and return the `changed_since` for the next pass."""
         begin = pb.RsyncBegin(transfer_id=transfer.id, name=volume, is_final=is_final, purpose=pb.RSYNC_PURPOSE_COPY)
         begin.changed_since = changed_since
-        first, _ = await self._run(begin)
+        first, _ = await self._run(begin, transfer.node_id)
         return pb.RsyncMessage.FromString(first).header.checkpoint
 
     async def check(self, transfer: VolumeTransfer, volume: str, checked_since: float, *, is_final: bool) -> CopyCheck:
         """Compare the copy with the volume. The next pass repairs the files that differ."""
         begin = pb.RsyncBegin(transfer_id=transfer.id, name=volume, is_final=is_final, purpose=pb.RSYNC_PURPOSE_CHECK)
         begin.changed_since, begin.checked_since = _FAR_FUTURE, checked_since
-        _, last = await self._run(begin)
+        _, last = await self._run(begin, transfer.node_id)
         if not (result := pb.RsyncMessage.FromString(last)).HasField("check"):
             raise precondition(f"node {transfer.node_name} has not checked its copy of {volume}: upgrade it")
         return from_proto(result.check, CopyCheck)
 
-    async def _run(self, begin: pb.RsyncBegin) -> tuple[bytes, bytes]:
+    async def _run(self, begin: pb.RsyncBegin, receiver_node_id: str) -> tuple[bytes, bytes]:
         """Run the pass. Return the sender's first response and the receiver's last, which has the pass's result."""
         sending, receiving = self.sending, self.receiving
+        begin.receiver_node_id = receiver_node_id
 
         async def exchange() -> tuple[bytes, bytes]:
             for call in (sending, receiving):

@@ -23,16 +23,20 @@ from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.model.copy_check import CopyCheck
 from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
+from swarmpy.worker.volume.peers import SenderDialer
 from swarmpy.worker.volume.programs import RsyncReceiver, rsync_version
 from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer
+from tests.support.raft_cluster import CertificateIssuer
 from tests.support.volume_node import VolumeNode
+from tests.support.volume_peers import serve_volume_peer
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root", "rsync")]  # the sender uses chroot
 
-TRANSFER = VolumeTransfer(id="t1", volumes=("db",), old_node_name="old")
+TRANSFER = VolumeTransfer(id="t1", volumes=("db",), node_id="new", old_node_name="old")
 ODD_NAME = "#a b\n\\#012 *é"
 TICK_S = 0.02
 """Longer than a tick of the clock that file times come from."""
+both_paths = pytest.mark.parametrize("move", ["direct", "relayed"], indirect=True)
 
 
 class NoMarginClock(SystemClock):
@@ -85,15 +89,18 @@ def overwrite(path: Path, data: bytes) -> None:
 
 
 @asynccontextmanager
-async def moving(root: Path) -> AsyncIterator[Move]:
+async def moving(root: Path, *, is_direct: bool = True) -> AsyncIterator[Move]:
     async def unused(*_: object) -> None:
         raise AssertionError("a pass pulls no image, and makes no call with retries")
 
     nodes, clients = [VolumeNode(root / name, NoMarginClock()) for name in ("old", "new")], []
-    async with AsyncExitStack() as stack:
+    issuer = CertificateIssuer(time.time())
+    dialer = SenderDialer(lambda: issuer.identity("new") if is_direct else None)
+    async with AsyncExitStack() as stack, serve_volume_peer(issuer.identity("old")) as peer:
         for node in nodes:
+            servicer = VolumeDataServicer(node.transfers, unused, peer, dialer)
             server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(),))
-            transfers_pb2_grpc.add_VolumeDataServicer_to_server(VolumeDataServicer(node.transfers, unused), server)
+            transfers_pb2_grpc.add_VolumeDataServicer_to_server(servicer, server)
             address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
             await stack.enter_async_context(serving(server, 0))
             channel = await stack.enter_async_context(grpc.aio.insecure_channel(address))
@@ -102,13 +109,14 @@ async def moving(root: Path) -> AsyncIterator[Move]:
 
 
 @pytest.fixture
-async def move(tmp_path: Path) -> AsyncIterator[Move]:
-    async with moving(tmp_path) as move:
+async def move(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Move]:
+    async with moving(tmp_path, is_direct=getattr(request, "param", "direct") == "direct") as move:
         for name in ("rows", ODD_NAME):
             (move.source / name).write_bytes(b"A" * 8192)
         yield move
 
 
+@both_paths
 async def test_a_fault_in_a_live_pass_is_repaired_without_a_further_pass_after_the_stop(move: Move) -> None:
     move.fault = lambda: overwrite(move.staged / ODD_NAME, b"B")
     await move.stage()
@@ -133,6 +141,7 @@ async def test_a_copy_that_keeps_differing_fails_with_the_name_of_the_file(move:
     assert (move.source / "rows").read_bytes() == b"A" * 8192
 
 
+@both_paths
 async def test_a_later_check_reads_only_the_files_that_have_changed_in_the_copy(move: Move) -> None:
     await move.stage()
     for name in ("rows", ODD_NAME):
@@ -190,6 +199,7 @@ async def test_hidden_changes_split_links_and_trailing_zeros_need_no_repair(move
     assert not any(check.mismatches for check in move.checks)
 
 
+@both_paths
 @pytest.mark.parametrize("is_final", [False, True])
 async def test_a_file_that_shrinks_fails_only_the_final_pass_and_is_named(move: Move, is_final: bool) -> None:
     (path := move.source / "log").write_bytes(os.urandom(48 * 2**20))

@@ -1,4 +1,4 @@
-"""Volumes that move between real nodes, with rsync through the tunnels, while a container writes to them."""
+"""Volumes that move between real nodes, directly or through the leader, while a container writes to them."""
 
 from __future__ import annotations
 
@@ -106,6 +106,7 @@ async def test_a_volume_is_moved_exported_and_imported_intact(tmp_path):
         moved = await cli("volume", "move", VOLUME, "--to", other.name)
         assert f"from node {home.name} to node {other.name}, which stops shop_db.1 briefly" in moved.out
         assert await current_node(swarm) is other
+        assert "volume_sent_directly" in home.log()
         assert describe(data_dir(other)) == expected
         assert (await volume_names(swarm, home), await volume_names(swarm, other)) == ([], [VOLUME])
         assert "move: completed" in (await cli("events", "--since", "1", "--until", "0s")).out
@@ -135,7 +136,9 @@ async def test_a_node_is_drained_with_its_data_and_the_stack_is_removed_with_it(
         declined = await cli("node", "drain", home.name, stdin=b"n\n", check=False)
         assert "shop_db.1 will start on another node with no data" in declined.out
         assert (declined.status, await current_node(swarm)) == (1, home)
-        drained = await cli("node", "drain", "--move-volumes", home.name, stdin=b"y\n")
+        with swarm.dropping(home, f"ip saddr {other.address} tcp dport 29999"):
+            drained = await cli("node", "drain", "--move-volumes", home.name, stdin=b"y\n")
+        assert other.log().count("volume_relayed_by_leader") == 1 and "volume_sent_directly" not in home.log()
         assert drained.out.endswith(f"{home.name}: drained\n")
         assert await current_node(swarm) is other
         await stop_and_check_rows(swarm, other, tmp_path)

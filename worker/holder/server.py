@@ -1,4 +1,4 @@
-"""The port on which this node serves the blobs of swarm images to other nodes, over mutual TLS."""
+"""The port on which this node serves the blobs of swarm images and moving volumes to other nodes, over mutual TLS."""
 
 from __future__ import annotations
 
@@ -22,11 +22,12 @@ from swarmpy.security.identity import Identity
 from swarmpy.security.names import from_alternative_names
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
+from swarmpy.worker.volume.peers import REQUEST_BYTES, VolumePeerServicer
 
 PORTS: Final = TASK_PORTS[:-101:-1]
 """The last ports of the range that firewalls already allow between nodes. The first that is free is used."""
 MAX_CONNECTIONS: Final = 512
-MAX_REQUEST_BYTES: Final = 4096
+MAX_REQUEST_BYTES: Final = REQUEST_BYTES + 4096
 
 _log: Final = structlog.get_logger()
 
@@ -68,7 +69,11 @@ class ImagePeerServicer(swarm_images_pb2_grpc.ImagePeerServicer):
 
 @asynccontextmanager
 async def serve_peers(
-    servicer: ImagePeerServicer, identity: Callable[[], Identity], host: str, taken: Container[int]
+    servicer: ImagePeerServicer,
+    volumes: VolumePeerServicer,
+    identity: Callable[[], Identity],
+    host: str,
+    taken: Container[int],
 ) -> AsyncIterator[int]:
     """Serve during the block, and yield the port; 0 if none is free.
 
@@ -79,11 +84,13 @@ async def serve_peers(
     options["grpc.max_receive_message_length"] = MAX_REQUEST_BYTES
     server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(),), options=tuple(options.items()))
     swarm_images_pb2_grpc.add_ImagePeerServicer_to_server(servicer, server)
+    server.add_generic_rpc_handlers((volumes,))
     port = next((port for port in PORTS if port not in taken and _listen(server, Address(host, port), identity)), 0)
     if not port:
         _log.warning("swarm_images_not_served", reason=f"cannot listen on {host}, ports {PORTS[-1]} to {PORTS[0]}")
     async with serving(server, 0.0):
-        yield port
+        with volumes.reachable_at(str(Address(host, port)) if port else ""):
+            yield port
 
 
 def _listen(server: grpc.aio.Server, address: Address, identity: Callable[[], Identity]) -> bool:

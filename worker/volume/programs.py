@@ -9,6 +9,8 @@ import io
 import os
 import re
 import shutil
+import sys
+import termios
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,9 +23,12 @@ from swarmpy.errors import Code, SwarmError, precondition
 
 Sink: TypeAlias = Callable[[bytes], Awaitable[object]]
 
+PIPE_BYTES: Final = 1024 * 1024
 CHUNK_BYTES: Final = 512 * 1024
+"""The default size limit of a chunk of output. Larger protobuf messages cost more in page faults than they save."""
 _BATCH_DELAY_S: Final = 0.002
-"""A delay that merges a program's small writes. Each chunk becomes a message, which the leader has to relay."""
+"""A delay that merges a program's small writes. Each chunk becomes a gRPC message, which has a high fixed cost."""
+_MAX_BATCH_DELAYS: Final = 4
 _MAX_ERROR_BYTES: Final = 4096
 
 RSYNC_SENDER: Final = (
@@ -58,6 +63,8 @@ TAR_UNPACK: Final = ("tar", "--extract", *_TAR_OPTIONS, "--same-owner", "--same-
 
 DISK_USAGE: Final = ("du", "--summarize", "--block-size=1", ".")
 FIND_HARD_LINK: Final = ("find", ".", "-type", "f", "-links", "+1", "-print", "-quit")
+FIND_HOLE: Final = ("sh", "-c", r"find . -type f -printf '%S\n' | grep -m 1 -E '^0|e-'")
+"""Prints a line if a file is sparse: `%S` is its allocated size divided by its length. Otherwise it exits with 1."""
 FIND_DIRECTORIES: Final = ("find", ".", "-type", "d", "-printf", r"%i %p\0")
 FILE_SYSTEM_TYPE: Final = ("stat", "--file-system", "--format=%T", ".")
 
@@ -73,9 +80,15 @@ class RsyncReceiver:
     def can_write_in_place(self) -> bool:
         return self.version >= _MIN_IN_PLACE_VERSION
 
-    def copy(self, *, in_place: bool) -> tuple[str, ...]:
-        """Return the command that receives a volume. `in_place` writes only changed blocks, instead of a new file."""
-        return self._command(os.devnull, os.devnull, *_RSYNC_COPY_OPTIONS, *(("--inplace",) if in_place else ()))
+    def copy(self, *, in_place: bool, sparse: bool) -> tuple[str, ...]:
+        """Return the command that receives a volume.
+
+        Args:
+            in_place: write only the changed blocks, instead of a new file.
+            sparse: turn zeros into holes. rsync then scans every byte, and some versions write 1 KiB at a time.
+        """
+        options = (*(("--inplace",) if in_place else ()), *(() if sparse else ("--no-sparse",)))
+        return self._command(os.devnull, os.devnull, *_RSYNC_COPY_OPTIONS, *options)
 
     def compare(self, files: str, report: str) -> tuple[str, ...]:
         """Return the command that reads files at both ends and compares their checksums, without changing any.
@@ -132,6 +145,7 @@ async def run_program(
     sink: Sink | None = None,
     lock: int | None = None,
     accepted: Collection[int] = (0,),
+    chunk_bytes: int = CHUNK_BYTES,
 ) -> None:
     """Run a program in a directory, from `source` to `sink`. It is killed, with its children, if either fails.
 
@@ -139,6 +153,7 @@ async def run_program(
         action: completes "cannot ..." in an error message.
         lock: a descriptor that the program inherits.
         accepted: the exit statuses that mean success.
+        chunk_bytes: the most that `sink` gets at once.
 
     Raises:
         SwarmError: RESOURCE_EXHAUSTED if the disk is full; FAILED_PRECONDITION for any other failure of the program.
@@ -148,7 +163,7 @@ async def run_program(
         async def finish() -> bytes:
             async with asyncio.TaskGroup() as group:
                 errors = group.create_task(_read_first_errors(process))
-                await _read_output(output, sink)
+                await _read_output(output, sink, chunk_bytes)
                 await process.wait()
             return errors.result()
 
@@ -182,7 +197,7 @@ async def _process(
     reader, writer = os.pipe()
     with io.FileIO(reader), io.FileIO(writer, "w") as stdout:
         try:
-            fcntl.fcntl(reader, fcntl.F_SETPIPE_SZ, CHUNK_BYTES)
+            fcntl.fcntl(reader, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
             program = await spawn(
                 *command,
                 cwd=directory,
@@ -190,7 +205,7 @@ async def _process(
                 stdin=asyncio.subprocess.PIPE,
                 stdout=stdout,
                 stderr=asyncio.subprocess.PIPE,
-                pipesize=CHUNK_BYTES,
+                pipesize=PIPE_BYTES,
                 pass_fds=() if lock is None else (lock,),
                 start_new_session=True,
             )
@@ -219,15 +234,25 @@ async def _write_input(process: asyncio.subprocess.Process, source: AsyncIterato
     return await asyncio.Future[bytes]()
 
 
-async def _read_output(output: int, sink: Sink | None) -> None:
+async def _read_output(output: int, sink: Sink | None, chunk_bytes: int) -> None:
     while True:
-        await wait_readable(output)
-        if not (chunk := os.read(output, CHUNK_BYTES)):
+        await _wait_for_batch(output, chunk_bytes // 2)
+        if not (chunk := os.read(output, chunk_bytes)):
             return
         if sink is not None:
             await sink(chunk)
-        if len(chunk) < CHUNK_BYTES // 2:
-            await asyncio.sleep(_BATCH_DELAY_S)
+
+
+async def _wait_for_batch(pipe: int, batch_bytes: int) -> None:
+    """Wait until a pipe is readable, and then briefly until it holds `batch_bytes` or its writer pauses."""
+    await wait_readable(pipe)
+    previous_bytes = 0
+    for _ in range(_MAX_BATCH_DELAYS):
+        pending_bytes = int.from_bytes(fcntl.ioctl(pipe, termios.FIONREAD, bytes(4)), sys.byteorder)
+        if not previous_bytes < pending_bytes < batch_bytes:
+            return
+        previous_bytes = pending_bytes
+        await asyncio.sleep(_BATCH_DELAY_S)
 
 
 async def _read_first_errors(process: asyncio.subprocess.Process) -> bytes:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
 
 from swarmpy.api.v1 import transfers_pb2 as pb
@@ -12,7 +14,8 @@ from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.model.volume_transfer import UNSAFE_RECEIVER
 from swarmpy.registry.credentials import Credentials
 from swarmpy.rpc.convert import fill
-from swarmpy.worker.volume.programs import RsyncReceiver, rsync_version
+from swarmpy.worker.volume.peers import SenderDialer, VolumePeerServicer
+from swarmpy.worker.volume.programs import PIPE_BYTES, RsyncReceiver, Sink, rsync_version
 from swarmpy.worker.volume.staging import StagingVolume
 from swarmpy.worker.volume.transfers import VolumeTransfers
 
@@ -23,9 +26,14 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
     """`pull_image` gets a missing image as a task would, given its reference, the credentials and the stack."""
 
     def __init__(
-        self, transfers: VolumeTransfers, pull_image: Callable[[str, Credentials | None, str], Awaitable[None]]
+        self,
+        transfers: VolumeTransfers,
+        pull_image: Callable[[str, Credentials | None, str], Awaitable[None]],
+        peer_servicer: VolumePeerServicer,
+        dialer: SenderDialer,
     ) -> None:
         self._transfers, self._pull_image = transfers, pull_image
+        self._peer_servicer, self._dialer = peer_servicer, dialer
 
     async def Prepare(self, request: pb.PrepareTransferRequest, context: Any) -> pb.VolumeDataResponse:
         for name in request.volumes.names:
@@ -39,18 +47,24 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
     async def Send(self, requests: AsyncIterator[pb.RsyncMessage], context: Any) -> None:  # type: ignore[override]  # a coroutine handler
         begin, transfers = (await _next(requests)).begin, self._transfers
         name, since, is_final = begin.name, begin.changed_since, begin.is_final
+        send_directly = partial(transfers.send, name, chunk_bytes=PIPE_BYTES)
         async with transfers.open_source(name, measure=not since and not is_final, is_final=is_final) as found:
-            await context.write(pb.RsyncMessage(header=pb.RsyncHeader(**dataclasses.asdict(found))))
-            if begin.purpose != pb.RSYNC_PURPOSE_CHECK:
-                await transfers.list_changed(
-                    name,
-                    since,
-                    found.checkpoint,
-                    lambda paths: context.write(pb.RsyncMessage(changed_paths=paths)),
-                    is_final=is_final,
-                )
-            await context.write(pb.RsyncMessage(data=b""))  # starts the receiver's rsync
-            greeting = await _next(requests)
+            with self._peer_servicer.offer(begin.receiver_node_id, send_directly) as offer:
+                await context.write(pb.RsyncMessage(header=pb.RsyncHeader(**dataclasses.asdict(found), offer=offer)))
+                if begin.purpose != pb.RSYNC_PURPOSE_CHECK:
+                    await transfers.list_changed(
+                        name,
+                        since,
+                        found.checkpoint,
+                        lambda paths: context.write(pb.RsyncMessage(changed_paths=paths)),
+                        is_final=is_final,
+                    )
+                await context.write(pb.RsyncMessage(data=b""))  # starts the receiver's rsync
+                greeting = await _next(requests)
+                if greeting.is_direct:
+                    async for _ in requests:  # keep the offer's connection open until the leader ends the pass
+                        pass
+                    return
             # The receiver runs 0.4.0. A newer leader would have refused it, but a 0.4.0 leader does not.
             if not greeting.is_version_checked:
                 raise precondition(f"cannot send volume {name}: the new node {UNSAFE_RECEIVER}")
@@ -63,23 +77,42 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
             raise precondition("the leader runs release 0.4.0, which does not check a volume's copy: upgrade it first")
         transfer_id, is_final = _checked_id(begin.transfer_id), begin.is_final
         rsync = RsyncReceiver(await rsync_version(), tuple(header.rsync_version))
-
-        async def respond(data: bytes) -> None:
-            await context.write(pb.RsyncMessage(data=data, is_version_checked=True))
-
+        open_stream = partial(self._open_stream, transfer_id, header.offer, requests, context)
         if begin.purpose == pb.RSYNC_PURPOSE_CHECK:
             since = 0.0 if is_final and not header.lists_all_changes else begin.checked_since
-            async with self._transfers.open_staged(transfer_id, begin.name) as staged:
-                check = await staged.check(
-                    rsync, since, await _rsync_data(requests, staged), respond, is_final=is_final
-                )
+            async with self._transfers.open_staged(transfer_id, begin.name) as staged, open_stream(staged) as stream:
+                check = await staged.check(rsync, since, *stream, is_final=is_final)
             fill((result := pb.RsyncMessage()).check, check)
             await context.write(result)
             return
         async with self._transfers.open_staging(transfer_id, begin.name, header.labels, header.size_bytes) as staging:
             in_place = await staging.can_write_in_place(rsync)  # meanwhile, the sender looks for its changed files
-            data = await _rsync_data(requests, staging)
-            await staging.receive(rsync.copy(in_place=in_place), data, respond, is_final=is_final)
+            command = rsync.copy(in_place=in_place, sparse=not header.has_no_holes)
+            async with open_stream(staging) as stream:
+                await staging.receive(command, *stream, is_final=is_final)
+
+    @asynccontextmanager
+    async def _open_stream(
+        self,
+        transfer_id: str,
+        offer: pb.DirectOffer,
+        requests: AsyncIterator[pb.RsyncMessage],
+        context: Any,
+        staging: StagingVolume,
+    ) -> AsyncIterator[tuple[AsyncIterator[bytes], Sink]]:
+        """Apply the sender's list of changes, and yield the input and the output of the receiving rsync."""
+        while (message := await _next(requests)).HasField("changed_paths"):
+            await staging.invalidate(message.changed_paths)
+
+        async def relay(data: bytes) -> None:
+            await context.write(pb.RsyncMessage(data=data, is_version_checked=True))
+
+        async with self._dialer.connect(transfer_id, offer) as direct:
+            if direct is None:
+                yield _data(message.data, requests), relay
+            else:
+                await context.write(pb.RsyncMessage(is_direct=True))
+                yield direct.chunks(), direct.write
 
     async def Swap(self, request: pb.TransferVolumes, context: Any) -> pb.SwapVolumesResponse:
         return pb.SwapVolumesResponse(kept=await self._transfers.swap(_checked_id(request.transfer_id), request.names))
@@ -103,13 +136,6 @@ async def _next(requests: AsyncIterator[pb.RsyncMessage]) -> pb.RsyncMessage:
     if (message := await anext(requests, None)) is None:
         raise SwarmError(Code.UNAVAILABLE, "the other node ended the copy before it had begun")
     return message
-
-
-async def _rsync_data(requests: AsyncIterator[pb.RsyncMessage], staging: StagingVolume) -> AsyncIterator[bytes]:
-    """Apply the sender's list of changes, and return the stream that follows it."""
-    while (message := await _next(requests)).HasField("changed_paths"):
-        await staging.invalidate(message.changed_paths)
-    return _data(message.data, requests)
 
 
 async def _data(first: bytes, requests: AsyncIterator[pb.RsyncMessage | pb.VolumeChunk]) -> AsyncIterator[bytes]:

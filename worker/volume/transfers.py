@@ -49,6 +49,7 @@ class SourceHeader:
     checkpoint: float
     lists_all_changes: bool
     rsync_version: tuple[int, ...]
+    has_no_holes: bool
 
 
 class VolumeTransfers:
@@ -86,7 +87,9 @@ class VolumeTransfers:
                 _refuse_users(name, await self._running_users(name))
             lists_all_changes = await has_reliable_times(name, self._store.data_dir(name))
             size_bytes = await self._size_bytes(name) if measure else 0
-            yield SourceHeader(volume.labels, size_bytes, checkpoint(self._clock), lists_all_changes, version)
+            has_no_holes = measure and not await self._has_holes(name)
+            started_at = checkpoint(self._clock)
+            yield SourceHeader(volume.labels, size_bytes, started_at, lists_all_changes, version, has_no_holes)
 
     async def list_changed(self, name: str, since: float, until: float, sink: Sink, *, is_final: bool) -> None:
         """Send the NUL-terminated paths of the files that changed between the checkpoints of two passes."""
@@ -94,10 +97,14 @@ class VolumeTransfers:
             await self._sync(name)  # from now on, a write through a memory map changes the file's times again
         await self._changes.send(name, self._store.data_dir(name), since, until, sink, is_final=is_final)
 
-    async def send(self, name: str, source: AsyncIterator[bytes], sink: Sink) -> None:
+    async def send(
+        self, name: str, source: AsyncIterator[bytes], sink: Sink, chunk_bytes: int = programs.CHUNK_BYTES
+    ) -> None:
         """Run the sending rsync. It reports its errors to the receiver, whose result is that of the pass."""
-        directory, action = self._store.data_dir(name), f"send volume {name}"
-        await run_program(action, programs.RSYNC_SENDER, directory, source=source, sink=sink, accepted=range(256))
+        directory, action, command = self._store.data_dir(name), f"send volume {name}", programs.RSYNC_SENDER
+        await run_program(
+            action, command, directory, source=source, sink=sink, accepted=range(256), chunk_bytes=chunk_bytes
+        )
 
     @asynccontextmanager
     async def open_staging(
@@ -225,6 +232,10 @@ class VolumeTransfers:
         directory = self._store.data_dir(name)
         output = await read_program(f"measure volume {name}", programs.DISK_USAGE, directory, accepted=(0, 1))
         return int(output.split()[0])
+
+    async def _has_holes(self, name: str) -> bool:
+        directory = self._store.data_dir(name)
+        return bool(await read_program(f"measure volume {name}", programs.FIND_HOLE, directory, accepted=(0, 1)))
 
     async def _sync(self, name: str) -> None:
         try:

@@ -497,7 +497,8 @@ Global___SwapVolumesResponse: _TypeAlias = SwapVolumesResponse  # noqa: Y015
 @_typing.final
 class RsyncMessage(_message.Message):
     """The first request of both calls is `begin`. The sender responds with `header`, any `changed_paths`, and then `data`.
-    The receiver responds with `data` and, at the end of a check, with `check`.
+    The receiver responds with `data` and, at the end of a check, with `check`. If it has accepted the header's offer, it
+    responds with `is_direct` in place of any `data`.
     """
 
     DESCRIPTOR: _descriptor.Descriptor
@@ -507,11 +508,13 @@ class RsyncMessage(_message.Message):
     CHANGED_PATHS_FIELD_NUMBER: _builtins.int
     DATA_FIELD_NUMBER: _builtins.int
     CHECK_FIELD_NUMBER: _builtins.int
+    IS_DIRECT_FIELD_NUMBER: _builtins.int
     IS_VERSION_CHECKED_FIELD_NUMBER: _builtins.int
     changed_paths: _builtins.bytes
     """a part of a list of NUL-terminated files and directories whose contents may differ"""
     data: _builtins.bytes
     """rsync's own protocol"""
+    is_direct: _builtins.bool
     is_version_checked: _builtins.bool
     """With the receiver's `data`: it uses only options that are safe with its version of rsync. Release 0.4.0 does not."""
     @_builtins.property
@@ -528,13 +531,14 @@ class RsyncMessage(_message.Message):
         changed_paths: _builtins.bytes = ...,
         data: _builtins.bytes = ...,
         check: Global___CopyCheck | None = ...,
+        is_direct: _builtins.bool = ...,
         is_version_checked: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "check", b"check", "data", b"data", "header", b"header", "message", b"message"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "check", b"check", "data", b"data", "header", b"header", "is_direct", b"is_direct", "message", b"message"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "check", b"check", "data", b"data", "header", b"header", "is_version_checked", b"is_version_checked", "message", b"message"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "check", b"check", "data", b"data", "header", b"header", "is_direct", b"is_direct", "is_version_checked", b"is_version_checked", "message", b"message"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["begin", "header", "changed_paths", "data", "check"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["begin", "header", "changed_paths", "data", "check", "is_direct"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -550,6 +554,7 @@ class RsyncBegin(_message.Message):
     IS_FINAL_FIELD_NUMBER: _builtins.int
     PURPOSE_FIELD_NUMBER: _builtins.int
     CHECKED_SINCE_FIELD_NUMBER: _builtins.int
+    RECEIVER_NODE_ID_FIELD_NUMBER: _builtins.int
     transfer_id: _builtins.str
     name: _builtins.str
     changed_since: _builtins.float
@@ -559,6 +564,8 @@ class RsyncBegin(_message.Message):
     purpose: Global___RsyncPurpose.ValueType
     checked_since: _builtins.float
     """the `checkpoint` of the last complete check, or 0"""
+    receiver_node_id: _builtins.str
+    """the node that may connect to the sender; empty if the leader runs 0.6.0 or older"""
     def __init__(
         self,
         *,
@@ -568,10 +575,11 @@ class RsyncBegin(_message.Message):
         is_final: _builtins.bool = ...,
         purpose: Global___RsyncPurpose.ValueType = ...,
         checked_since: _builtins.float = ...,
+        receiver_node_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_since", b"changed_since", "checked_since", b"checked_since", "is_final", b"is_final", "name", b"name", "purpose", b"purpose", "transfer_id", b"transfer_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["changed_since", b"changed_since", "checked_since", b"checked_since", "is_final", b"is_final", "name", b"name", "purpose", b"purpose", "receiver_node_id", b"receiver_node_id", "transfer_id", b"transfer_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -606,6 +614,8 @@ class RsyncHeader(_message.Message):
     CHECKPOINT_FIELD_NUMBER: _builtins.int
     LISTS_ALL_CHANGES_FIELD_NUMBER: _builtins.int
     RSYNC_VERSION_FIELD_NUMBER: _builtins.int
+    OFFER_FIELD_NUMBER: _builtins.int
+    HAS_NO_HOLES_FIELD_NUMBER: _builtins.int
     size_bytes: _builtins.int
     """only measured if `changed_since` is 0"""
     checkpoint: _builtins.float
@@ -614,11 +624,17 @@ class RsyncHeader(_message.Message):
     """Release 0.4.0 sends neither of these.
     no file can change without appearing in `changed_paths`
     """
+    has_no_holes: _builtins.bool
+    """no file is sparse; only measured together with `size_bytes`"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
     def rsync_version(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
         """such as 3, 2, 7; empty if unknown"""
+
+    @_builtins.property
+    def offer(self) -> Global___DirectOffer:
+        """absent if the receiver cannot connect to the sender"""
 
     def __init__(
         self,
@@ -628,14 +644,47 @@ class RsyncHeader(_message.Message):
         checkpoint: _builtins.float = ...,
         lists_all_changes: _builtins.bool = ...,
         rsync_version: _abc.Iterable[_builtins.int] | None = ...,
+        offer: Global___DirectOffer | None = ...,
+        has_no_holes: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["offer", b"offer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "labels", b"labels", "lists_all_changes", b"lists_all_changes", "rsync_version", b"rsync_version", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "has_no_holes", b"has_no_holes", "labels", b"labels", "lists_all_changes", b"lists_all_changes", "offer", b"offer", "rsync_version", b"rsync_version", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RsyncHeader: _TypeAlias = RsyncHeader  # noqa: Y015
+
+@_typing.final
+class DirectOffer(_message.Message):
+    """Invites the receiver to connect to the sender. `worker/volume/peers.py` describes that call."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PASS_ID_FIELD_NUMBER: _builtins.int
+    NODE_ID_FIELD_NUMBER: _builtins.int
+    IS_MANAGER_FIELD_NUMBER: _builtins.int
+    ADDRESS_FIELD_NUMBER: _builtins.int
+    pass_id: _builtins.bytes
+    node_id: _builtins.str
+    """this and the next fields describe the sender"""
+    is_manager: _builtins.bool
+    address: _builtins.str
+    def __init__(
+        self,
+        *,
+        pass_id: _builtins.bytes = ...,
+        node_id: _builtins.str = ...,
+        is_manager: _builtins.bool = ...,
+        address: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "is_manager", b"is_manager", "node_id", b"node_id", "pass_id", b"pass_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DirectOffer: _TypeAlias = DirectOffer  # noqa: Y015
 
 @_typing.final
 class CopyCheck(_message.Message):

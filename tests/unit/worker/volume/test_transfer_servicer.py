@@ -10,6 +10,7 @@ import pytest
 
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.errors import SwarmError
+from swarmpy.worker.volume.peers import SenderDialer, VolumePeerServicer
 from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer
 from tests.support.volume_node import VolumeNode
 
@@ -46,7 +47,7 @@ def servicer(tmp_path: Path) -> VolumeDataServicer:
 
     node = VolumeNode(tmp_path / "state")
     node.volumes.ensure("db")
-    return VolumeDataServicer(node.transfers, pull_image)
+    return VolumeDataServicer(node.transfers, pull_image, VolumePeerServicer(lambda: None), SenderDialer(lambda: None))
 
 
 async def stream(*messages: pb.RsyncMessage) -> AsyncIterator[pb.RsyncMessage]:
@@ -80,6 +81,19 @@ async def test_only_an_rsync_that_clears_trailing_zeros_writes_in_place(
     await receive(servicer)
     options = rsync.with_suffix(".runs").read_text().split()
     assert ("--sparse" in options, "--inplace" in options) == (True, in_place)
+
+
+@pytest.mark.parametrize(("data", "size_bytes"), [(b"", 0), (b"x", 1), (b"", 2**20), (b"x", 2**20), (b"x", 2**32)])
+async def test_zeros_become_holes_only_if_the_volume_has_a_sparse_file(
+    servicer: VolumeDataServicer, rsync: Path, tmp_path: Path, data: bytes, size_bytes: int
+) -> None:
+    (path := tmp_path / "state/volumes/db/_data/file").write_bytes(data)
+    path.with_name("zeros").write_bytes(b"x" + bytes(100))
+    os.truncate(path, size_bytes)
+    sent = Responses()
+    await servicer.Send(stream(BEGIN, *await receive(servicer)), sent)
+    await receive(servicer, has_no_holes=sent[0].header.has_no_holes)
+    assert ("--no-sparse" in rsync.with_suffix(".runs").read_text()) == (size_bytes == len(data))
 
 
 async def test_sender_accepts_the_responses_of_a_receiver(servicer: VolumeDataServicer, rsync: Path) -> None:
