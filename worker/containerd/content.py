@@ -70,6 +70,19 @@ class ContentStoreClient:
         async for response in self._transport.stream(self._stub.Read, request, f"read {digest}"):
             yield response.data
 
+    async def read_verified(self, digest: str) -> AsyncIterator[bytes]:
+        """Yield a blob in chunks, and then raise CORRUPT if it was damaged on the disk. containerd does not check."""
+        algorithm, _, expected = digest.partition(":")
+        hasher = hashlib.new(algorithm)
+        async for chunk in self.read(digest):
+            await asyncio.to_thread(hasher.update, chunk)
+            yield chunk
+        if hasher.hexdigest() != expected:
+            raise SwarmError(
+                Code.CORRUPT,
+                f"{digest} is damaged on this node's disk: use another node, or remove the image and get it again",
+            )
+
     async def read_all(self, digest: str, max_bytes: int = _MAX_SMALL_BLOB_BYTES) -> bytes:
         """Read a small blob into memory. Raises RESOURCE_EXHAUSTED if it is larger than `max_bytes`."""
         chunks = bytearray()

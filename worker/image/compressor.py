@@ -48,7 +48,7 @@ class LayerCompressor:
         The config, and so the image's ID, stays the same. A new manifest is stored until the block ends.
 
         Raises:
-            SwarmError: RESOURCE_EXHAUSTED if the disk is full.
+            SwarmError: RESOURCE_EXHAUSTED if the disk is full; CORRUPT if a stored layer is damaged.
         """
         digests = set()
         for layer in documents.manifest.layers:
@@ -106,7 +106,7 @@ async def _write_gzip(client: ContainerdConnection, layer: Descriptor, ref: str)
             hasher.update(data)
             await writer.write(data)
 
-        chunks = client.content.read(layer.digest)
+        chunks = client.content.read_verified(layer.digest)
         async for chunk in decompress_stream(chunks, f"layer {layer.digest}") if LAYERS[layer.media_type] else chunks:
             await write(await asyncio.to_thread(compressor.compress, chunk))
         await write(compressor.flush())

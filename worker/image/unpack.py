@@ -144,6 +144,8 @@ class LayerUnpacker:
                     # On a completely full disk, containerd cannot even record the removal, so free space first.
                     await asyncio.to_thread(_delete_contents, await job.snapshots.mounts(key))
                 await _remove_snapshot(job.snapshots, key)
+            if job.origin is not LayerOrigin.LOCAL and found.code is not Code.RESOURCE_EXHAUSTED:
+                await _discard_if_damaged(job)
             raise found from error
         except asyncio.CancelledError:
             with suppress_cleanup_errors(key):
@@ -212,6 +214,19 @@ class _LayerUnpackJob:
     where: str
     max_bytes: int
     origin: LayerOrigin
+
+
+async def _discard_if_damaged(job: _LayerUnpackJob) -> None:
+    """Delete a layer that no longer matches its digest, and raise UNAVAILABLE, so that a retry downloads it again."""
+    try:
+        async for _ in job.client.content.read_verified(job.layer.digest):
+            pass
+    except SwarmError as error:
+        if error.code is not Code.CORRUPT:
+            return  # the caller raises the error of the unpacking, which says more
+        await job.client.content.delete(job.layer.digest)
+        message = f"layer {job.layer.digest} of {job.where} was damaged on this node's disk, and was deleted: try again"
+        raise SwarmError(Code.UNAVAILABLE, message) from error
 
 
 def _too_large_error(description: str, limit_bytes: int, setting: str) -> SwarmError:

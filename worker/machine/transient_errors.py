@@ -19,7 +19,9 @@ def retryable_for_errno(number: int | None) -> bool | None:
 
 def is_shortage(error: BaseException | None) -> bool:
     """Return whether an error or any of its causes is a shortage errno or a failure to start a thread."""
-    while error is not None:
+    seen = set()  # an error can be its own cause, as after `raise error from error`
+    while error is not None and id(error) not in seen:
+        seen.add(id(error))
         if isinstance(error, OSError) and error.errno in SHORTAGE_ERRNOS:
             return True
         if isinstance(error, RuntimeError) and str(error) == "can't start new thread":

@@ -11,8 +11,9 @@ from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.registry.manifests import OCI_LAYER, Descriptor
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection
-from swarmpy.worker.image.types import chain_ids
+from swarmpy.worker.image.types import LayerOrigin, chain_ids
 from swarmpy.worker.image.unpack import LayerUnpacker, UnpackLimits
+from swarmpy.worker.machine.transient_errors import is_shortage
 from tests.support.clock import FakeClock
 from tests.support.registries import InstantClock
 
@@ -78,7 +79,7 @@ class FakeContainerd:
 
 
 async def unpack(
-    client: FakeContainerd, *, at_fetch: Any = None, limits: UnpackLimits | None = None, clock=None
+    client: FakeContainerd, *, at_fetch: Any = None, limits: UnpackLimits | None = None, clock=None, **options
 ) -> str:
     async def fetched(layer: Descriptor) -> None:
         if at_fetch is not None:
@@ -86,7 +87,13 @@ async def unpack(
 
     unpacker = LayerUnpacker("fake", limits or UnpackLimits(1 << 40, 1 << 40), clock or InstantClock())
     return await unpacker.unpack(
-        cast(ContainerdConnection, client), LAYERS, DIFF_IDS, "web:1", fetched=fetched, watch=lambda layer, there: None
+        cast(ContainerdConnection, client),
+        LAYERS,
+        DIFF_IDS,
+        "web:1",
+        fetched=fetched,
+        watch=lambda layer, there: None,
+        **options,
     )
 
 
@@ -158,3 +165,33 @@ async def test_layer_is_flushed_while_it_is_unpacked_and_removed_after_a_write_e
     with pytest.raises(SwarmError, match="Input/output error"):
         await clock.run_until_complete(unpack(client, clock=clock))
     assert (flushes, client.made) == ([1, 2], {})
+
+
+class UnreadableLayer(FakeContainerd):
+    def __init__(self, is_damaged):
+        super().__init__()
+        self.content, self.is_damaged, self.deleted = self, is_damaged, []
+
+    async def apply(self, layer, mounts):
+        raise SwarmError(Code.INTERNAL, "invalid tar header")
+
+    async def read_verified(self, digest):
+        yield b"data"
+        if self.is_damaged:
+            raise SwarmError(Code.CORRUPT, "damaged")
+
+    async def delete(self, digest):
+        self.deleted.append(digest)
+
+
+@pytest.mark.parametrize(
+    ("origin", "is_damaged", "is_deleted"),
+    [(LayerOrigin.SWARM, True, True), (LayerOrigin.REGISTRY, False, False), (LayerOrigin.LOCAL, True, False)],
+)
+async def test_a_damaged_layer_is_deleted_if_it_can_be_downloaded_again(origin, is_damaged, is_deleted) -> None:
+    client = UnreadableLayer(is_damaged)
+    with pytest.raises(SwarmError) as caught:
+        await unpack(client, origin=origin)
+    assert client.deleted == [DIFF_IDS[0]] * is_deleted
+    assert caught.value.code is (Code.UNAVAILABLE if is_deleted else Code.INTERNAL)
+    assert not is_shortage(caught.value)  # this must end, although the error may be its own cause
