@@ -172,8 +172,9 @@ class Worker:
 
     async def _release_copies(self, copies: ImageCopies) -> None:
         """A node that has left keeps its copies of swarm images, which may be the last, until it is pruned."""
+        await copies.release_snapshots()
         if self._membership.identity is None:
-            await copies.release_all()
+            await copies.release_blobs()
 
     def _serve_volume_data(self, server: grpc.aio.Server, parts: ContainerSubsystem) -> None:
         from swarmpy.api.v1 import adoptions_pb2_grpc, transfers_pb2_grpc

@@ -133,10 +133,9 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         with_node = tuple(filter(None, dict.fromkeys((*stored.holders, node_id))))
         if not with_node:
             raise SwarmError(Code.UNAVAILABLE, f"{image_id} has just lost its holders: try again", retryable=False)
-        upload_node = "" if is_verified else node_id
-        tx.update(
-            SWARM_IMAGES, replace(stored, pushed_at=self._clock.now(), upload_node=upload_node, holders=with_node)
-        )
+        if node_id:  # a new copy is a new source, so the problem of an earlier attempt to add a holder may be over
+            stored = replace(stored, problem="", upload_node="" if is_verified else node_id)
+        tx.update(SWARM_IMAGES, replace(stored, pushed_at=self._clock.now(), holders=with_node))
 
     async def _wait_for_copies(self, image_id: str) -> None:
         while True:

@@ -140,8 +140,11 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             if not kept:
                 self._may_have_blobs.clear()
 
-    async def release_all(self) -> None:
+    async def release_snapshots(self) -> None:
+        """Give up the layers that were unpacked during uploads, unless a task uses them."""
         await self._unpacked.release(0.0)
+
+    async def release_blobs(self) -> None:
         await self._blobs.retain(await self._blobs.present(), {})
 
     @asynccontextmanager
@@ -178,7 +181,10 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
     async def _check_space(self, to_fetch: Collection[ImageBlob], upload_bytes: int = 0) -> None:
         absent = [blob for blob in to_fetch if not await self._client.content.exists(blob.digest)]
         needed_bytes = upload_bytes + sum(blob.size_bytes for blob in absent)
-        if needed_bytes and needed_bytes + RESERVED_BYTES > (free_bytes := await containerd_free_bytes(self._client)):
+        if not needed_bytes or needed_bytes + RESERVED_BYTES <= await containerd_free_bytes(self._client):
+            return
+        await self.release_snapshots()
+        if needed_bytes + RESERVED_BYTES > (free_bytes := await containerd_free_bytes(self._client)):
             raise SwarmError(
                 Code.RESOURCE_EXHAUSTED,
                 f"the disk is full: the image needs {human_bytes(needed_bytes + RESERVED_BYTES)}, and "
