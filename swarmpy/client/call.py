@@ -118,7 +118,7 @@ class Caller:
         Raises:
             SwarmError: the server rejected the request or did not respond by the deadline; or `requests` raised it.
         """
-        await self._retry_or_explain(self.check, limit_s)
+        await self._retry_or_explain(self.check, min(limit_s, self.timeout_s))
         failures: list[SwarmError] = []
 
         async def watched() -> AsyncIterator[Any]:

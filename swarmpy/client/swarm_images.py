@@ -22,6 +22,8 @@ _CHUNK_BYTES: Final = 512 * 1024
 _COPY_TIMEOUT_S: Final = 1800.0
 """For calls during which nodes copy or verify layers."""
 _WRITE_TIMEOUT_S: Final = 24 * 3600.0
+_RECONNECT_S: Final = 15.0
+"""How long each attempt of an upload waits for a lost connection or a new leader."""
 _ATTEMPTS: Final = 4
 _RETRY_DELAY_S: Final = 1.0
 
@@ -163,7 +165,7 @@ class ImageUpload:
                 return UploadResult(status, self._sent_bytes, len(self._sent_digests), tuple(response.warnings))
 
     async def _write(self, begin: pb.BeginUploadRequest) -> str:
-        upload = await self._call(self._stub.BeginUpload, begin, _COPY_TIMEOUT_S)
+        upload = await self._call(self._stub.BeginUpload, begin, _COPY_TIMEOUT_S, retry_s=_RECONNECT_S)
         for missing in upload.missing:
             blob = from_proto(missing.blob, ImageBlob)
             chunks = self._open(blob, missing.offset)
@@ -171,7 +173,8 @@ class ImageUpload:
         return upload.image_id
 
     async def _commit(self, image_id: str) -> pb.CommitUploadResponse:
-        return await self._call(self._stub.CommitUpload, pb.CommitUploadRequest(image_id=image_id), _COPY_TIMEOUT_S)
+        request = pb.CommitUploadRequest(image_id=image_id)
+        return await self._call(self._stub.CommitUpload, request, _COPY_TIMEOUT_S, retry_s=_RECONNECT_S)
 
     def _open(self, blob: ImageBlob, offset: int) -> AsyncIterator[bytes]:
         if blob.digest not in self._files:
