@@ -22,6 +22,7 @@ from swarmpy.shipping.builders import Builder
 from swarmpy.shipping.docker import DockerBuilder
 from swarmpy.shipping.images import PackedImage
 from swarmpy.shipping.podman import PodmanBuilder
+from swarmpy.shipping.scratch import scratch_directory
 from swarmpy.shipping.shipment import Shipment
 from swarmpy.units import human_bytes
 
@@ -109,8 +110,8 @@ async def open_builder(
 def temporary_directory(console: Console) -> Iterator[Path]:
     """Provide a private directory for layers, and turn file errors, such as a full disk, into advice."""
     try:
-        with console.cancel_on_sigterm(), tempfile.TemporaryDirectory(prefix="swarmpy-upload-") as directory:
-            yield Path(directory)
+        with console.cancel_on_sigterm(), scratch_directory("swarmpy-upload-") as directory:
+            yield directory
     except OSError as error:
         where = error.filename or tempfile.gettempdir()
         raise precondition(

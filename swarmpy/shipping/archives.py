@@ -15,6 +15,7 @@ from typing import IO, Final
 
 import msgspec
 
+from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.registry.manifests import (
     MAX_MANIFEST_BYTES,
@@ -24,12 +25,13 @@ from swarmpy.registry.manifests import (
     decode,
 )
 from swarmpy.shipping.images import ImageConfig, PackedImage, parse_config
-from swarmpy.shipping.layers import GZIP, PackedLayer, Packing, pack_layer
+from swarmpy.shipping.layers import GZIP, PackedLayer, Packing, decompressed, pack_layer
 
 _OCI_INDEX: Final = "index.json"
 _DOCKER_INDEX: Final = "manifest.json"
 _NAME_ANNOTATIONS: Final = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
 _MAX_INDEX_DEPTH: Final = 3
+_DECOMPRESSION_ERRORS: Final = (gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError, EOFError)
 
 _Entry = tuple[ImageConfig, list[str]]
 """The image of one platform, and the paths of its layers."""
@@ -56,11 +58,11 @@ def read_archive(
         SwarmError: INVALID_ARGUMENT unless it has exactly one image; CORRUPT.
     """
     try:
-        with tarfile.open(path) as archive:
+        with path.open("rb") as file, decompressed(file) as plain, tarfile.open(fileobj=plain) as archive:
             reader = _ArchiveReader(archive, path.name)
             entries, name = reader.entries()
             layers = reader.pack(entries, directory, skip, packing, is_fresh=is_fresh)
-    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, lzma.LZMAError, EOFError, msgspec.MsgspecError) as error:
+    except (*_DECOMPRESSION_ERRORS, tarfile.TarError, msgspec.MsgspecError) as error:
         reason = str(error).partition("\n")[0].removesuffix(":")
         raise invalid(
             f"{path.name} is not a complete image archive ({reason}): create it with `docker save`"

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import posixpath
+import tarfile
 from collections.abc import Collection, Iterable
 from pathlib import Path
 
@@ -15,7 +17,8 @@ def find_copies(files: Collection[Path], layers: Iterable[Path]) -> dict[Path, s
     wanted = {(file.name, len(data)) for file, data in contents.items()}
     found: dict[Path, str] = {}
     for layer in layers if wanted else ():
-        with layer.open("rb") as packed, decompressed(packed) as plain:
+        # Docker accepts some layers that tarfile cannot read to the end, such as a layer of zero bytes.
+        with layer.open("rb") as packed, decompressed(packed) as plain, contextlib.suppress(tarfile.TarError):
             for member, copy in read_members(plain):
                 name = posixpath.basename(member.name)
                 if copy is not None and (name, member.size) in wanted:

@@ -12,6 +12,7 @@ from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
+from swarmpy.aio.cancellation import race
 from swarmpy.build.program import Program
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.platforms import Platform
@@ -124,7 +125,9 @@ class DockerBuilder:
         async with receive_pushes(directory, packing) as receiver, self._tagged(image, receiver.reference):
             for _ in range(2):
                 try:
-                    await self._docker.capture("push", "--quiet", receiver.reference)
+                    await race(
+                        self._docker.capture("push", "--quiet", receiver.reference), receiver.raise_write_error()
+                    )
                 except SwarmError as error:
                     if error.code is not Code.FAILED_PRECONDITION:
                         raise

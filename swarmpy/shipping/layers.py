@@ -10,6 +10,7 @@ import contextlib
 import gzip
 import hashlib
 import os
+import re
 import shutil
 import tarfile
 import tempfile
@@ -30,6 +31,10 @@ from swarmpy.registry.manifests import OCI_LAYER_GZIP, OCI_LAYER_ZSTD
 
 _CHUNK_BYTES: Final = 1 << 20
 _TIME_HEADERS: Final = ("mtime", "atime", "ctime", "LIBARCHIVE.creationtime")
+_ZSTD_METADATA_MAGIC: Final = re.compile(rb"[\x50-\x5f]\x2a\x4d\x18")
+"""The start of a skippable frame, with which a zstd file may begin."""
+_MAX_ZSTD_WINDOW_LOG: Final = 29
+"""Docker reads files with a window of up to 512 MiB, but the library's default limit is 128 MiB."""
 _MAX_ZSTD_THREADS: Final = 4
 """The limit on compression threads, of about 20 MB each. More would only wait for the thread that reads the layer."""
 
@@ -49,8 +54,8 @@ class Packing:
     Attributes:
         on_packed: called from any thread with a layer that is ready, and the diff IDs of all the image's layers. It
             may be called twice for a layer.
-        needs_content_digests: a build may later be compared with the layers. Without this, their content digests
-            may be empty.
+        needs_content_digests: a build may later be compared with the layers. Without this, a layer's diff ID may
+            stand in for its content digest.
     """
 
     uses_zstd: bool = False
@@ -111,8 +116,9 @@ def receive_layer(source: IO[bytes], path: Path, packing: Packing = GZIP) -> Pac
 def decompressed(source: IO[bytes]) -> contextlib.AbstractContextManager[IO[bytes]]:
     """Open the tar archive in a seekable file, which is plain, or compressed with gzip or zstd."""
     magic = _magic(source)
-    if magic == ZSTD_MAGIC:
-        return cast(IO[bytes], zstd.ZstdFile(source))
+    if magic == ZSTD_MAGIC or _ZSTD_METADATA_MAGIC.fullmatch(magic):
+        options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: _MAX_ZSTD_WINDOW_LOG}
+        return cast(IO[bytes], zstd.ZstdFile(source, options=options))
     if magic.startswith(GZIP_MAGIC):
         return cast(IO[bytes], gzip.GzipFile(fileobj=source, mode="rb"))
     return contextlib.nullcontext(source)
@@ -173,13 +179,19 @@ def _archive_digests(
     """
     hasher = hashlib.sha256()
     archive = _TeeReader(source, copies if diff_id else (hasher.update, *copies))
+    content_digest = ""
     try:
-        content_digest = _content_digest(cast(IO[bytes], archive)) if packing.needs_content_digests else ""
+        # Docker accepts some layers that tarfile does not, such as a layer of zero bytes.
+        with contextlib.suppress(tarfile.TarError):
+            content_digest = _content_digest(cast(IO[bytes], archive)) if packing.needs_content_digests else ""
         while archive.read(_CHUNK_BYTES):  # the diff ID covers all bytes, including the padding after the last file
             pass
+        if archive.first_block.strip(b"\0"):
+            tarfile.TarInfo.frombuf(archive.first_block, "utf-8", "surrogateescape")  # raises unless it is a tar header
     except (tarfile.TarError, gzip.BadGzipFile, zlib.error, zstd.ZstdError, EOFError) as error:
         raise _corrupt(error) from error
-    return diff_id or f"sha256:{hasher.hexdigest()}", content_digest
+    diff_id = diff_id or f"sha256:{hasher.hexdigest()}"
+    return diff_id, content_digest or diff_id
 
 
 def _corrupt(error: Exception) -> SwarmError:
@@ -200,9 +212,11 @@ def _content_digest(stream: IO[bytes]) -> str:
 class _TeeReader:
     def __init__(self, source: IO[bytes], copies: Sequence[Callable[[bytes], object]]) -> None:
         self._source, self._copies = source, copies
+        self.first_block = b""
 
     def read(self, size: int) -> bytes:
         data = self._source.read(size)
+        self.first_block += data[: tarfile.BLOCKSIZE - len(self.first_block)]
         for copy in self._copies:
             copy(data)
         return data

@@ -13,7 +13,7 @@ import logging
 import secrets
 from collections.abc import AsyncIterator
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 from aiohttp import StreamReader, web
 
@@ -43,6 +43,11 @@ class PushReceiver:
         self.repository = f"swarmpy-{secrets.token_hex(16)}"
         self._directory, self._packing = directory, packing
         self._described: dict[Path, PackedLayer | None] = {}
+        self._write_errors = asyncio.Queue[OSError](1)
+
+    async def raise_write_error(self) -> NoReturn:
+        """Wait until a layer cannot be stored, and raise that error. The daemon would retry it for a minute."""
+        raise await self._write_errors.get()
 
     async def layer(self, digest: str) -> PackedLayer:
         """Return a received layer. Raises CORRUPT."""
@@ -88,7 +93,12 @@ class PushReceiver:
         path = self._directory / upload
         if request.body_exists or not path.exists():
             body = io.BufferedReader(_BlockingBody(request.content, asyncio.get_running_loop()), _CHUNK_BYTES)
-            self._described[path] = await asyncio.to_thread(receive_layer, body, path, self._packing)
+            try:
+                self._described[path] = await asyncio.to_thread(receive_layer, body, path, self._packing)
+            except OSError as error:
+                if not isinstance(error, ConnectionError) and self._write_errors.empty():
+                    self._write_errors.put_nowait(error)
+                raise
         last_byte = max(path.stat().st_size - 1, 0)
         headers = {"Location": request.path, "Docker-Upload-UUID": upload, "Range": f"0-{last_byte}"}
         if request.method == "PATCH":

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
 
 SLOW_EXPORT_S: Final = 3.0
 """How long an export may take before a message explains the wait."""
-_ARCHIVE_SUFFIXES: Final = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2")
+_ARCHIVE_SUFFIXES: Final = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2", ".tar.zst")
 
 
 def push_to_swarm(session: Session, source: str, stack: str, choice: str | None, *, quiet: bool) -> None:

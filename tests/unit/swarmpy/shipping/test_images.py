@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
 import io
 import json
 import random
@@ -125,7 +126,27 @@ def test_a_layer_without_a_content_digest_is_packed_to_the_same_file(tmp_path, u
     plain = tar_bytes([Entry(str(number), random.Random(number).randbytes(1000) * 900) for number in range(12)])
     whole = pack_layer(io.BytesIO(plain), tmp_path, Packing(uses_zstd)).blob
     blob = pack_layer(io.BytesIO(plain), tmp_path, Packing(uses_zstd, needs_content_digests=False)).blob
-    assert (blob.digest, blob.diff_id, blob.content_digest) == (whole.digest, whole.diff_id, "")
+    assert (blob.digest, blob.diff_id, blob.content_digest) == (whole.digest, whole.diff_id, whole.diff_id)
+
+
+@pytest.mark.parametrize("plain", [b"", tar_bytes([Entry("a", b"abc")])[:515]], ids=["empty", "unpadded"])
+def test_a_layer_that_only_docker_can_read_is_compared_by_its_diff_id(tmp_path, plain):
+    packed = pack_layer(io.BytesIO(plain), tmp_path, Packing(uses_zstd=True))
+    assert packed.blob.content_digest == packed.blob.diff_id == f"sha256:{hashlib.sha256(plain).hexdigest()}"
+    assert zstd.decompress(packed.path.read_bytes()) == plain
+
+
+def test_a_zstd_layer_may_start_with_metadata_and_have_a_large_window(tmp_path):
+    plain = tar_bytes([Entry("a", b"text")])
+    compressor = zstd.ZstdCompressor(options={zstd.CompressionParameter.window_log: 28})
+    frames = b"\x5a\x2a\x4d\x18\x04\0\0\0meta" + compressor.compress(plain) + compressor.flush()
+    assert pack_layer(io.BytesIO(frames), tmp_path).blob == pack_layer(io.BytesIO(plain), tmp_path).blob
+
+
+def test_an_archive_may_be_compressed_with_zstd(tmp_path):
+    write_layout_tar(path := tmp_path / "a.tar", {"shop:1": built()})
+    path.write_bytes(zstd.compress(path.read_bytes()))
+    assert list(read_archive(path, tmp_path, ())[0].layers) == list(built().diff_ids)
 
 
 def test_the_memory_for_reading_a_layer_does_not_grow_with_its_files():

@@ -53,7 +53,7 @@ def test_a_whole_layer_needs_no_second_pass(tmp_path, packing):
     assert received.blob == pack_layer(io.BytesIO(LAYER), tmp_path, packing).blob
 
 
-@pytest.mark.parametrize("data", [LAYER[:-10], b"{}" * 1000, b""], ids=["truncated", "config", "empty"])
+@pytest.mark.parametrize("data", [LAYER[:-10], b"{}" * 1000, b"{}"], ids=["truncated", "config", "short"])
 async def test_other_blobs_are_stored_but_are_not_layers(tmp_path, data):
     async with receive_pushes(tmp_path) as receiver:
         digest = await push(receiver, data)
@@ -75,3 +75,11 @@ async def test_a_broken_upload_ends_its_thread(tmp_path):
     async with asyncio.timeout(30):
         await asyncio.get_running_loop().shutdown_default_executor()
     assert not receiver.files
+
+
+async def test_a_layer_that_cannot_be_stored_ends_the_push(tmp_path):
+    async with receive_pushes(tmp_path / "missing") as receiver:
+        with pytest.raises(aiohttp.ClientError):
+            await push(receiver, LAYER)
+        with pytest.raises(FileNotFoundError):
+            await receiver.raise_write_error()
