@@ -20,7 +20,7 @@ from swarmpy import __version__
 RUNS: Final = Path(__file__).with_name("runs")
 _BEGIN: Final = "<!-- generated from scripts/qualify/runs -->\n"
 _END: Final = "<!-- end of the generated verdicts -->\n"
-_COLUMNS: Final = ("Stage", "Verdict", "Commit", "Seed", "Result", "Failed runs on earlier commits")
+_COLUMNS: Final = ("Stage", "Verdict", "Commit", "Seed", "Result")
 _COMMIT_LENGTH: Final = 8
 _MAX_FAILURE_LENGTH: Final = 120
 
@@ -62,8 +62,7 @@ def read_runs() -> list[Run]:
 def table(runs: Sequence[Run]) -> str:
     """Return the verdicts of the release that was qualified last.
 
-    Each stage gets a row for every run on the last commit that it ran on, so a retry hides no failure. Runs on earlier
-    commits are only counted.
+    Each stage gets a row for every run on the last commit that it ran on, so a retry hides no failure.
     """
     ordered = sorted(runs, key=lambda run: (run.ended_at, run.seed))
     shown = [run for run in ordered if run.release == ordered[-1].release]
@@ -74,15 +73,13 @@ def table(runs: Sequence[Run]) -> str:
 def _rows(runs: Sequence[Run]) -> Iterator[tuple[str, ...]]:
     for stage in dict.fromkeys((*STAGES, *(stage for run in runs for stage in run.stages))):
         if not (found := [run for run in runs if stage in run.stages]):
-            yield f"`{stage}`", "not run", "", "", "", ""
+            yield f"`{stage}`", "not run", "", "", ""
             continue
         commit = found[-1].commit[:_COMMIT_LENGTH]
-        has_failed = [bool(run.stages[stage].failures) for run in found if not run.commit.startswith(commit)]
-        earlier = f"{sum(has_failed)} of {len(has_failed)}" if has_failed else ""
         for run in (run for run in found if run.commit.startswith(commit)):
             result, version = run.stages[stage], f"{run.release}, {commit} {run.commit.partition(' ')[2]}".strip()
             verdict = "**failed**" if result.failures else "passed"
-            yield f"`{stage}`", verdict, version, str(run.seed), _result(result), earlier
+            yield f"`{stage}`", verdict, version, str(run.seed), _result(result)
 
 
 def _result(result: StageResult) -> str:

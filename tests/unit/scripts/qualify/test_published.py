@@ -27,10 +27,10 @@ def test_failed_unfinished_and_missing_stages_are_listed(monkeypatch, tmp_path):
     ]
     version = f"{__version__}, 01234567"
     assert rows == [
-        f"| `soak` | **failed** | {version} | 1 | 60 minutes; `round 3: 'a / b' failed`; and 1 more | 1 of 1 |",
-        f"| `soak` | passed | {version} with uncommitted changes | 2 | all well | 1 of 1 |",
-        "| `events` | not run |  |  |  |  |",
-        f"| `rebuild` | **failed** | {version} | 1 | `did not finish` | 1 of 1 |",
+        f"| `soak` | **failed** | {version} | 1 | 60 minutes; `round 3: 'a / b' failed`; and 1 more |",
+        f"| `soak` | passed | {version} with uncommitted changes | 2 | all well |",
+        "| `events` | not run |  |  |  |",
+        f"| `rebuild` | **failed** | {version} | 1 | `did not finish` |",
     ]
 
 
