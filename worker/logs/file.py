@@ -156,7 +156,7 @@ class LogFile:
         self._descriptor, self._size_bytes = None, 0
 
     def _stop_growing_if_disk_is_low(self) -> None:
-        """Free at least as much as was written since the last check, if the disk is nearly full."""
+        """If the disk is nearly full, delete old log output: at least as much as was written since the last check."""
         self._unchecked_bytes = 0
         disk = shutil.disk_usage(self._path.parent)
         if not missing_space_bytes(disk.total, disk.free):

@@ -93,7 +93,8 @@ class LineFilter:
     def select(self, entries: Iterable[LogLine]) -> list[LogLine]:
         """Return the matching lines, each with its fragments joined.
 
-        A match whose line continues after `entries` is ended with a newline, since the rest may not match.
+        If a matching line continues beyond `entries`, it gets a final newline. Its remainder is searched separately and
+        may not match.
         """
         if self._stderr_only:
             entries = (entry for entry in entries if entry.stream is Stream.STDERR)
@@ -112,7 +113,7 @@ def whole_lines(entries: Iterable[LogLine]) -> list[LogLine]:
 
 @lru_cache(8)
 def line_filter(pattern: str, *, stderr_only: bool) -> LineFilter:
-    """Return a filter that the readers of a subscription's tasks share."""
+    """Return a cached filter, so that all readers of one log subscription share the compiled pattern."""
     return LineFilter(pattern, stderr_only=stderr_only)
 
 
@@ -149,7 +150,10 @@ def _matching_rows(block: bytes, search: _Search) -> Iterator[bytes]:
 
 
 def _may_have_colors(block: bytes) -> bool:
-    """Return whether a block may have an escape character. RE2 finds its JSON form six times faster than `in`."""
+    """Return whether a block may contain an ESC character, which starts a color code.
+
+    JSON writes it as `u001b` after a backslash. RE2 finds that six times faster than Python's `in`.
+    """
     return b"\x1b" in block or _compile("u001b")(block, 0) is not None
 
 
@@ -164,7 +168,7 @@ def _terminated(line: LogLine) -> LogLine:
 
 
 def _join_fragments(entries: Iterable[LogLine]) -> list[LogLine]:
-    """Return the entries with each long line in one, which has the position and time of its first fragment."""
+    """Join the fragments of each long line into one entry, with the position and time of its first fragment."""
     lines: list[LogLine] = []
     unfinished: dict[Stream, int] = {}
     for entry in entries:

@@ -225,7 +225,7 @@ def read_remaining(cursor: LogCursor) -> Iterator[list[tuple[float, int, bytes]]
 
 
 class LogReadExecutor:
-    """A single thread shared by all log readers. The event loop gets an iteration to itself after each job.
+    """A single thread shared by all log readers. After each job, the event loop runs once before the next job starts.
 
     With two busy threads, the loop would lose the GIL at each of its system calls.
     """

@@ -1,4 +1,4 @@
-"""The records of kept logs, and the choice of which to delete. Pure.
+"""Records of the logs that are kept after their tasks were removed, and the choice of which to delete. Pure.
 
 A node over its budget deletes from the service that uses the most space, oldest first. A service's first failures go
 after its other logs, because the first error of a crash loop usually has the cause, and the rest only its consequence.
@@ -20,11 +20,14 @@ from swarmpy.model.logs.search import LoggedTask
 from swarmpy.model.logs.settings import LogSettings
 
 MIN_LOG_BYTES: Final = 64 * 1024
-"""The least that a log counts toward the budget. This limits the number of directories and of records in memory."""
+"""The minimum size charged to the disk budget for a log. This limits the number of directories and in-memory records.
+"""
 MAX_FAILURE_GAP_S: Final = 3600.0
-"""Failures that are further apart belong to different runs."""
+"""A failure that comes more than this long after the previous one counts as a first failure, not as a repeat."""
 MIN_BUDGET_BYTES: Final = 16 << 20
-"""The space that kept logs retain when the disk is full: deleting it would hardly help, and it may show the cause."""
+"""Even on a full disk, removed tasks' logs keep this much space. Freeing it would hardly help, and the logs may show
+why the disk is full.
+"""
 _MAX_RESERVE_BYTES: Final = 2 << 30
 
 
@@ -69,17 +72,17 @@ def is_first_failure(ending: TaskEnding, others: Iterable[TaskEnding]) -> bool:
 
 
 def missing_space_bytes(total_bytes: int, free_bytes: int) -> int:
-    """Return how far a disk's free space is below what logs must leave: 5 % of it, and at most 2 GiB."""
+    """Return how many bytes must be freed to restore the disk's reserve, which is 5 % of its size but at most 2 GiB."""
     return max(0, min(total_bytes // 20, _MAX_RESERVE_BYTES) - free_bytes)
 
 
 def plan_eviction(
     logs: Collection[KeptLog], settings: LogSettings, missing_bytes: int, now: float
 ) -> Iterator[tuple[KeptLog, int]]:
-    """Yield the logs to shrink, each with the number of bytes to free. That is all of them for an expired log.
+    """Yield the logs to shrink, each with the number of bytes to free. An expired log is freed entirely.
 
     Args:
-        missing_bytes: the space that the disk lacks.
+        missing_bytes: how much must be freed to restore the disk's reserve of free space.
     """
     by_service: defaultdict[tuple[str, str], list[KeptLog]] = defaultdict(list)
     for log in logs:

@@ -101,7 +101,7 @@ class LogScanner:
         self.unreadable: dict[str, str] = {}
 
     def lines(self) -> Iterator[FoundLine]:
-        """Yield the result in time order. With `last`, it has at least those lines."""
+        """Yield the matching lines in time order. If the query sets `last`, yield at least that many of the newest."""
         query = self._query
         if query.tail is None:
             return self._all(self._logs) if query.last is None else self._tail(self._logs, query.last)
@@ -137,7 +137,7 @@ class LogScanner:
                 heapq.heapreplace(heap, (line.at, task_id, line, rest))
 
     def _tail(self, logs: Sequence[SearchedLog], count: int) -> Iterator[FoundLine]:
-        """Yield the last `count` lines of the logs together: all that follow the end of the line before them."""
+        """Yield the last `count` lines of all the logs combined. A line that is stored in fragments counts once."""
         if not count:
             return
         cutoff = self._find_cutoff(logs, count)
@@ -167,9 +167,10 @@ class LogScanner:
             yield from lines
 
     def _find_cutoff(self, logs: Sequence[SearchedLog], count: int) -> tuple[float, int] | None:
-        """Return when the line before the last `count` ended, and how many of those ended at that same time.
+        """Find where the last `count` lines of the logs start.
 
-        Return None if there are no more than `count` lines.
+        Return the timestamp of the line just before them, and how many of the `count` lines share that timestamp.
+        Return None if the logs have no more than `count` lines.
         """
         newest: list[tuple[float, int]] = []  # a heap of times, each with a number of lines
         total = 0

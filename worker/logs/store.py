@@ -169,7 +169,7 @@ class TaskLog:
 class LogStore:
     """Manages the logs under `tasks/`. A log is open while its task is prepared or running.
 
-    `archive` has the logs of removed tasks, in the sibling directory `logs/`.
+    `archive` holds the logs of removed tasks, in the directory `logs/` next to `tasks/`.
     """
 
     def __init__(
@@ -312,7 +312,7 @@ class LogStore:
 
         Args:
             source: returns the task metadata for log drivers; None uses only the task's id.
-            runs: the task is already running and would block if unread, so on a driver error log locally only.
+            runs: the task is already running and blocks unless it is read. If the driver fails, log only locally.
 
         Raises:
             SwarmError: if the driver or an option is not supported.

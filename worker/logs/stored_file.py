@@ -26,7 +26,7 @@ class LogRowBlock:
 
 
 class OpenLogFile:
-    """An open log file, unaffected by renames. A `place` is the offset at which a row starts."""
+    """An open log file, unaffected by renames. Positions in it are the byte offsets at which rows start."""
 
     def __init__(self, path: Path, layout: LogFileFormat) -> None:
         """Open a log file.
@@ -51,7 +51,7 @@ class OpenLogFile:
         return os.pread(self._descriptor, size_bytes, offset)
 
     def read_after(self, offset: int, size_bytes: int = BLOCK_BYTES) -> LogRowBlock:
-        """Return the complete rows within `size_bytes` from `place`, reading further if needed to get one."""
+        """Return the complete rows within `size_bytes` from `offset`, reading further if needed to get one."""
         data = os.pread(self._descriptor, size_bytes, offset)
         while (last := data.rfind(b"\n")) < 0:
             if len(data) > _MAX_ROW_BYTES:

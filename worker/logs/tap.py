@@ -20,7 +20,7 @@ class AttachOutputBuffer:
     def __init__(self, on_drained: Callable[[], None]) -> None:
         """
         Args:
-            on_drained: called when a full tap has been emptied.
+            on_drained: called when the buffer was full and has been emptied.
         """
         self._on_drained = on_drained
         self._pieces: OutputChunks = []

@@ -26,14 +26,14 @@ _log: Final = structlog.get_logger()
 
 
 class MachineRebooter(node_pb2_grpc.MachineServicer):
-    """Reads node.toml on every call, so that opting out needs no restart."""
+    """Reboots the host on request. It reads node.toml on every call, so reboots can be disabled without a restart."""
 
     def __init__(self, node_env: NodeEnvironment) -> None:
         self._node_env = node_env
         self._has_service_manager: bool | None = None
 
     async def capabilities(self) -> tuple[str, ...]:
-        """Return what the node's description lists: whether managers may reboot it, and whether that is due."""
+        """Return the capabilities that say whether the managers may reboot this node, and whether it needs a reboot."""
         try:
             path = read_node_file(self._node_env.state_dir).reboot_required_file
         except SwarmError:

@@ -20,7 +20,7 @@ _CONTAINER_DEVICE: Final = re.compile(r"sp.+|docker.+|br-[0-9a-f]{12}|podman\d+|
 
 
 def host_addresses() -> tuple[str, ...]:
-    """Return the addresses that other hosts can see as the source. Starting a container does not change them.
+    """Return the IP addresses from which this host's traffic may come. Container interfaces are left out.
 
     There are none if netlink is unavailable. The managers then treat the node's addresses as unknown.
     """

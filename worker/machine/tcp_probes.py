@@ -52,7 +52,7 @@ def open_probe_socket(source: str, port: int = 0) -> socket.socket:
 
 
 def send_probe(sock: socket.socket, address: str, port: int) -> bool:
-    """Send a SYN. Return False if there is no route to the peer, which is as good as a lost probe.
+    """Send a SYN. Return False if there is no route to the peer, which counts as a lost probe.
 
     Raises:
         OSError: this node lacks the resources.
@@ -66,7 +66,8 @@ def send_probe(sock: socket.socket, address: str, port: int) -> bool:
 def was_answered(sock: socket.socket) -> bool:
     """Return whether a probe that has ended got a reset, or a SYN-ACK from a program that listens on the port.
 
-    The error code would not tell: a firewall's ICMP rejection gives ECONNREFUSED too, but only once a second.
+    This counts the received TCP segments instead of checking the error code. A firewall's ICMP rejection, which is sent
+    only once a second, gives ECONNREFUSED just as a reset does.
     """
     return any(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _SEGMENTS_IN.stop)[_SEGMENTS_IN])
 

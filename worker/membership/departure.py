@@ -114,7 +114,10 @@ class NodeDeparture:
         await self._wait_briefly(lambda: self._session.sessions > before)
 
     async def _drop_mesh_endpoints(self) -> None:
-        """Stop forwarding to other nodes' mesh addresses, which must happen before the mesh's guards are removed."""
+        """Stop forwarding traffic to other nodes' mesh addresses.
+
+        This must happen before the firewall rules that keep such traffic inside WireGuard are removed.
+        """
         if self._runtime.mesh.layout is not None:
             self._endpoints.forward(ENCODER.encode(EndpointsUpdate(revision=0, complete=True)))
             await self._wait_briefly(lambda: not any(table.applied for table in self._runtime.kernel_tables))

@@ -76,7 +76,7 @@ async def request_join(
             token=str(token),
             csr_pem=new_csr_pem(key_pem),
             hostname=hostname,
-            availability=types_pb2.Availability.Name(int(availability)),  # type: ignore[arg-type]  # a number of ours
+            availability=types_pb2.Availability.Name(int(availability)),  # type: ignore[arg-type]  # the values match
             takes_chain=True,
             mesh_problem=mesh_problem,
         )

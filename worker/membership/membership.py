@@ -233,7 +233,7 @@ class Membership:
             return identity
 
     async def _enter_mesh(self) -> None:
-        """Wait until a new member is ready to use the mesh. If it cannot, leave the cluster again and raise."""
+        """Wait until this newly joined node can use the mesh. If it cannot, leave the cluster again and raise."""
         try:
             await self._mesh.wait_until_ready()
         except SwarmError as error:
@@ -346,7 +346,10 @@ class Membership:
         await self._mesh.leave()
 
     async def _leave_raft_group(self, identity: Identity, *, force: bool) -> None:
-        """Remove this manager from the Raft group if there are others. Raise unless `force` is set."""
+        """Remove this manager from the Raft group, if there are other managers.
+
+        A manager may only leave with `force`, so this raises FAILED_PRECONDITION without it.
+        """
         others = [address for address in identity.managers if address != identity.advertise_addr]
         if not others:
             if not force:
@@ -463,7 +466,7 @@ class Membership:
 
     @property
     def next_data_addr(self) -> str:
-        """The data address with which the worker is about to be restarted, after a change; empty if it is not."""
+        """The new data address with which the worker is about to be restarted; empty if the address is not changing."""
         return self._mesh.next_data_addr
 
     def _save_identity(self, identity: Identity) -> None:

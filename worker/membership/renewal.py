@@ -120,7 +120,7 @@ async def request_renewal(identity: Identity, clock: Clock, own_manager: Path | 
 
     Args:
         own_manager: the local socket of this node's manager, if any. It is the fallback when the current certificate is
-            not valid, because no manager accepts that over TLS. It decides from its stored state.
+            not valid, which no manager accepts over TLS. The local manager then decides from its stored state.
 
     Raises:
         SwarmError: the error from the last manager tried.

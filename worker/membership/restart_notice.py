@@ -20,7 +20,7 @@ from swarmpy.rpc.dial import PING_S, manager_channel
 from swarmpy.rpc.status import TO_ANY_LEADER, to_error
 from swarmpy.security.identity import Identity
 
-# Together they stay below the 10 s after which the supervisor kills the worker.
+# These two timeouts add up to less than the 10 s after which the supervisor kills the worker.
 _QUERY_TIMEOUT_S: Final = 1.5
 _NOTICE_TIMEOUT_S: Final = 4.0
 _RETRY_DELAY_S: Final = 0.2

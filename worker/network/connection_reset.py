@@ -37,7 +37,9 @@ from swarmpy.worker.network.task_liveness import PortAddress, TcpProbeResult, pr
 from swarmpy.worker.network.view import TaskAddress
 
 MIN_CONNECT_WAIT_S: Final = 0.3
-"""A younger connect is not aborted. It may be a member's, to a peer that is back but still counts as unreachable."""
+"""A connection attempt is aborted only after waiting this long. It may come from a replica of a clustered service, and
+go to a peer that has recovered but still counts as unreachable.
+"""
 _SYN_ACK: Final = 0x12
 T = TypeVar("T")
 
@@ -75,7 +77,9 @@ class KernelConnections:
     async def probe(
         self, if_connected: Collection[TaskAddress], host_ports: Collection[TaskAddress]
     ) -> dict[TaskAddress, TcpProbeResult]:
-        """Probe the `host_ports`, and each other address that has connections, from a namespace that has one.
+        """Probe all `host_ports`, and those addresses in `if_connected` to which there are connections.
+
+        Each of the latter is probed from a network namespace that has such a connection.
 
         Raises:
             SwarmError: the kernel's tables cannot be read.
@@ -111,7 +115,9 @@ class KernelConnections:
             return await asyncio.to_thread(self._reset, addresses)
 
     async def redirect_connects(self, addresses: Collection[TaskAddress]) -> int:
-        """Rescue the tasks' pending connects to the addresses (see `pending_connects`), and return their number.
+        """Make tasks' unanswered connection attempts to these addresses try another backend, and return their number.
+
+        The module `pending_connects` describes how.
 
         Raises:
             SwarmError: the kernel's tables cannot be read, or it cannot abort sockets.

@@ -166,7 +166,11 @@ class HostNetwork:
                 self.repair_links(wiring)
 
     def _set_nodes(self, nodes: Collection[IPv4Address]) -> None:
-        """Set the nodes' data addresses. During a conversion to the mesh, a node may send from either address."""
+        """Set the nodes' data addresses.
+
+        While the swarm is being converted to the mesh, a node may send from its former address or from its mesh
+        address, so both are allowed.
+        """
         self._nodes = nodes
         both = {} if self._mesh is None or not nodes else self._mesh.former_addresses
         self._table.set_nodes({*nodes, *both, *both.values()})
@@ -192,7 +196,8 @@ class HostNetwork:
         if snapshot is not None:
             self._set_nodes(snapshot.nodes)
             self._set_task_ports(snapshot.private_ports)
-            # Do this before joining, so that the local entry overrides any stale remote one for this address.
+            # Set the neighbours before joining the networks, so that the task's local entry overrides any stale entry
+            # that places its address on another node.
             self._set_neighbours(snapshot.neighbours)
         for link in wiring.links:
             self._join(wiring, link)

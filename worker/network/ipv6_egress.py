@@ -31,7 +31,10 @@ _log = structlog.get_logger()
 
 
 def prepare_ip6tables(sock: Netfilter, key: str) -> None:
-    """Accept the tasks' IPv6 in the chain of ip6tables before a firewall makes it drop, if this node has used IPv6."""
+    """Add accept rules for the tasks' traffic to ip6tables, if this node has used IPv6.
+
+    The rules are then already in place when a firewall sets the chain's policy to drop.
+    """
     if any(row.name == PREFIX + key for row in dump.tables(sock, IPV6)):
         rules = _firewall_rules(sock, key)
         rules.create_chain()
@@ -111,7 +114,7 @@ class Ipv6Egress:
         self._firewalls.remove()
 
     def _ensure_table(self) -> None:
-        """Create, repair or update the table. Until the private ports are known, it keeps those that it has."""
+        """Create, repair or update the table. Its sets of ports stay as they are until `set_task_ports` is called."""
         layout = Ipv6Layout(self._prefix, self._tunnel_ports, ipv6.is_router(), ipv6.routing_interfaces())
         existing = {nft_set.name: self._keys(nft_set.name) for nft_set in SETS}
         wanted = existing if self._ports is None else set_keys(self._ports, str(self._config.data_address))

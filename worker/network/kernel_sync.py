@@ -99,7 +99,7 @@ class KernelNetworkSync:
         self._on_view_changed()
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Take the tasks on these nodes out of the VIPs that have others."""
+        """Remove the tasks on these nodes from the backends of each VIP, unless the VIP would have no backends left."""
         self._unreachable_nodes = node_ids
         self._avoid_nodes()
 

@@ -27,7 +27,9 @@ from swarmpy.worker.network.view import NetworkView, TaskAddress
 
 ROUND_S: Final = 1.0
 SUSPECT_FOR_S: Final = 10.0
-"""How long a task stays suspect after its row is gone or its node is back: long enough for two probes."""
+"""How long a task on a down node is still probed after it has left the endpoints or its node is back. This is long
+enough for two probes.
+"""
 _log = structlog.get_logger()
 
 
@@ -37,7 +39,7 @@ class TaskConnections(Protocol):
     async def probe(
         self, if_connected: Collection[TaskAddress], host_ports: Collection[TaskAddress]
     ) -> Mapping[TaskAddress, TcpProbeResult]:
-        """Probe the `host_ports`, and those of the other addresses that have connections."""
+        """Probe all `host_ports`, and those addresses in `if_connected` to which there are connections."""
 
     async def reset(self, addresses: Collection[TaskAddress]) -> int:
         """Reset all connections to the addresses, and return how many there were."""

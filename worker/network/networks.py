@@ -172,9 +172,10 @@ class NodeNetworks:
             self._problems_checked.set()
 
     async def set_mesh(self, mesh: MeshLayout | None) -> None:
-        """Install or change the mesh's guards, and adapt the networks to it. None removes the guards.
+        """Install or update the mesh's route and firewall rules, and adapt the networks. None removes the rules.
 
-        Call this before the device is created and then periodically, and with None only after it was deleted.
+        Call this before the WireGuard device is created, and then periodically. Pass None only after the device has
+        been deleted.
 
         Raises:
             SwarmError: the kernel rejects a change. Call it again later.
@@ -267,14 +268,14 @@ class NodeNetworks:
                     try:
                         self._records.save(wiring)
                         await self._thread.submit(partial(_repair_task_links, wiring))
-                    except SwarmError as error:  # the disk is full, or the thread was closed and repairs on reopening
+                    except SwarmError as error:  # a full disk, or a closed thread, whose reopening repairs the links
                         _log.warning("task_ipv6_change_failed", task=task_id, error=error.message)
                         await self._clock.sleep(IPV6_RETRY_S)
                         self._ipv6_check_needed.set()
                         break
 
     def _plan_wiring(self, assignment: Assignment) -> TaskNetworkConfig:
-        """Plan a task's links. The endpoints have newer settings of its networks than the assignment."""
+        """Plan a task's links. IPv6 settings come from the endpoint updates, which are newer than the assignment."""
         return with_ipv6_choices(plan_wiring(assignment, self._parent_of), self.kernel_sync.view.networks)
 
     async def attach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> Attachment:
@@ -308,7 +309,7 @@ class NodeNetworks:
         if ports := public_node_ports(published):
             wiring = msgspec.structs.replace(wiring, ports=ports)
             self._records.save(wiring)
-        self._ipv6_check_needed.set()  # a setting may have changed meanwhile
+        self._ipv6_check_needed.set()  # a network's IPv6 setting may have changed meanwhile
         registration = self._dns_registration(wiring)
         assert registration is not None, "a task with an egress link must have a DNS server"
         await self._names.serve(registration)

@@ -39,7 +39,7 @@ class LogReceiverConnection(Protocol):
 
         Raises:
             OSError: if sending fails; it can be retried.
-            RejectedError: if the receiver rejects them permanently.
+            LogBatchRejectedError: if the receiver rejects them permanently.
         """
 
 
@@ -126,7 +126,7 @@ async def connect(
 
 
 def _limit_buffers(writer: asyncio.StreamWriter, *, is_tcp: bool) -> None:
-    """Make `drain` follow the receiver closely.
+    """Shrink the send buffers, so that `drain` returns only when the receiver has taken nearly all the data.
 
     With default buffers, lines would count as sent while they are still in this process, and a slow receiver would
     look hung while it works through megabytes in the kernel.

@@ -21,7 +21,7 @@ NODE_BYTES: Final = 32 * BASE_BYTES
 """By default a task may queue up to `TASK_BYTES`, as long as all tasks together have queued less than this."""
 
 _OVERRUN_BYTES: Final = 16 * BASE_BYTES
-"""Bounds a blocking queue once its task has exited and the rest of its output is read without pausing."""
+"""The size limit of a queue in blocking mode after its task has exited, when the remaining output is read at once."""
 
 
 @dataclass(slots=True)

@@ -179,7 +179,10 @@ class LogSender:
             self._batch_lines += 1
 
     async def _back_off(self, error: Exception) -> None:
-        """Record a failure and wait. A first connection reset is no outage: receivers close idle connections."""
+        """Record a failure and wait before the retry.
+
+        A single connection reset does not count as an outage, because receivers close idle connections.
+        """
         reason, now_s = str(error) or repr(error), self._clock.monotonic()
         is_idle_reset = isinstance(error, ConnectionResetError | BrokenPipeError) and not self._failures
         self._failures += 1

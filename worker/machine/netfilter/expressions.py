@@ -46,7 +46,7 @@ class ConntrackKey(enum.IntEnum):
     STATE = 0
     STATUS = 2
     PROTOCOL = 10  # layer 4 protocol
-    DESTINATION_PORT = 12  # this and the address need a direction
+    DESTINATION_PORT = 12  # this key and DESTINATION_IPV4 need a direction
     # Not the family-independent key 9: `nft` does not know its size, and fails an assertion if it is in a set's key.
     DESTINATION_IPV4 = 20
 

@@ -153,7 +153,7 @@ class NetfilterSocket:
                     number, detail = parse_ack(header, body)
                     if number:
                         failures[header.sequence] = (number, detail)
-                    # The begin message gets a response only if the whole batch fails.
+                    # The batch's BATCH_BEGIN message gets a response only if the whole batch fails.
                     acknowledged = acknowledged or header.sequence in (first, last)
         if failures:
             sequence = min(failures)

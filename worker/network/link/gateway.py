@@ -148,7 +148,7 @@ class EgressLinkManager:
         )
         sysctl.write(_host_end_settings(name), missing_ok=True)
         link = None if existing is None else messages.read_link(existing)
-        if link is None or link.index != index or not link.up:  # a link that is in use may have been given IPv6
+        if link is None or link.index != index or not link.up:  # if the link is already in use, keep its IPv6
             sysctl.write({f"net/ipv6/conf/{name}/disable_ipv6": "1"}, missing_ok=True)
         self._rtnl.run(
             messages.new_address(index, IPv4Interface(gateway.address.ip), name),

@@ -9,8 +9,8 @@ depend on an interface's own setting, so each is protected during the write, and
     eth0/forwarding    0        2        0
     eth0/accept_ra     1        2        1
 
-To the kernel, 2 is as true as 1. It tells the next worker that forwarding is on only for tasks, until another program
-writes the usual 1 and so makes the host a router.
+The kernel treats 2 like 1. The value 2 tells the next worker that forwarding is on only for tasks. If another program
+writes the usual 1, the host counts as a router from then on.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def is_available() -> bool:
 
 
 def task_address(ipv4: IPv4Address, *, is_preferred: bool) -> IPv6Address:
-    """Return a task's address. It ends with its IPv4 address on the same link, so it needs no lease of its own."""
+    """Return a task's IPv6 address. Its last 32 bits are the task's IPv4 address, so it needs no lease of its own."""
     return (TASK_IPV6_PREFERRED_RANGE if is_preferred else TASK_IPV6_FALLBACK_RANGE)[int(ipv4)]
 
 
@@ -106,7 +106,7 @@ def routing_interfaces() -> tuple[str, ...]:
 
 
 def enable_forwarding() -> None:
-    """Make the host forward IPv6, and leave it a host on all its links.
+    """Turn on IPv6 forwarding, without making the machine act as a router on any of its interfaces.
 
     Raises:
         SwarmError: PERMISSION_DENIED if this process may not change the sysctls.
@@ -115,7 +115,7 @@ def enable_forwarding() -> None:
         _set_forwarding(_FOR_TASKS)
     elif is_forwarding_for_tasks():
         for name in _interfaces():
-            if _read(name, _FORWARDING) == _FOR_TASKS:  # a worker was killed before it had restored this
+            if _read(name, _FORWARDING) == _FOR_TASKS:  # left by a worker that was killed midway
                 _write(name, _FORWARDING, _OFF)
 
 

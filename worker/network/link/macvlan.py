@@ -190,6 +190,9 @@ class MacvlanManager:
 
 
 def _is_on(row: bytes, parent: messages.Link) -> bool:
-    """Return whether a link is a macvlan on `parent`. The kernel puts a macvlan's child on that macvlan's parent."""
+    """Return whether a link is a macvlan on `parent`.
+
+    If `parent` is itself a macvlan, the kernel attaches the link to the interface below `parent` instead.
+    """
     link = messages.read_link(row)
     return link.kind == _KIND and link.peer == (parent.peer if parent.kind == _KIND else parent.index)

@@ -38,8 +38,8 @@ def for_egress(routes: Iterable[Route], links: Iterable[Link], underlay: int = E
     """Return the MTU of a task's egress link: that of the host's default route, at most 1500.
 
     Args:
-        underlay: the MTU of the link to other nodes, which is a limit too. A program there that connects to its own
-            node's published port has a loopback route, so only the task's MSS keeps its packets small enough.
+        underlay: the MTU of the link to other nodes, which is a limit too. If a program on another node connects to
+            a published port on that node, it uses loopback, so only the task's MSS keeps its packets small enough.
     """
     mtus = {link.index: link.mtu for link in links}
     found = [mtus[route.index] for route in routes if route.destination.prefixlen == 0 and route.index in mtus]

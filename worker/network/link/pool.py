@@ -15,9 +15,9 @@ _SMALLEST_BITS: Final = 29
 QUARANTINE_S: Final = 30.0
 """How long a released address stays unused, because peers' connections and caches can outlive the task."""
 
-# In order of preference: first the ranges that Compose files are least likely to name as a fixed subnet. None names
-# 172.17.0.0/16, which is Docker's default bridge; a Docker that starts later assigns addresses from its lower half.
-# 172.16.0.0/16 is left to clouds.
+# In order of preference: first the ranges that Compose files are least likely to use as a fixed subnet. No Compose file
+# uses 172.17.0.0/16, which is Docker's default bridge. If Docker starts later, it assigns addresses from the lower half
+# of that range. 172.16.0.0/16 is left to cloud providers.
 POOLS: Final = (
     IPv4Network("172.17.128.0/17"),
     IPv4Network("172.26.0.0/15"),

@@ -90,7 +90,8 @@ def _ensure_pair(rtnl: RtnetlinkSocket, task: RtnetlinkSocket, veth: VethPair, o
     inner = task.get(veth.inner) if index else None
     if existing is not None and inner is not None and messages.read_link(inner).peer == index:
         if messages.read_link(existing).mtu != veth.mtu:
-            # The outer end comes last, because it tells whether this was done: the task may change its own end.
+            # Set the outer end last, because its MTU shows that both ends were updated. The inner end's MTU would not,
+            # since the task may change it.
             task.run(messages.set_link(messages.link_index(inner), f"set the MTU of {veth.inner}", mtu=veth.mtu))
             rtnl.run(messages.set_link(index, f"set the MTU of {outer}", mtu=veth.mtu))
         return index

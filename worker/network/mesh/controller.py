@@ -1,8 +1,9 @@
 """The mesh's controller on a node: follows the managers' updates, keeps the tunnel up, and switches the data address.
 
-A pass runs before the worker serves anything, after each change, and every second to repair drift. Its order is: key,
-guards, device and peers, state on disk, data address. So no packet for the mesh can leave without the guards, and a
-node whose processes use its mesh address can always bring that address up again by itself.
+A reconcile pass runs before the worker serves anything, after each change, and every second to repair drift. Its order
+is: key, guards (the route and firewall rules that keep mesh traffic inside WireGuard), device and peers, state on disk,
+data address. So no packet for the mesh can leave unencrypted, and a node whose processes use its mesh address can
+always bring that address up again by itself.
 
 The modules that touch the kernel are imported only in a swarm with a mesh.
 """
@@ -39,17 +40,21 @@ if TYPE_CHECKING:
 
 CHECK_INTERVAL_S: Final = 1.0
 JOINING_CHECK_INTERVAL_S: Final = 0.1
-"""The interval while a node waits for its first handshake, and so does the command that added it."""
+"""The check interval while a joining node waits for its first handshake. It is short because the user waits too."""
 LONE_CHECK_INTERVAL_S: Final = 5.0
-"""The interval of a working mesh without peers, which has no endpoints to try."""
+"""The check interval when the mesh works but has no peers, so that there are no endpoints to try."""
 IDLE_CHECK_INTERVAL_S: Final = 10.0
-"""The interval without a mesh, at which the node notices that missing programs were installed."""
+"""The check interval in a swarm without a mesh. These checks notice when missing WireGuard tools have been installed.
+"""
 PROBLEM_DELAY_S: Final = 1.5
-"""How long passes must fail before the managers are told, which restarts the session."""
+"""How long reconcile passes must keep failing before that is reported to the managers. A report restarts the session.
+"""
 HANDSHAKE_TIMEOUT_S: Final = 15.0
 JOIN_TIMEOUT_S: Final = 60.0
 PAUSE_S: Final = 15.0
-"""How long a possible clone has no peers. The managers refuse its sessions more often than that."""
+"""How long a machine that may be a clone of another node drops its WireGuard peers. The managers refuse a clone's
+sessions more often than this, and each refusal extends the pause.
+"""
 OVERLAP_CHECK_INTERVAL_S: Final = 5.0
 """How often a node on the mesh reads all of the machine's routes."""
 
@@ -98,7 +103,7 @@ class MeshController:
         self.is_capable = False
 
     def set_node(self, node_id: str, advertised_host: str = "") -> None:
-        """Set the node's ID, empty outside a swarm, and its advertised host. Another node's mesh is forgotten."""
+        """Set the node's ID (empty outside a swarm) and its advertised host. A new ID discards the mesh state."""
         self._advertised_host = advertised_host
         self._is_state_lost &= bool(node_id)
         if node_id != self._state.node_id:
@@ -107,7 +112,7 @@ class MeshController:
 
     @property
     def layout(self) -> MeshLayout | None:
-        """The node's place in the mesh, or None if it has none."""
+        """The mesh's settings and this node's address in it, or None if the node is not part of a mesh."""
         state = self._state
         return MeshLayout.of(state.config, state.own, state.peers.values()) if state.config and state.own else None
 
@@ -122,7 +127,7 @@ class MeshController:
 
     @property
     def problem(self) -> str:
-        """What keeps the node off its swarm's mesh, or the mesh from working, with the fix; empty if nothing does."""
+        """The cause and the fix if the node cannot join the mesh or the mesh is broken; otherwise empty."""
         config = self._state.config
         refusal = "" if config is None else config.refused.get(self._state.node_id, "")
         return self._status.problem or self._switch_problem or refusal
@@ -187,7 +192,7 @@ class MeshController:
                 self._tunnel.close()
 
     async def wait_for_check(self) -> None:
-        """Wait for the end of the next pass, after which `report` may have changed."""
+        """Wait for the end of the next reconcile pass, after which `report` may have changed."""
         async with self._checked:
             await self._checked.wait()
 
@@ -210,12 +215,15 @@ class MeshController:
             await self.wait_for_check()
 
     def forget(self) -> None:
-        """Have the next pass erase the key and take the mesh down. A node on the mesh then restarts this process."""
+        """Make the next reconcile pass erase the key and take the mesh down.
+
+        If the node is using its mesh address, that pass also restarts this process.
+        """
         self._state, self._is_state_lost, self._is_ready = MeshState(self._state.node_id), False, False
         self._wake.set()
 
     async def leave(self) -> None:
-        """Like `forget`, for a node that has left its swarm, and wait for that pass."""
+        """Erase the key and take the mesh down now, because the node has left its swarm."""
         self.set_node("")
         await self._check()
 
@@ -229,7 +237,7 @@ class MeshController:
         return until_tick_s(self._clock, LONE_CHECK_INTERVAL_S if is_alone else CHECK_INTERVAL_S)
 
     async def _check(self) -> None:
-        """Run one pass, and update the report. Never raises."""
+        """Run one reconcile pass, and update the report. Never raises."""
         async with self._lock:
             unsupported = support.mesh_unsupported_reason(self._node_env.public_addr)
             try:
@@ -286,7 +294,7 @@ class MeshController:
         await self._check_for_new_overlap(state.config)
 
     async def _check_for_new_overlap(self, config: MeshConfig) -> None:
-        """Raise if a network that was added after the node's switch, such as one of Docker's, overlaps the range."""
+        """Raise if a network that was added later, such as one of Docker's, overlaps the mesh's address range."""
         from swarmpy.worker.network.mesh import underlay
 
         if not self._node_env.is_on_mesh or self._clock.monotonic() < self._next_overlap_check_s:
@@ -341,11 +349,11 @@ class MeshController:
     def _may_use_address(self, config: MeshConfig, own: MeshPeer, tunnel: MeshTunnel) -> bool:
         """Return whether the node may use its mesh address.
 
-        One that is joining first needs a handshake with a running peer, so that a blocked port fails the command. A
-        restored manager does not, because its peers only seem to be running.
+        A joining node first needs a handshake with a running peer, so that a blocked port makes the join fail. A
+        manager restored from a snapshot needs none, because the peers that the snapshot lists as running may be gone.
 
         Raises:
-            SwarmError: none has responded in time.
+            SwarmError: no peer has responded in time.
         """
         running = [peer for node_id, peer in self._state.peers.items() if node_id not in self._down]
         is_connected = not running or any(peer.public_key in tunnel.connected for peer in running)
@@ -368,7 +376,7 @@ class MeshController:
             self._saved = state
 
     async def _take_down(self) -> None:
-        """Erase the key and the state. The device and the guards go once no process uses the mesh address."""
+        """Erase the key and the state. Once no process uses the mesh address, also remove the device and its rules."""
         self._files.erase()
         self._saved, self._status, self._waiting_since_s, self._is_ready = None, MeshReport(), None, False
         if self._node_env.is_on_mesh:

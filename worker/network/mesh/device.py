@@ -21,7 +21,8 @@ from swarmpy.worker.network.mesh.support import TUN_DEVICE, userspace_unsupporte
 
 _KERNEL_KIND: Final = "wireguard"
 _SOCKET_DIRECTORY: Final = Path("/var/run/wireguard")
-"""Where wireguard-go and `wg` meet. It cannot be changed, but the device's name is unique on the machine."""
+"""The directory of wireguard-go's control sockets. It is fixed, but nodes on one machine have different device names.
+"""
 _TUNSETIFF: Final = 0x400454CA
 _TUNSETPERSIST: Final = 0x400454CB
 _IFF_TUN: Final = 0x1
@@ -29,7 +30,7 @@ _INTERFACE_REQUEST: Final = struct.Struct("16sH22x")
 
 
 class MeshDevice:
-    """The device of the node with this key. Methods are idempotent, and raise `SwarmError`."""
+    """The WireGuard device of the node that `key` identifies. Methods are idempotent, and raise `SwarmError`."""
 
     def __init__(self, state_dir: Path, key: str) -> None:
         self.name = names.mesh(key)

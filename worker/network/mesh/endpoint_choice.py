@@ -24,7 +24,7 @@ from swarmpy.worker.network.mesh.wg_config import PeerStatus
 SILENCE_S: Final = 2.5
 """How long a peer that has worked may leave probes unanswered. Checks are a second apart, so this is three probes."""
 ATTEMPT_S: Final = 1.5
-"""How long a handshake at one candidate may take."""
+"""How long to wait for a handshake at one of a peer's candidate addresses before trying the next."""
 KEEPALIVE_S: Final = 20
 """Below the 30 s for which Linux and many routers keep an idle UDP mapping."""
 _KEEPALIVE_BYTES: Final = 32
@@ -65,7 +65,8 @@ def rank_candidates(peer: MeshPeer, own: MeshPeer, config: MeshConfig, routed: S
 def keepalive_s(own: MeshPeer, candidates: Sequence[str]) -> int:
     """Return the keepalive interval for a peer with these candidates: 0 unless this node reaches it through NAT.
 
-    The leader sees no NAT in front of a node at its own site, but a private address reaches a public one only by NAT.
+    `observed_endpoint` is set if the leader sees this node behind NAT, which it cannot if both are at the same site. So
+    NAT is also assumed if this node has only private addresses and the peer's best address is public.
     """
     leaves_site = (
         bool(candidates) and not is_private_address(candidates[0]) and all(map(is_private_address, own.endpoints))
@@ -113,7 +114,7 @@ class EndpointSelector:
     def __init__(self, working_endpoints: Mapping[str, str]) -> None:
         """
         Args:
-            working_endpoints: an earlier value of the property of that name.
+            working_endpoints: by public key, the endpoint at which each peer last responded, as saved earlier.
         """
         self._saved = dict(working_endpoints)
         self._peers: dict[str, _Peer] = {}
@@ -126,11 +127,11 @@ class EndpointSelector:
     def step(
         self, now_s: float, candidates: Mapping[str, tuple[str, ...]], statuses: Mapping[str, PeerStatus]
     ) -> EndpointActions:
-        """Take a reading of the device, and return what to do.
+        """Compare the peers' counters with their previous values, and return which peers to add, reset and probe.
 
         Args:
             candidates: by public key, the endpoints of each peer that the device should have, best first.
-            statuses: by public key, the peers that it has.
+            statuses: by public key, the status of each peer that the device has now.
         """
         actions = EndpointActions()
         self._peers = {key: self._peers.get(key) or self._new_peer(key, now_s, statuses) for key in candidates}

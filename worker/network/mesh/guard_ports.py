@@ -1,4 +1,4 @@
-"""The ports that the mesh's guards treat specially, derived from the cluster's endpoints. Pure."""
+"""The ports that the mesh's firewall rules treat specially, derived from the cluster's endpoints. Pure."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ class GuardedPorts(NamedTuple):
 
     Attributes:
         ingress: published on all addresses of every node. Containers may connect to them through the mesh.
-        host_mode: the same, on one node, which is given by its data address.
+        host_mode: published on one node, given by its data address. Containers may connect to them through the mesh.
         private: this node's task ports, which are served only to the mesh.
     """
 

@@ -1,4 +1,6 @@
-"""The control loop that keeps the mesh's guards in the kernel, and their ports in step with the endpoints.
+"""The control loop that maintains the mesh's guards: the route and firewall rules that keep its traffic encrypted.
+
+It also updates the ports in those rules when the endpoints change.
 
 `guards` is imported lazily, because a node without a mesh does not need it.
 """
@@ -20,12 +22,12 @@ from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.view import NetworkView
 
 PORTS_INTERVAL_S: Final = 0.2
-"""The minimum time between two updates of the ports, each of which reads those of all tasks in the cluster."""
+"""The minimum time between two updates of the firewall's port sets. Each update reads the ports of all tasks."""
 _log = structlog.get_logger()
 
 
 class MeshGuardSync:
-    """Installs the guards, and restores them after external changes such as a firewall reload.
+    """Installs the mesh's route and firewall rules (its guards), and restores them after a firewall reload or the like.
 
     Attributes:
         layout: the layout that is guarded; None without a mesh.
@@ -62,7 +64,7 @@ class MeshGuardSync:
         self._endpoints_changed.set()
 
     async def set_layout(self, layout: MeshLayout | None) -> None:
-        """Install the guards for `layout`, or remove them if it is None.
+        """Install the mesh's route and firewall rules for `layout`. If `layout` is None, remove them.
 
         Raises:
             SwarmError: the kernel rejects a change.
@@ -70,7 +72,7 @@ class MeshGuardSync:
         async with self._kernel:
             if layout is not None and (layout != self.layout or not self._is_installed):
                 await self._install(layout)
-            elif layout is None:  # even if none is known: a node restarts between leaving and this call
+            elif layout is None:  # even if `self.layout` is None: the worker restarts after leaving the mesh
                 from swarmpy.worker.network.mesh.guards import remove_guards
 
                 await run_to_completion(asyncio.to_thread(remove_guards, self._key))
@@ -80,7 +82,7 @@ class MeshGuardSync:
         self.wake()
 
     async def run(self) -> None:
-        """Maintain the guards until cancelled. They stay in the kernel afterwards."""
+        """Maintain the mesh's route and firewall rules until cancelled. They stay in the kernel afterwards."""
         while self.layout is None:
             self._layout_set.clear()
             await self._layout_set.wait()

@@ -1,6 +1,8 @@
-"""The guards that keep the mesh's traffic off other links, in the calling thread's network namespace. Blocking.
+"""The mesh's guards: a route and an nftables table that keep its traffic from leaving unencrypted on other links.
 
-There are two, because each can fail alone. An `unreachable` route takes over while the device is gone, and survives
+The functions block, and act on the calling thread's network namespace.
+
+There are two guards, as each can fail alone. An `unreachable` route takes over while the device is gone, and survives
 `nft flush ruleset`. The nftables table (`guard_rules`) also holds against routing policies and more specific routes.
 The kernel has all state, so the functions are idempotent.
 """
@@ -36,7 +38,7 @@ def install_guards(key: str, layout: MeshLayout, ports: GuardedPorts | None = No
 
     Args:
         key: the node's key.
-        ports: None keeps those that the table has.
+        ports: the ports for the table's sets; None leaves those sets unchanged.
 
     Returns:
         Messages about firewalls that still drop what arrives through the mesh.
@@ -81,7 +83,7 @@ def _accept_rules(sock: Netfilter, key: str) -> ForwardChainRules:
 
 
 def _set_route(subnet: IPv4Network | None) -> None:
-    """Make `subnet` the only one with a guard route."""
+    """Add the mesh's `unreachable` route for `subnet`, if it is given, and delete those for any other subnet."""
     with RtnetlinkSocket() as rtnl:
         existing = _guarded_subnets(rtnl)
         if subnet is not None and subnet not in existing:

@@ -1,4 +1,4 @@
-"""A node's place in the mesh, as its guards and overlay networks need it. Pure."""
+"""The mesh settings that a node's firewall rules and overlay networks depend on. Pure."""
 
 from __future__ import annotations
 
@@ -44,14 +44,14 @@ class MeshLayout:
 
     @property
     def own_former_address(self) -> IPv4Address | None:
-        """This node's data address outside the mesh, during a conversion."""
+        """This node's data address outside the mesh, while the swarm is being converted to the mesh; otherwise None."""
         return next((former for former, address in self.former_addresses.items() if address == self.address), None)
 
     def tunnel_neighbours(self, neighbours: Iterable[Neighbour]) -> Iterable[Neighbour]:
         """Return the neighbours with the node addresses to send VXLAN packets to.
 
-        Once the mesh carries the overlays, those on a node without a mesh address are left out: packets to them would
-        not be encrypted.
+        Once overlay traffic runs over the mesh, neighbours on a node without a mesh address are left out, because
+        packets to them would not be encrypted.
         """
         if not self.carries_overlays:
             return neighbours

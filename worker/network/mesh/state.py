@@ -44,8 +44,8 @@ class MeshState(Model, frozen=True):
     def updated(self, update: EndpointsUpdate) -> MeshState:
         """Return the state after an update from the managers.
 
-        A node never leaves the mesh because they have none, as after the restore of an early snapshot: its traffic
-        would become plaintext unnoticed.
+        A node stays on the mesh even if the managers report no mesh, as they do after an older snapshot is restored.
+        Otherwise its traffic would become plaintext unnoticed.
         """
         if update.complete and update.mesh is None:
             return self if self.data_address else MeshState(self.node_id)
@@ -61,7 +61,7 @@ class MeshState(Model, frozen=True):
 class MeshFiles:
     """The directory `mesh/` in the state directory.
 
-    Autolock does not seal it: a locked node keeps serving, which it can only do with its private key.
+    Autolock does not encrypt it, because a locked node keeps serving traffic and needs its WireGuard key for that.
     """
 
     def __init__(self, state_dir: Path) -> None:

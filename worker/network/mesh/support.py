@@ -26,7 +26,7 @@ NO_DRIVER: Final = "the kernel has no WireGuard module: run `apt-get install wir
 
 
 def mesh_unsupported_reason(public_addr: str) -> str:
-    """Check what any mesh needs from this machine.
+    """Return why this machine cannot take part in any mesh, or "" if it can.
 
     Args:
         public_addr: swarmpyd's `--data-addr`.
@@ -55,7 +55,7 @@ def available_driver() -> MeshDriver:
 
 
 def with_checked_mesh(spec: ClusterSpec, node_env: NodeEnvironment) -> ClusterSpec:
-    """Return a new swarm's valid settings with a free mesh range, if they have a mesh.
+    """If a new swarm's spec enables the mesh, check that this node can run it, and fill in a free address range.
 
     Raises:
         SwarmError: FAILED_PRECONDITION if this node cannot run that mesh.
@@ -68,7 +68,7 @@ def with_checked_mesh(spec: ClusterSpec, node_env: NodeEnvironment) -> ClusterSp
 
 
 def port_problem(port: int) -> str:
-    """Check that WireGuard can bind a UDP port, which it does on all IPv4 and IPv6 addresses."""
+    """Return why WireGuard could not bind this UDP port on all IPv4 and IPv6 addresses, or "" if it can."""
     for family in (socket.AF_INET, socket.AF_INET6):
         try:
             with socket.socket(family, socket.SOCK_DGRAM) as probe:

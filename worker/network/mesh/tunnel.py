@@ -43,7 +43,7 @@ class _PeerPlan:
 
 
 class MeshTunnel:
-    """Makes the device match the mesh, whatever state it is in. Call one method at a time; they raise `SwarmError`.
+    """Reconciles the WireGuard device with the mesh's settings. Call one method at a time; they raise `SwarmError`.
 
     Attributes:
         public_key: empty until `ensure_key` has been called.

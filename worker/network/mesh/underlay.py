@@ -19,8 +19,9 @@ _IPV6_ADDRESSES: Final = Path("/proc/net/if_inet6")
 def local_addresses(public_addr: str) -> list[str]:
     """Return the machine's addresses that may serve as endpoints, best first.
 
-    These are swarmpyd's `--data-addr`, and the source address of the other family's default route, for peers that have
-    only that family. If the machine has lost `--data-addr`, a default route's source address replaces it too.
+    The first is swarmpyd's `--data-addr`. The second serves peers that have only the other IP version, and is the
+    source address of that version's default route. If the machine no longer has `--data-addr`, the source addresses of
+    both default routes are used.
     """
     local = [public_addr] if is_local_address(public_addr) else []
     families = {address_family(address) for address in local}
@@ -72,6 +73,6 @@ def find_conflict(mesh: IPv4Network, routes: Iterable[messages.Route]) -> IPv4Ne
 
 
 def _ipv6_addresses() -> list[tuple[int, IPv4Address | IPv6Address]]:
-    """Return each IPv6 address of the machine, after the index of its link."""
+    """Return the machine's IPv6 addresses as (link index, address) pairs."""
     lines = _IPV6_ADDRESSES.read_text().splitlines() if _IPV6_ADDRESSES.exists() else []
     return [(int(index, 16), IPv6Address(int(address, 16))) for address, index, *_ in map(str.split, lines)]

@@ -42,7 +42,7 @@ def render(config: DeviceConfig, endpoints: Mapping[str, str]) -> str:
     lines = ["[Interface]", f"PrivateKey = {config.private_key}", f"ListenPort = {config.port}"]
     for key, peer in config.peers.items():
         lines += ["[Peer]", f"PublicKey = {key}", f"AllowedIPs = {peer.allowed_ips}"]
-        lines.append(f"PersistentKeepalive = {peer.keepalive_s}")  # even if 0, or an earlier value would stay
+        lines.append(f"PersistentKeepalive = {peer.keepalive_s}")  # also if 0, to clear an earlier value
         if endpoint := endpoints.get(key):
             lines.append(f"Endpoint = {endpoint}")
     return "\n".join(lines) + "\n"

@@ -134,7 +134,7 @@ class ForwardChainRules:
                     )
 
     def _matches_our_links(self, rule: dump.NftRuleInfo) -> bool:
-        """Return whether a rule names this node's interfaces, or more, such as those of any node (`sp*`)."""
+        """Return whether a rule matches this node's interfaces, by their own prefix or a shorter one such as `sp*`."""
         compared = (value.rstrip(b"\0") for value in rule.compared)
         return any(
             name.startswith(COMMON_PREFIX.encode()) and self._prefix.encode().startswith(name) for name in compared

@@ -228,7 +228,8 @@ def _add_entrance(batch: NftBatch, table: str, links: EgressConfig, *, knows_nod
     # A plain process on this node may listen on all addresses, including the task's gateway.
     is_own = NftSetLookup(OWN_TASK_PORTS, FIRST_WORD)
     batch.add_rule(table, chain, *from_task, *LOAD_PORT, is_own, *destination_local(), DROP)
-    # The task's own table rejects these with an error, but a program with a raw socket can bypass it.
+    # Drop outbound traffic of tasks that are only on internal networks. The table in the task's namespace already
+    # rejects it, but a program with a raw socket can bypass that table.
     enclosed = (LoadPacketMetadata(PacketMetadataKey.IN_INTERFACE), NftSetLookup(INTERNAL_ONLY_SET))
     batch.add_rule(table, chain, *enclosed, destination(), NftSetLookup(GATEWAYS), ACCEPT)
     batch.add_rule(table, chain, *enclosed, DROP)
@@ -273,7 +274,8 @@ def _add_postrouting(batch: NftBatch, table: str, links: EgressConfig) -> None:
     batch.add_rule(table, chain, *from_loopback(), *out_interface(links.prefix), Masquerade())
     # A task whose default route is a LAN router would otherwise send its replies there.
     batch.add_rule(table, chain, destination(), NftSetLookup(LAN_ROUTED_SET), Masquerade())
-    # Trust the TOS mark only from a node, or any client could hide its address. Outside a swarm, NODES is empty.
+    # A TOS value marks the connections that are relayed for IPv6 clients. Trust it only from a node, or any client
+    # could hide its address. Outside a swarm, NODES is empty.
     marked = (*type_of_service(IPV6_CLIENT_TOS), *out_interface(links.prefix))
     for from_node in ((source(), NftSetLookup(NODES)), source_local()):
         batch.add_rule(table, chain, *marked, *from_node, LoadConstant(IPV6_CLIENT_ADDRESS.packed), SourceNat())

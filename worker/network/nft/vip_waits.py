@@ -72,7 +72,8 @@ class VipWaitTable:
         self._service_id = service_id
         self._timeout_s = timeout_s
         self._old_backends: dict[IPv4Address, frozenset[IPv4Address]] = {}  # by VIP, for services being updated
-        self._waiting: frozenset[IPv4Address] = frozenset()  # VIPs with a wait; their set elements may have expired
+        # The VIPs whose new connections wait for a backend. Their elements in the nftables set may have expired.
+        self._waiting: frozenset[IPv4Address] = frozenset()
 
     def change(
         self,

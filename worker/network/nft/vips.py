@@ -157,7 +157,7 @@ class VipTable:
 
     def _ordered(self, vip: Vip) -> list[IPv4Address]:
         current = self._vips.get(vip.address, [])
-        if len(vip.members) < len(vip.backends):  # a weighted cycle, whose spacing must stay
+        if len(vip.members) < len(vip.backends):  # backends repeat by weight, so keep their order
             if sorted(current) == sorted(vip.backends):
                 return current
             start = self._rng.randrange(len(vip.backends))

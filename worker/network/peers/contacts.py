@@ -1,7 +1,7 @@
 """The addresses that have answered a probe since this machine booted.
 
-Outside the mesh, only their silence is conclusive. They are kept in a file, so that a restarted worker drops a peer
-that was lost before it started.
+Outside the mesh, a firewall may block probes, so a silent peer counts as unreachable only if it has answered before.
+The addresses are kept in a file, so that a restarted worker also detects a peer that was lost before it started.
 """
 
 from __future__ import annotations

@@ -47,9 +47,9 @@ MAX_HOLD_DOWN_S: Final = 60.0
 MIN_REBOOT_S: Final = 6.0
 REBOOT_HOLD_DOWN_S: Final = 10.0
 STABLE_AFTER_S: Final = 120.0
-"""How long after its return a peer's hold-down is back at the minimum."""
+"""Once a recovered peer has stayed reachable this long, the delay before it is trusted again resets to the minimum."""
 STALL_S: Final = 0.25
-"""A step that is later than this means that this node was stalled."""
+"""If the detector runs later than planned by more than this, this node itself was stalled."""
 
 Probe = tuple[str, int]
 """A node ID and an attempt. Attempt 0 replaces the node's outstanding probes; a retry is sent in addition to them."""
@@ -99,13 +99,13 @@ class _Peer:
         return now_s - self.silent_since_s >= MIN_REBOOT_S
 
     def learn_interruption(self, length_s: float, now_s: float) -> None:
-        """Tolerate interruptions of this length from now on. A longer one than the maximum was a real outage."""
+        """Tolerate interruptions of this length from now on, unless it reaches `MAX_TOLERANCE_S` (a real outage)."""
         if self.has_answered and self.tolerance(now_s) / 2 < length_s < MAX_TOLERANCE_S:
             self.tolerance_s, self.tolerance_at_s = min(2 * length_s, MAX_TOLERANCE_S), now_s
 
 
 class FailureDetector:
-    """Call `step` at `next_step_s`, and send the probes that it returns. `unreachable` holds the dropped peers."""
+    """Decides which peers are `unreachable`. Call `step` at `next_step_s`, and send the probes that it returns."""
 
     def __init__(self, now_s: float) -> None:
         self.unreachable: frozenset[str] = frozenset()
@@ -116,7 +116,7 @@ class FailureDetector:
         self._awaited: dict[str, _Peer] = {}  # the peers that owe an answer and are not silent yet
 
     def add(self, node_id: str, *, must_answer: bool) -> None:
-        """Start probing a peer. Without `must_answer`, it is not dropped before it has answered once."""
+        """Start probing a peer. Without `must_answer`, it cannot count as unreachable until it has answered once."""
         self._peers[node_id] = _Peer(must_answer)
 
     def remove(self, node_id: str) -> None:
@@ -134,14 +134,17 @@ class FailureDetector:
         self._awaited.pop(node_id, None)
 
     def silent_peers(self) -> Iterator[tuple[str, float]]:
-        """Yield each peer that does not answer, dropped or not, and the time of its first unanswered probe."""
+        """Yield each peer that does not answer probes, and the time of its first unanswered probe."""
         for node_id, peer in self._peers.items():
             if peer.silent_since_s is not None:
                 yield node_id, peer.silent_since_s
 
     @property
     def is_pausing(self) -> bool:
-        """Whether the next round is postponed. Call `step` early if a peer is added or the standby ends."""
+        """Whether the next round of probes is postponed, because the swarm has no services and all peers answer.
+
+        Call `step` early if a peer is added or `is_on_standby` becomes false.
+        """
         if not self.is_on_standby or self._awaited or self.unreachable:
             return False
         return all(peer.has_answered and peer.silent_since_s is None for peer in self._peers.values())
@@ -178,7 +181,7 @@ class FailureDetector:
             peer.silent_since_s = None
         elif peer.retries:
             peer.learn_interruption(now_s - peer.sent_at_s[0] - peer.round_trip_s, now_s)
-        if attempt <= peer.retries:  # otherwise it was sent before a stall
+        if attempt <= peer.retries:  # otherwise the probe was sent before this node stalled
             sample_s = now_s - peer.sent_at_s[attempt]
             peer.round_trip_s = max(sample_s, (peer.round_trip_s + sample_s) / 2, STEP_S)  # it falls only gradually
         peer.has_answered = peer.must_answer = True

@@ -126,7 +126,8 @@ class _MtuSearch:
                 works = size
             else:
                 fails = size
-            # A router's "fragmentation needed" lowers the kernel's expectation, and is then the best guess.
+            # An ICMP "fragmentation needed" from a router lowers the kernel's path MTU, which is then the best size to
+            # try.
             size = expected if works < (expected := self._expected()) < fails else (works + min(fails, expected)) // 2
         return PathMtu(largest=works, expected=self._expected())
 

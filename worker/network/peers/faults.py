@@ -18,11 +18,12 @@ from swarmpy.worker.network.peers.overlay import OverlayPath
 TEST_INTERVAL_S: Final = 1.0
 """The interval between two MTU tests, whatever the number of peers."""
 IDLE_INTERVAL_S: Final = 5.0
-"""The interval while no test is due soon, at which a port that could not be bound is tried again."""
+"""The loop's interval while no MTU test is due soon. Each iteration retries binding the test port, if that has failed.
+"""
 RETEST_AFTER_S: Final = 60.0
 RETEST_FAULT_AFTER_S: Final = 10.0
 WARM_UP_S: Final = 10.0
-"""How long after its start a worker does not know its faults yet, besides the time for its first MTU tests."""
+"""How long a new worker waits before it reports network faults, in addition to the time for its first MTU tests."""
 _log: Final = structlog.get_logger()
 
 
@@ -69,7 +70,7 @@ class PeerFaultFinder:
         return faults
 
     async def run(self, responder: EchoResponder) -> None:
-        """Run until cancelled. A service that publishes the tests' port gets it, and the tests pause."""
+        """Run until cancelled. While a service publishes the MTU tests' UDP port, free the port and pause the tests."""
         with contextlib.closing(responder):
             while True:
                 self._monitor.updated.clear()

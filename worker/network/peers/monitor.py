@@ -39,7 +39,7 @@ def can_probe(source: str, address: str) -> bool:
 
 
 class PeerMonitor:
-    """Follows the cluster's nodes in the endpoint updates, as one of the forwarder's tables, and probes them.
+    """Learns the cluster's nodes from the endpoint updates, and probes them.
 
     Attributes:
         nodes: the rows of all nodes, including this one.
@@ -119,7 +119,7 @@ class PeerMonitor:
         self._detector.is_on_standby = not self._service_ids
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Do nothing: the forwarder passes this monitor's own result on to all its tables."""
+        """Do nothing. All receivers of endpoint updates get this call, but `node_ids` came from this monitor."""
 
     @property
     def own_addresses(self) -> set[str]:

@@ -30,7 +30,7 @@ PROBE_INTERVAL_S: Final = 0.02
 PROBE_TIMEOUT_S: Final = 0.95
 """Shorter than the kernel waits before it repeats the SYN, which would hide a loss."""
 TARGETS_AT_ONCE: Final = 100
-"""This bounds the open sockets at `PROBES` times as many."""
+"""How many targets are probed at once. Each takes up to `PROBES` open sockets."""
 
 
 class NodePingServicer(ping_pb2_grpc.NodePingServicer):
@@ -99,7 +99,7 @@ class _RoundTrips:
     def _send(self, address: str) -> None:
         sock = open_probe_socket(self._source)
         self._outstanding[sock.fileno()] = sock, address, self._clock.monotonic()
-        send_probe(sock, address, PROBE_PORTS[0])  # without a route, the socket is ready and was not answered
+        send_probe(sock, address, PROBE_PORTS[0])  # without a route, this counts as an unanswered probe
         self._poller.register(sock, select.EPOLLOUT)
 
     async def _keep_collecting(self, *, until_done: bool) -> None:

@@ -19,7 +19,7 @@ from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was
 
 @dataclass(slots=True)
 class _Target:
-    """A peer's sockets by attempt. That of attempt 0 is kept after a reset, which halves the cost of a probe.
+    """A peer's probe sockets, by attempt. The socket of attempt 0 is reused, which halves the cost of a probe.
 
     `port` alternates while probes go unanswered, in case one of the ports is forwarded to a task that is gone.
     """
