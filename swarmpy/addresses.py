@@ -66,7 +66,7 @@ def is_reachable_address(address: ipaddress.IPv4Address | ipaddress.IPv6Address)
 
 
 def is_private_address(text: str) -> bool:
-    """Return whether an IP address is meant for one site. Unlike `is_private`, this includes carrier-grade NAT."""
+    """Return whether an IP address is in a private range. Unlike `is_private`, this includes carrier-grade NAT."""
     address = ipaddress.ip_address(text)
     return any(address in subnet for subnet in _PRIVATE_RANGES)
 

@@ -45,7 +45,7 @@ class SwarmMigrationPlan:
         waiting: services that are postponed because of those secrets or volumes.
         left: a message for each object that cannot be migrated.
         absent_nodes: labelled nodes that have not joined this cluster yet.
-        held: the published ports of the services.
+        held: the ports that the services publish.
     """
 
     networks: Sequence[NetworkSpec]

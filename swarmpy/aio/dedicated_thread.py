@@ -22,7 +22,7 @@ async def run_in_dedicated_thread(work: Callable[[], _T], deadline_s: float | No
     def run() -> None:
         try:
             done.set_result(work())
-        except BaseException as error:  # noqa: BLE001  # raised again by who waits
+        except BaseException as error:  # noqa: BLE001  # raised again in the waiting coroutine
             done.set_exception(error)
 
     threading.Thread(target=run, name="waiting", daemon=True).start()

@@ -27,7 +27,7 @@ def backport_timeout_fix() -> None:
         vars(asyncio.timeouts)["Timeout"] = _Timeout
 
 
-class _Timeout(asyncio.Timeout):  # type: ignore[misc]  # it is final, and stands in for itself
+class _Timeout(asyncio.Timeout):  # type: ignore[misc]  # the base class is final, but this class replaces it
     async def __aenter__(self) -> Self:
         self._cancellations_at_entry = pending_cancellations()
         await super().__aenter__()

@@ -35,8 +35,9 @@ def refers_to_directory_contents(path: str) -> bool:
 def archive_name(path: str) -> str:
     """Return the name that `path` gets in an archive.
 
-    Clients rename entries based on the last component of the path they requested. The name must be `.` whenever theirs
-    is, or they extract next to their target. Entries of the root directory start with a slash.
+    Clients rename entries based on the last component of the path they requested. If that component is `.`, the name
+    must be `.` too, or the client would extract the files next to its target. Entries of the root directory start with
+    a slash.
     """
     return "." if refers_to_directory_contents(path) else posixpath.basename(posixpath.normpath(f"/{path}")) or "/"
 
@@ -84,7 +85,7 @@ def _names_if_present(directory: Path) -> Iterator[str]:
 
 def clear_member_cache(archive: tarfile.TarFile) -> None:
     """Clear tarfile's cache of processed entries, which could grow to millions."""
-    archive.members.clear()  # type: ignore[attr-defined]  # it has them, whatever its type says
+    archive.members.clear()  # type: ignore[attr-defined]  # missing from the type stubs
 
 
 def _open_without_following(path: str, _flags: int) -> int:
@@ -295,7 +296,10 @@ class _Extractor:
             self._checked_directories.add(destination)
 
     def _remove_existing(self, destination: Path) -> None:
-        """Remove whatever exists at `destination`. If a directory must stay, creating the file reports the error."""
+        """Remove whatever exists at `destination`.
+
+        A directory is kept unless `replace` is set. The caller then gets an error when it creates the file.
+        """
         try:
             destination.unlink()
         except IsADirectoryError:

@@ -271,7 +271,7 @@ def _with_mount_digests(dockerfile: str, spec: BuildSpec) -> str:
     of_path = functools.cache(change_digest)
 
     def digest(origin: str | None, source: str) -> str:
-        if origin is None:  # a stage may depend on any input of the build
+        if origin is None:  # the mount is from another stage, which may depend on any input of the build
             return ascii((dockerfile, spec.arguments, [of_path(Path(directory)) for directory in directories.values()]))
         if origin not in directories:
             return ""

@@ -165,7 +165,7 @@ def mount_ids(dockerfile: str, kind: str) -> tuple[str, ...]:
 
 
 def with_mount_digests(dockerfile: str, digest: Callable[[str | None, str], str]) -> str:
-    """Put an ARG before each RUN with bind mounts, whose value changes with the mounted files.
+    """Insert an ARG before each RUN that has bind mounts. The ARG's value changes when the mounted files do.
 
     buildah's cache ignores those files, so it would reuse the step's old result. Arguments are part of its cache key.
 

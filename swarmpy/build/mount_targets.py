@@ -1,4 +1,4 @@
-"""Makes the relative targets of `RUN --mount` absolute, which buildah 1.28 requires. Pure.
+"""Makes the relative targets of `RUN --mount` absolute, which buildah 1.28 requires. No I/O.
 
 Docker resolves them against the step's working directory. That comes from the base image, from WORKDIR, and from the
 variables in its argument, so this module follows those through the stages:

@@ -68,7 +68,7 @@ class _ControlService(ControlServicer):
         self._builds = builds
         self._sessions = sessions
 
-    async def Session(  # type: ignore[override]  # it writes its answers itself
+    async def Session(  # type: ignore[override]  # it writes its responses instead of yielding them
         self, messages: AsyncIterator[BytesMessage], context: Context
     ) -> None:
         """Open a session tunnelled through this call, by which a client serves directories shared between builds."""

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 TIMEOUT_S: Final = 1.0
 """Timeout for fetching names during tab completion. If it expires, no names are offered."""
 TOTAL_TIMEOUT_S: Final = 4.0
-"""The same, including an SSH login."""
+"""The timeout for fetching names during tab completion, including an SSH login."""
 
 SHELLS: Final = ("bash", "zsh", "fish")
 OBJECT_METAVARS: Final = ("SERVICE", "CONTAINER", "NODE", "NETWORK", "VOLUME", "IMAGE", "STACK", "CONFIG", "SECRET")

@@ -57,7 +57,7 @@ async def follow_rollout(
 
 
 def _is_behind(service: Service, latest: Config | Secret) -> bool:
-    """Return whether a service should have the latest data and has not. A job without a schedule is left alone."""
+    """Return whether a service still uses an older version of `latest`. Jobs without a schedule never count."""
     if service.spec.mode.kind.is_job and service.spec.mode.schedule is None:
         return False
     payloads = (reference.payload.rpartition(".") for _, reference in file_references(service.spec.task.container))

@@ -163,7 +163,7 @@ class Session:
             raise not_supported(f'{what} through the context "{remote.name}"', alternative)
 
     def require_one_host(self, what: str, alternative: str = "run it on that node") -> None:
-        """Reject a command that changes a node's membership or data if failover would decide which node that is."""
+        """Reject a command that changes one node if the SSH context has several hosts: it could reach any of them."""
         from swarmpy.client.contexts import RemoteContext
 
         if isinstance(remote := self.remote_context(), RemoteContext) and len(remote.hosts) > 1:

@@ -17,7 +17,8 @@ def main() -> None:
         sys.exit("Error: on Windows, swarmpy runs only in WSL: run `wsl --install`, and install swarmpy there")
     gc.set_threshold(GC_THRESHOLD)
     if sys.platform != "linux":
-        # There, `subprocess` starts ssh by fork rather than vfork, and gRPC's fork handlers would log a message.
+        # Outside Linux, `subprocess` starts ssh by fork rather than vfork, and gRPC's fork handlers would log a
+        # message.
         os.environ.setdefault("GRPC_ENABLE_FORK_SUPPORT", "0")
     from swarmpy.cli.main import main as run  # after the threshold is set: imports allocate most of the objects
 

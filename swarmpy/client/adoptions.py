@@ -19,7 +19,10 @@ _TIMEOUT_S: Final = 120.0
 _SLOW_TIMEOUT_S: Final = 3600.0
 """The timeout of calls that pull images, search files or start containers."""
 _PULL_RETRY_S: Final = 5.0
-"""How long a failing pull is repeated. A rate limit or an outage may last for hours, and Docker usually has a copy."""
+"""How long a failing pull is retried.
+
+This is short because a rate limit or an outage may last for hours, and Docker usually has a copy of the image.
+"""
 
 
 def pack(value: object) -> pb.AdoptionMessage:

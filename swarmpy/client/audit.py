@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 _SERVER_WAIT_S: Final = 5.0
 _FOLLOW_ATTEMPTS: Final = 4
-"""A call to a hung manager times out, and only the next one goes to another manager."""
+"""More than one attempt is needed: a call to a hung manager times out, and only the next call fails over."""
 
 
 class Audit:

@@ -117,7 +117,7 @@ class Backups:
         return [from_proto(target, BackupTarget) for target in response.targets]
 
     async def list(self, *, timeout_s: float | None = None) -> Sequence[BackupStatus]:
-        """Return the status of each volume's backups, also for services' volumes and directories that have none."""
+        """Return the backup status of each volume, including services' volumes and directories that have no backups."""
         response = await self._call(self._stub.ListBackups, pb.ListBackupsRequest(), timeout_s)
         return [from_proto(backup, BackupStatus) for backup in response.backups]
 
@@ -235,7 +235,7 @@ class Backups:
         return [from_proto(message, LostData) for message in response.lost]
 
     async def adopt(self, node_id: str) -> None:
-        """Send replicas to the node on which `lost_data` has found their data."""
+        """Schedule replicas on a node that has rejoined the swarm with their data, as reported by `lost_data`."""
         request = restores_pb2.AdoptDataRequest(request_id=self._call.request_id(), node_id=node_id)
         await self._call(self._restores.AdoptData, request, TARGET_TIMEOUT_S)
 

@@ -88,7 +88,7 @@ class ClusterCalls:
         `Cluster.mesh_status` and `Node.mesh` show the progress. Repeating the call does no harm.
 
         Args:
-            force: stop members of a service even while others are missing.
+            force: stop a member (a replica with its own volume) even while other members of its service are missing.
         """
         request = pb.ConvertToMeshRequest(request_id=self._call.request_id(), force=force)
         fill(request.mesh, spec)

@@ -40,7 +40,10 @@ class CommandRuns:
         self._stub, self._call, self._on_node = stub, call, on_node
 
     async def run(self, ref: str, command: Sequence[str], slot: int, on_output: Callable[[LogBatch], None]) -> int:
-        """The log is polled, because a followed log does not show when it is complete."""
+        """Run a command in a one-off job, pass its log to `on_output`, and return its exit code.
+
+        The log is polled, because a streamed log does not show when it is complete.
+        """
         cursors: defaultdict[str, LogCursor] = defaultdict(LogCursor)
         async with (
             self._job(pb.RunCommandRequest(ref=ref, command=command, slot=slot)) as job_id,
@@ -106,11 +109,11 @@ class CommandRuns:
             yield job_id
         finally:
             removal = pb.RemoveServiceRequest(request_id=self._call.request_id(), ref=job_id)
-            with suppress_code(Code.NOT_FOUND):  # `stack rm` may have been first
+            with suppress_code(Code.NOT_FOUND):  # `stack rm` may have removed the job already
                 await run_to_completion(self._call(self._stub.RemoveService, removal))
 
     async def _poll(self, job_id: str, on_wait: Callable[[str], None]) -> AsyncGenerator[tuple[Service, Task | None]]:
-        """Yield a job and its newest task again and again, and report each new reason why that has no node."""
+        """Poll a job and yield it with its newest task. Call `on_wait` with each new reason why the task is pending."""
         shown_reason = ""
         while True:
             job = await self._get(job_id)

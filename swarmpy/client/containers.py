@@ -116,7 +116,10 @@ class Containers:
         return await self._call_for_container(self._stub.Start, pb.ContainerRequest(ref=ref), START_TIMEOUT_S)
 
     async def stop(self, ref: str, *, timeout_s: float | None = None, signal: str = "") -> Container:
-        """Stop a container and wait for it to exit. `timeout_s` None uses its own; negative is unlimited."""
+        """Stop a container and wait for it to exit.
+
+        If `timeout_s` is None, the container's own stop timeout applies. A negative value is unlimited.
+        """
         return await self._call_for_container(self._stub.Stop, _stop_request(ref, timeout_s, signal), STOP_TIMEOUT_S)
 
     async def restart(self, ref: str, *, timeout_s: float | None = None, signal: str = "") -> Container:
@@ -138,7 +141,10 @@ class Containers:
     async def update(
         self, ref: str, restart: RestartRule | None = None, *, config: ContainerConfig | None = None
     ) -> Container:
-        """Update a container's restart policy, or its limits and `given` from `config`. Other fields are ignored."""
+        """Update a container's restart policy or resource limits.
+
+        Only the limits and the original Engine API request (`given`) are taken from `config`.
+        """
         return await self._call_for_container(self._stub.Update, update_request(ref, restart, config), START_TIMEOUT_S)
 
     async def connect(

@@ -24,8 +24,8 @@ HOST_CONTEXT: Final = f"${HOST_VARIABLE}"
 MAX_URL_LENGTH: Final = 2048
 URL_FORMAT: Final = "ssh://[USER@]HOST[:PORT][,HOST...][/STATE_DIR]"
 
-# These texts reach ssh's arguments, a ProxyCommand and the remote shell, so they allow no character that any of those
-# interprets, and no leading dash.
+# Values that match these patterns end up in ssh's arguments, a ProxyCommand and the remote shell. So the patterns allow
+# no character that any of those interprets, and no leading dash.
 _NAME: Final = r"[A-Za-z0-9][A-Za-z0-9_.+-]{0,63}"
 _HOST: Final = (
     r"(?:(?P<user>\w[\w.@-]*)@)?(?:(?P<name>\w[\w.-]*)|\[(?P<ipv6>[0-9A-Fa-f:.]+)\])(?::(?P<port>[0-9]{1,5}))?"
@@ -203,7 +203,7 @@ class ContextStore:
             self._write(_file_name(name, "nodes"), "\n".join(lines))
 
     def root_digest(self, name: str) -> str:
-        """Return the root digest of a context's last login; empty if there was none."""
+        """Return the digest of the root CA certificate from a context's last login; empty if there was none."""
         return (self._read(_file_name(name, "root")) or "").strip()
 
     def save_login(self, name: str, root_digest: str, token: str) -> None:

@@ -62,7 +62,7 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
         successors = [task for task in moved if task.slot_key in displaced and _must_become_ready(task, services)]
         held = _held_by_node(node, moved, services, clock.now())
         successors = [task for task in successors if task.slot_key not in held]
-        awaited = [task for task in successors if task.slot_key in were_ready]  # the others may never be ready
+        awaited = [task for task in successors if task.slot_key in were_ready]  # unready slots may never be ready
         failing = [task for task in awaited if not task.is_endpoint and task.restarts >= max_restarts[task.slot_key]]
         awaited = [task for task in awaited if task not in failing]
         waiting = next(_waits(node, await client.tasks.list(here), awaited, services), "")
@@ -128,7 +128,10 @@ def _failing_error(
 
 
 async def _awaited_copy(client: _Client, node: Node) -> str:
-    """Return which of the node's swarm images another node has yet to take, if one can."""
+    """Return a message if a swarm image on this node must still be copied to another node, or else "".
+
+    An image is not waited for if no other node can store a copy.
+    """
     if not node.description.image_port or node.state is NodeState.DOWN:
         return ""
     held = [status.image for status in await client.swarm_images.list() if node.id in status.image.holders]

@@ -49,7 +49,10 @@ class ExitHistory:
 
 
 def has_exited_unexpectedly(service: Service, task: Task) -> bool:
-    """Return whether a task ended unexpectedly: it was not stopped, did not finish its work, and its node was sound."""
+    """Return whether a task ended unexpectedly.
+
+    That excludes a task that was told to stop, finished its work, or failed because of a broken program on its node.
+    """
     if task.desired_reason or task.desired_state is TaskState.REMOVE or task.has_program_fault:
         return False
     if task.state is TaskState.COMPLETE:

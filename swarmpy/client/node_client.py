@@ -115,7 +115,7 @@ class NodeClient:
         return NodeReleases(self._stub(upgrades_pb2, "NodeReleases"), self._call)
 
     async def order_reboot(self, boot_id: str) -> str:
-        """Have the node end this boot without a drain, and return why it refuses, if it does.
+        """Reboot the node without a drain if its boot ID is still `boot_id`. Return the reason if it refuses.
 
         This call is for the leader, and is not a stable API. Use `Nodes.reboot`.
         """

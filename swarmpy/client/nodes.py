@@ -55,7 +55,7 @@ class Nodes:
             async for response in pages:
                 for row in response.rows:
                     yield unpack(row.object, Node)
-                for node in response.nodes:  # from a manager without packed rows
+                for node in response.nodes:  # older managers send no `rows`
                     yield from_proto(node, Node)
 
     async def impact(self, ref: str, spec: NodeSpec | None = None, *, timeout_s: float | None = None) -> Sequence[str]:
@@ -106,7 +106,7 @@ class Nodes:
         """Queue nodes, which the managers then drain and reboot one at a time. `Node.reboot` shows the progress.
 
         Args:
-            force: stop members of a service even while others are missing.
+            force: stop a member (a replica with its own volume) even while other members of its service are missing.
             unlock_key: required to reboot an autolocked manager.
         """
         request = pb.RebootNodesRequest(
@@ -115,7 +115,7 @@ class Nodes:
         await self._call(self._stub.RebootNodes, request, timeout_s)
 
     async def cancel_reboots(self, *, timeout_s: float | None = None) -> Sequence[str]:
-        """Cancel all reboots, and return the ids of their nodes. One at the step `rebooting` may still reboot."""
+        """Cancel all reboots, and return the ids of their nodes. A node at the step `rebooting` may still reboot."""
         request = pb.CancelRebootsRequest(request_id=self._call.request_id())
         return tuple((await self._call(self._stub.CancelReboots, request, timeout_s)).node_ids)
 

@@ -106,7 +106,7 @@ class ContextConnection:
         await self._choose_manager(last_resort, dict(takewhile(lambda item: item[0] != last_resort, failures.items())))
 
     async def check_node(self) -> None:
-        """Raise unless the node can be reached. Without any manager, it is the first host that accepts the login."""
+        """Raise unless the node can be reached. If no host runs a manager, use the first that accepts the login."""
         if NODE not in self._chosen:
             try:
                 await self.check_control()
@@ -173,7 +173,7 @@ class ContextConnection:
         if status.control is not None:
             raise status.control.to_error()
         if len(self.context.hosts) == 1:
-            return True  # there is no choice to make, and the next request makes the host load gRPC
+            return True  # skip the cluster check: there is no other host, and it would make this one load gRPC
         cluster = await self._request(host, CLUSTER_REQUEST, ClusterStatus)
         if not cluster.cluster_id:
             raise SwarmError(Code.UNAVAILABLE, "its manager does not respond: check `journalctl -u swarmpyd` there")
@@ -228,7 +228,7 @@ class ContextConnection:
         await run_to_completion(asyncio.to_thread(self._logins.pop(host).close))
 
     def _combine(self, failures: Mapping[SshHost, SwarmError]) -> SwarmError:
-        """Return one error for all hosts. A node's own response, such as "not a manager", decides its code."""
+        """Combine the hosts' errors into one. Take its code from a host that accepted the login, if there is one."""
         main = failures[min(failures, key=lambda host: host not in self._logins)]
         lines = [f"{host}: {error.message}" for host, error in failures.items()]
         text = lines[0] if len(lines) == 1 else "\n  ".join((f"failures on {len(lines)} hosts:", *lines))
@@ -294,7 +294,7 @@ class RemoteSockets:
             return await self._connection.machine()
 
     async def find_lost_login(self) -> SwarmError | None:
-        """Return the error of a lost login, which gRPC cannot tell from a restart of the node."""
+        """Return the error if an SSH connection has dropped. gRPC cannot distinguish that from a node restart."""
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(DIAGNOSIS_TIMEOUT_S), self._lock:
                 return await self._connection.find_lost_login()

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.client.log_lines import LogBatch as LogBatch  # these five were defined here in release 0.1.0
+from swarmpy.client.log_lines import LogBatch as LogBatch  # these five are re-exported for compatibility
 from swarmpy.client.log_lines import LogLine as LogLine
 from swarmpy.client.service_results import ListedService as ListedService
 from swarmpy.client.service_results import ServiceStatus as ServiceStatus

@@ -8,7 +8,10 @@ from swarmpy.model.service import Service
 
 
 def rollout_lines(service: Service) -> tuple[str, ...]:
-    """Return the stage of the rollout in progress and its verdict. A failed one is left to the failure message."""
+    """Return progress lines for the current rollout: the result of its analysis, and its stage.
+
+    A failed analysis is left out, because the failure message reports it.
+    """
     if rollout_stage(service) is RolloutStage.NONE:
         return ()
     if service.analysis is None or not service.analysis_verdict.allows_rollout:
@@ -25,7 +28,7 @@ def hook_output(service: Service) -> str:
 def rollback_message(service: Service, spec_version: int) -> str:
     """Return why the rollout of `spec_version` was rolled back, and to which version; empty if none was."""
     rollout_status = service.release
-    # The transaction that rolls back still leaves the failed version's number in the rollout.
+    # Right after a rollback, `rollout_status.spec_version` is still the number of the failed version.
     if rollout_status.spec_version < spec_version or not rollout_status.rollback_reason:
         return ""
     cause = f"{rollout_status.rollback_reason}{hook_output(service)}"

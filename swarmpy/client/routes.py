@@ -72,7 +72,7 @@ def _renewal_progress(listing: RouteListing, host: str, number: int) -> tuple[Ce
     if status is None:
         raise not_found(f"the route of {host} was removed or lost its TLS during the renewal")
     if status.renewals_completed < number:
-        if status.retry_at:  # a request ends the back-off, so this failure came after it
+        if status.retry_at:  # our renewal request cleared the back-off, so this failure is a new one
             raise precondition(
                 f"the certificate of {host} was not renewed, and the swarm keeps trying: {status.problem}; {status.fix}"
             )

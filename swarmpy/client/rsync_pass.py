@@ -14,8 +14,10 @@ from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import from_proto
 
 _FAR_FUTURE: Final = 2.0**32
-"""The `changed_since` of a check. A sender of release 0.4.0 lists changed files even for a check, and this time makes
-that list empty."""
+"""The `changed_since` timestamp of a pass that only checks a copy.
+
+A sending node of release 0.4.0 lists changed files even for a check. A time in the far future makes that list empty.
+"""
 
 
 class RawCall(Protocol):

@@ -74,7 +74,8 @@ async def find_running_tasks(
         wanted = TaskFilter(service_ids=(service.id,))
     found = await tasks.list(wanted)
     ranked = rank_tasks(found, slot)
-    # List the nodes only if some task may be on a down node. The managers' running count is then lower than ours.
+    # List the nodes only if some task may be on a down node. The managers do not count such a task as running, so their
+    # count is then lower than the number of running tasks found here.
     if nodes is not None and len(ranked) > 1 and listed.status.running < sum(map(is_running, found)):
         down = {node.id for node in await nodes.list() if node.state is NodeState.DOWN}
         ranked.sort(key=lambda task: task.node_id in down)

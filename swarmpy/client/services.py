@@ -323,7 +323,7 @@ class Services:
         return tuple((await self._call(self._stub.ReleaseService, request, timeout_s)).slots)
 
     async def proceed(self, ref: str, *, timeout_s: float | None = None) -> Service:
-        """Let an update or a drain that waits for a missing member stop the service's other members.
+        """Let an update or a drain stop more members (replicas with their own volumes) although one is missing.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if nothing waits for a member.
@@ -378,7 +378,7 @@ class Services:
         return CommandRuns(self._stub, self._call, self._node)
 
     async def acknowledge(self, ref: str, *, timeout_s: float | None = None) -> tuple[str, ...]:
-        """End the issue about data that the service's tasks have left behind, and describe that data. It is kept.
+        """Dismiss the issue about data that a service's tasks left behind, and describe the data. Nothing is deleted.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if there is no such data.
@@ -506,7 +506,7 @@ class Services:
             async for response in pages:
                 for row in response.rows:
                     yield ListedService(service=unpack(row.object, Service), status=_to_service_status(row.status))
-                for listed in response.services:  # from a manager without packed rows
+                for listed in response.services:  # older managers send no `rows`
                     yield ListedService(
                         service=from_proto(listed.service, Service), status=_to_service_status(listed.status)
                     )

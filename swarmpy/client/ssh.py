@@ -35,7 +35,10 @@ EXIT_TIMEOUT_S: Final = 2.0
 MAX_RESPONSE_BYTES: Final = 64 * 1024
 MAX_DETAIL_LENGTH: Final = 300
 MAX_TEMP_DIR_BYTES: Final = 60
-"""A socket's path may have 103 bytes on macOS, and our directory and ssh's temporary name take the rest."""
+"""The maximum length of the temporary directory's path.
+
+A socket's path may have 103 bytes on macOS, and our subdirectory and ssh's temporary file name take the rest.
+"""
 
 OPTIONS: Final = (
     "ServerAliveInterval=5",

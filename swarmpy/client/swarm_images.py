@@ -47,7 +47,7 @@ class SwarmImages:
         self._on_node = on_node
 
     async def available(self, stack: str) -> Sequence[SwarmImage]:
-        """Return a stack's complete images that have a holder that is up, the latest push first."""
+        """Return a stack's fully uploaded images that are stored on a node that is up, the latest push first."""
         return [status.image for status in await self.list(stack) if status.is_available]
 
     async def layers(self, stack: str) -> dict[str, ImageBlob]:
@@ -70,7 +70,7 @@ class SwarmImages:
         content_digests: Mapping[str, str] = MappingProxyType({}),
         on_progress: Callable[[ImageBlob, int], None] | None = None,
     ) -> UploadResult:
-        """Upload the layers that the stack lacks, and return when two nodes hold the image, or else with a warning.
+        """Upload the layers that the stack lacks. Return once two nodes have the image, or with a warning if not.
 
         An interrupted upload resumes, both within this call and in a later one.
 

@@ -54,7 +54,7 @@ class TaskConnection:
             await relay(sock, self._responses(), self._send)
         except grpc.RpcError as error:
             cause = to_error(error)
-            if cause.code is Code.INTERNAL:  # the call ended during a write, which loses its status
+            if cause.code is Code.INTERNAL:  # the call ended during a write, so gRPC lost its real status
                 cause = SwarmError(Code.UNAVAILABLE, f"task {self.name} reset the connection, or its node was lost")
             raise cause from error
         finally:

@@ -73,5 +73,5 @@ class Tasks:
         async for response in self._call.pages(self._stub.ListTasks, request, timeout_s):
             revision = revision or response.revision
             tasks.extend(unpack(row.object, Task) for row in response.rows)
-            tasks.extend(from_proto(task, Task) for task in response.tasks)  # from a manager without packed rows
+            tasks.extend(from_proto(task, Task) for task in response.tasks)  # older managers send no `rows`
         return tasks, revision

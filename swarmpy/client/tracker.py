@@ -156,7 +156,7 @@ class ProgressTracker:
 
     @property
     def awaits_recovery(self) -> bool:
-        """Whether the version was already bad before this wait began, and still gets time to recover."""
+        """Whether the managers had judged the version as bad before this wait began, and it may still recover."""
         verdict = self._service.current_verdict
         is_earlier = verdict is not None and verdict.may_recover and verdict == self._earlier_verdict
         return is_earlier and not self._has_waited_for_recovery
@@ -246,7 +246,10 @@ class ProgressTracker:
         return is_rolling_out(self._service)
 
     def _awaited_action(self, *, has_all_slots: bool) -> RolloutAction:
-        """Return the instruction that the update needs, once added replicas are up and the canaries are judged."""
+        """Return the user action that the update waits for, such as promote or resume.
+
+        The action is reported only once added replicas are up and, for a promotion, the canaries have been judged.
+        """
         action = awaited_action(self._service)
         if action is RolloutAction.NONE or (action is RolloutAction.PROMOTE and awaits_verdict(self._service)):
             return RolloutAction.NONE
@@ -364,7 +367,7 @@ class ProgressTracker:
         absences = [absence.since for absence in map(node_absence, self._nodes.values()) if absence is not None]
         if not absences:
             return ""
-        # This time may be old. That is harmless: if a wait has ended since, the tasks show it.
+        # `now` may lie in the past. That is harmless: if a task has stopped waiting since then, its state shows that.
         now = max(self._started_at, *absences)
         waits = find_waits(self._service, self._tasks.values(), self._nodes.get, now)
         return next((f"{wait.task_name} {wait.description}" for wait in waits if not wait.is_for_data), "")
@@ -419,7 +422,7 @@ class ProgressTracker:
         return ""
 
     def _is_superseded(self) -> bool:
-        """Return whether the version that this mutation rolls out has been replaced by one with other tasks."""
+        """Return whether a later update, with a different task template, has replaced the version being waited for."""
         if self._rolled_out is None or self._service.spec_version <= self._spec_version:
             return False
         return lasting_template(self._rolled_out) != lasting_template(self._service.spec)

@@ -42,7 +42,7 @@ class Transfers:
         return _plan(await self._call(self._stub.MoveVolume, request))
 
     async def move(self, name: str, *, to_node: str = "", from_node: str = "") -> VolumeTransfer:
-        """Start to move a volume, with all others that its replicas write to. Use `wait` for the outcome.
+        """Start to move a volume, and all other volumes that its replicas write to. Use `wait` for the outcome.
 
         Args:
             to_node: by default, the managers choose a node.

@@ -74,7 +74,7 @@ class NodeReleases:
         await self._call(self._stub.DiscardArchive, pb.DiscardArchiveRequest(sha256=sha256))
 
     async def stage(self, archive: UpgradeArchive) -> tuple[str, str]:
-        """Return the name of the node's running release, and why it staged nothing, if so."""
+        """Have the node stage an archive. Return its running release, and the reason if it staged nothing."""
         request = pb.UpgradeArchive()
         fill(request, archive)
         response = await self._call(self._stub.StageRelease, request, _STAGE_TIMEOUT_S)

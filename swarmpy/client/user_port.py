@@ -1,4 +1,4 @@
-"""The transport to the managers' user port: verifies them by the root's digest, sends a token, and fails over."""
+"""The transport to the managers' user port: verifies them by the root CA's digest, sends a token, and fails over."""
 
 from __future__ import annotations
 
@@ -176,7 +176,7 @@ async def _fetch_hello(host: Address) -> _Candidate:
 
 
 def _combine(failures: Mapping[Address, SwarmError]) -> SwarmError:
-    """Return one error for all hosts. A host that responded decides its code."""
+    """Combine the hosts' errors into one. Take its code from a host that responded, if there is one."""
     main = min(failures.values(), key=lambda error: error.code is Code.UNAVAILABLE)
     lines = [f"{host}: {error.message}" for host, error in failures.items()]
     text = f"cannot connect to {lines[0]}" if len(lines) == 1 else "\n  ".join(("cannot connect to any host:", *lines))

@@ -31,7 +31,7 @@ class UserTransport(abc.ABC):
 
     @abc.abstractmethod
     async def node_info(self, request: Any, **options: Any) -> Any:
-        """Stand in for `LocalNode.Info`: describe the manager in use."""
+        """Describe the connected manager. This replaces `LocalNode.Info`, which a user cannot call."""
 
     async def connect(self) -> None:
         """Prepare the channel for a call, or raise an error that says why no manager can be reached."""

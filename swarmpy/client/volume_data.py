@@ -100,7 +100,7 @@ class _StubCall:
         self._call = call
 
     async def write(self, request: bytes | None) -> None:
-        with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):  # it has ended; its reader gets the status
+        with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call ended; `read` reports why
             if request is None:
                 await self._call.done_writing()
             else:
@@ -111,7 +111,7 @@ class _StubCall:
             response = await self._call.read()
         except grpc.RpcError as error:
             cause = to_error(error)
-            if cause.code is Code.INTERNAL:  # the call ended during a write, which loses its status
+            if cause.code is Code.INTERNAL:  # the call ended during a write, so gRPC lost its real status
                 cause = SwarmError(Code.UNAVAILABLE, "a node ended the copy: check its connection and its free space")
             raise cause from error
         return None if response is grpc.aio.EOF else bytes(response.SerializeToString())

@@ -63,7 +63,10 @@ async def follow(
     patience_s: float = PROGRESS_TIMEOUT_S,
     until: Callable[[Progress], bool] = lambda progress: False,
 ) -> Progress:
-    """Wait for a service's new verdict, or else for `monitor_s` without a failure. Kept for compatibility."""
+    """Wait until the managers judge a service's new version, or else until `monitor_s` passes without a failure.
+
+    This function is kept for compatibility.
+    """
     from swarmpy.legacy.waiting import wait_until_stable
 
     return await wait_until_stable(client, state, monitor_s, show, until, patience_s)

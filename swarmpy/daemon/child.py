@@ -257,7 +257,7 @@ class ChildProcess:
         self._loop.remove(self._pidfd)
         os.close(self._pidfd)
         self.pid, self._pidfd = 0, -1
-        # The PID file stays: it is harmless, and reserves space for the next one if the disk fills up.
+        # Keep the PID file: it is harmless, and it reserves disk space for the next PID file in case the disk fills up.
         was_stopping = self.state == STOPPING
         self.state = STOPPED
         if self._should_run:

@@ -23,6 +23,6 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    # Started by path, under -P: only this makes the packages importable.
+    # This file is run by its path with `-P -S`, so `swarmpy` is not on `sys.path` yet.
     sys.path.insert(0, __file__.rsplit("/", 3)[0])
     sys.exit(main())

@@ -37,7 +37,7 @@ def default_state_dir(environment: Mapping[str, str], *, root: bool) -> str:
         return named
     if root:
         return "/var/lib/swarmpy"
-    import platformdirs  # only now: most starts do not need it
+    import platformdirs  # imported lazily: most starts do not need it
 
     return platformdirs.user_data_dir("swarmpy", appauthor=False)
 
@@ -208,8 +208,8 @@ def main() -> NoReturn:
         full_disk.prepare(settings.state_dir)
     settings.arguments = json.dumps(sys.argv[1:])
     libc = ctypes.CDLL(None, use_errno=True)
-    # Survives exec. Tasks whose task host is killed then become children of the supervisor, which learns
-    # their exit statuses.
+    # The subreaper flag survives exec. If the task host is killed, its tasks become children of the supervisor, which
+    # can then collect their exit statuses.
     if libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0) != 0:
         sys.stderr.write(f"swarmpyd: cannot become a subreaper: {os.strerror(ctypes.get_errno())}\n")
         sys.exit(1)

@@ -60,7 +60,7 @@ class BoundSocketRegistry:
             if bind_failure.code != "in_use" or not conflicting or not self._unclaimed.keys() >= {*conflicting}:
                 raise
             if key[1] in _WILDCARD_ADDRESSES and self._is_shared(key):
-                raise  # another program also has the port, so closing ours would not help, and they are still needed
+                raise  # keep our sockets: closing them would not help, because another program also has the port
         for held in conflicting:
             self._close(held)
         return _bind(*key, is_expected=is_expected)

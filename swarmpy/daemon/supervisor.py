@@ -138,7 +138,7 @@ class Supervisor:
     """The core of `swarmpyd`: child processes and the control socket. Call `start`, run the loop, then `close`.
 
     Attributes:
-        is_restarting: it is stopping for an upgrade or for the way back from one, so another swarmpyd follows at once.
+        is_restarting: it is stopping for an upgrade or its rollback, so another swarmpyd starts at once.
         successor: the path of that swarmpyd, if this process is to exec it.
     """
 
@@ -225,7 +225,7 @@ class Supervisor:
             elif not reattached:
                 child.ensure_running()
             elif name == DATAPLANE and follows_stop:
-                child.restart()  # it only bridged the gap, and may be of another release
+                child.restart()  # it served while swarmpyd was down, and may be from another release
             elif name == WORKER and is_listening(self._state.run(NODE_SOCKET)):
                 self._readiness.on_worker_ready()  # it reported readiness to the previous supervisor
 
@@ -379,7 +379,10 @@ class Supervisor:
         }
 
     def _stop_for_restart(self, request: Request) -> None:
-        """Stop without the tasks, to exec the release that a `switch` request names, or for systemd to restart."""
+        """Stop this supervisor and leave the tasks running.
+
+        After a `switch` request, it execs the release that the request names. Otherwise, systemd restarts it.
+        """
         self._reject_if_stopping()
         successor = self._begin_trial(request.get_str("release")) if request.op == "switch" else ""
         request.respond_ok()
@@ -411,7 +414,7 @@ class Supervisor:
             self._children[MANAGER].stop()
 
     def _set_mesh_addr(self, address: str) -> None:
-        """Set the data address to a mesh address, or back if it is empty, and restart the processes that use it."""
+        """Set the node's mesh address (empty clears it), and restart the processes that use it for task traffic."""
         if address and address_family(address) is None:
             raise RequestError("invalid", f"{address!r} is not an IP address")
         self._update_node_file("mesh_addr", address)
@@ -481,7 +484,7 @@ class Supervisor:
             return
         self._stopping = True
         self._stop_tasks = tasks
-        if not is_restarting:  # systemd would wait for this process to exit, and then kill its successor
+        if not is_restarting:  # after STOPPING=1, systemd would wait for this process and kill its successor
             notify("STOPPING=1")
         log_line("swarmpyd: stopping" + (" with all tasks" if tasks else "; tasks keep running"), "info")
         self._api.release(for_good=tasks)
@@ -494,7 +497,7 @@ class Supervisor:
         if not tasks and len(self._sockets) + len(self._descriptors):
             self._left_running.add(DATAPLANE)  # the tasks need its DNS server
         for name, child in self._children.items():
-            # The worker announces the restart, possibly to this node's manager, which therefore stops after it.
+            # If the tasks keep running, the manager is stopped later: the worker may need it to announce the restart.
             if name not in self._left_running and (tasks or name != MANAGER):
                 child.stop()
         self._continue_shutdown()

@@ -75,7 +75,8 @@ class TaskShutdown:
                 self._loop.call_later(_POLL_INTERVAL_S, self._poll)
             return
         if self._notified_pid and self._taskhost.pid != self._notified_pid:
-            # A reattached task host has no exit status for us, but only one that finishes removes its socket.
+            # A task host that an earlier supervisor started gives us no exit status. But it removes its socket only if
+            # it has finished its work.
             status = self._taskhost.last_status
             if status == 0 or (status is None and not os.path.exists(self._path)):
                 self._taskhost.stop()

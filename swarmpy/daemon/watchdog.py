@@ -1,6 +1,6 @@
 """The watchdog of a trial (see `installation.py`): `python -m swarmpy.daemon.watchdog STATE_DIR RELEASE`.
 
-swarmpyd starts it just before it execs another release, so the way back does not depend on that release. Unless the
+swarmpyd starts it just before it execs another release, so that a rollback does not depend on that release. Unless the
 managers confirm the trial in time, the watchdog makes swarmpyd exit with an error, and systemd starts `current` again.
 """
 
@@ -93,7 +93,7 @@ class Watchdog:
         try:
             with SupervisorClient(socket_path(self._state_dir), timeout_s=_CALL_TIMEOUT_S) as client:
                 return client.call(op)
-        except (SwarmError, ValueError, AttributeError):  # the last two: not JSON, and not an object
+        except (SwarmError, ValueError, AttributeError):  # the response may not be a JSON object
             return {}
 
 

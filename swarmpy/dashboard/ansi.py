@@ -16,7 +16,10 @@ MAX_SEQUENCES: Final = 128
 _ESCAPE_SEQUENCE: Final = re.compile(
     r"\x1b(?:\[([0-9;]{0,64})m|\[[0-?]{0,64}[ -/]{0,4}[@-~]|\][^\x07\x1b]{0,2048}(?:\x07|\x1b\\)|[ -/]?[0-~])"
 )
-"""Its group has the parameters of a style (SGR). Other sequences move the cursor or set a title, and are dropped."""
+"""The capture group has the parameters of a style (SGR) sequence.
+
+Other sequences move the cursor or set a title, and are dropped.
+"""
 _CONTROL_CHARACTERS: Final = dict.fromkeys(code for code in (*range(32), 127) if chr(code) != "\t")
 _ATTRIBUTES: Final = {1: "bold", 2: "dim", 3: "italic", 4: "underline"}
 _ENDED_ATTRIBUTES: Final = {22: {"bold", "dim"}, 23: {"italic"}, 24: {"underline"}}
@@ -32,7 +35,10 @@ class Span(NamedTuple):
 
 @dataclass(frozen=True)
 class _Style:
-    """Colors are the terminal's eight basic ones. The page's policy forbids inline styles, so others are rounded."""
+    """A text style, limited to the terminal's eight basic colors.
+
+    Other colors are rounded to these, because the page's Content Security Policy forbids inline styles.
+    """
 
     foreground: int | None = None
     background: int | None = None

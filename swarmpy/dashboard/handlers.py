@@ -66,7 +66,7 @@ async def read_form(request: web.Request) -> dict[str, str]:
     """Return the text fields of a request's form."""
     try:
         fields = await request.post()
-    except (ValueError, LookupError) as error:  # the latter for an unknown charset
+    except (ValueError, LookupError) as error:  # an unknown charset raises LookupError
         raise web.HTTPBadRequest(text="the form is malformed") from error
     return {name: value for name, value in fields.items() if isinstance(value, str)}
 
@@ -91,13 +91,16 @@ async def running(app: web.Application, listener: socket.socket) -> AsyncIterato
 
 
 async def _cache_static_files(request: web.Request, response: web.StreamResponse) -> None:
-    """Let the browser keep static files for its session. A restart, as after an upgrade, changes the cookie."""
+    """Let the browser cache static files for as long as its session cookie is the same.
+
+    Restarting the dashboard, as after an upgrade, changes the cookie, and so invalidates the cache.
+    """
     if request.path.startswith("/static/") and response.status == HTTPStatus.OK:
         response.headers.update({"Cache-Control": "private, max-age=86400", "Vary": "Cookie"})
 
 
 class PageHandlers:
-    """Serves pages, actions and WebSockets. `session_of` returns the session of a request that passed the guard."""
+    """Serves pages, actions and WebSockets. `session_of` returns the session of an authenticated request."""
 
     def __init__(
         self, session_of: Callable[[web.Request], BrowserSession], renderer: Renderer, actions: Mapping[str, Action]

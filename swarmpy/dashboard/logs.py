@@ -25,7 +25,7 @@ EARLIER_LINES: Final = 500
 """How many earlier lines a page shows when it is opened at a given time (`at`)."""
 MAX_LINE_BYTES: Final = 16 * 1024
 MAX_LINES_PER_S: Final = 2000
-"""Faster new output would make the page unresponsive, so the stream falls behind instead."""
+"""The rate limit for new log lines. A higher rate would make the page unresponsive, so the stream lags instead."""
 RETRY_PAUSE_S: Final = 3.0
 
 _METACHARACTER: Final = re.compile(r"[\\.+*?()|\[\]{}^$]")
@@ -48,7 +48,7 @@ class LogRequest(NamedTuple):
 
     @classmethod
     def from_parameters(cls, parameters: Mapping[str, str]) -> Self:
-        """Read the parameters of the log page's URL. Without `regex`, `q` is literal text in any case."""
+        """Read the parameters of the log page's URL. Without `regex`, `q` is case-insensitive literal text."""
         ref, text = parameters.get("task") or parameters.get("service", ""), parameters.get("q", "").strip()
         grep = text if parameters.get("regex") or not text else "(?i)" + _METACHARACTER.sub(r"\\\g<0>", text)
         stack = "" if ref else parameters.get("stack", "")
@@ -153,7 +153,10 @@ async def _messages(state: ClusterState, request: LogRequest) -> AsyncGenerator[
 async def stream_logs(
     state: ClusterState, request: LogRequest, send: Callable[[dict[str, Any]], Awaitable[None]]
 ) -> None:
-    """Stream log lines to a page. They are replaced after a retry, or when a removed service or stack is re-created."""
+    """Stream log lines to a page.
+
+    The page's lines are replaced after a retry, or when a removed service or stack is re-created.
+    """
     await send({"logs": {"clear": True}})
     is_retry = False
     while True:
@@ -187,7 +190,10 @@ async def _until_created(state: ClusterState, request: LogRequest) -> None:
 
 
 async def log_file(state: ClusterState, request: LogRequest) -> AsyncGenerator[bytes]:
-    """Yield all matching lines as they were written, each after its time and source. What is missing is noted."""
+    """Yield a log file for download: each matching line, unmodified, prefixed with its time and source.
+
+    The file includes a note about any logs that are missing.
+    """
     try:
         since, until, _ = request.period(state.clock.now())
         async with aclosing(request.search(state, since, until)) as batches:

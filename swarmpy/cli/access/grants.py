@@ -98,13 +98,13 @@ def parse_grants(role: str | None, stacks: Sequence[str], change: GrantChange) -
 
 
 def new_grant(session: Session, grant: Grant) -> Grant:
-    """Return a grant that does not exist yet as it should be stored."""
+    """Check that the managers support a new grant, and return it with the `managers` exception if it needs that."""
     _require_quota_support(session, grant)
     return _allow_managers_if_needed(session, grant)
 
 
 def merged_grant(session: Session, existing: Iterable[Grant], requested: Grant, change: GrantChange) -> Grant:
-    """Return the existing grant with the role and stacks of `requested` after the change, or else a new one."""
+    """Apply `change` to the existing grant that has the role and stacks of `requested`, or else to a new grant."""
     same = [grant for grant in existing if is_same_scope(grant, requested)]
     return changed_grant(session, same[0], change) if same else new_grant(session, change.apply(requested))
 
@@ -130,7 +130,7 @@ def _require_quota_support(session: Session, grant: Grant) -> None:
 
 
 def _allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
-    """Add the exception `managers` to a deployer's grant, with a warning, if its tasks would have no other node."""
+    """Let a deployer's tasks run on manager nodes, with a warning, if they would have no other node to run on."""
     if grant.role is not Role.DEPLOYER or not session.run(lambda client: needs_managers(client, grant)):
         return grant
     session.warn(f"Warning: {MANAGERS_WARNING}")

@@ -156,7 +156,10 @@ def _grant_document(grant: Grant) -> dict[str, Any]:
 
 
 def without_grants(grants: Sequence[Grant], role: str | None, patterns: Sequence[str]) -> list[Grant]:
-    """Return the grants that remain when `role` (None: any) is revoked on `patterns` (none: all)."""
+    """Return the grants that remain when `role` is revoked on the stacks in `patterns`.
+
+    If `role` is None, every role is revoked. If `patterns` is empty, the role is revoked on all stacks.
+    """
     kept = []
     for grant in grants:
         if role not in (None, grant.role) or (patterns and not grant.stacks):

@@ -35,7 +35,10 @@ _HOST_KEY: Final = re.compile(
 
 
 def read_credentials(url: str, flags: FlagValues, environ: Mapping[str, str]) -> TargetCredentials:
-    """Whitespace around a value is dropped: files from Windows and pasted keys often have some."""
+    """Read a backup target's credentials from the flags and the environment.
+
+    Whitespace around a value is dropped, because files from Windows and pasted keys often have some.
+    """
     kind = target_kind(url)
     username, password = (environ.get(name, "") for name in _VARIABLES[kind]) if kind in _VARIABLES else ("", "")
     if kind == S3 and environ.get("AWS_SESSION_TOKEN"):

@@ -175,7 +175,7 @@ async def _run_all(session: Session, client: Client, services: Sequence[str], wo
         if not scheduled:
             raise precondition("no backups are set up: see `swarmpy backup target add --help`")
         names = {status.service for status in scheduled}
-        rounds = [sorted(names - {""}), [""] if "" in names else []]  # the state comes last
+        rounds = [sorted(names - {""}), [""] if "" in names else []]  # "" is the swarm's state, which comes last
     exit_status = 0
     for refs in rounds:
         started, failed = await collect_each_async(session, client, refs, partial(_start, work))

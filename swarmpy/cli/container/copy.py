@@ -33,7 +33,7 @@ class CopyEndpoint:
 
     Attributes:
         directory: where relative paths start; empty for the root.
-        as_user: whether uploaded files belong to the container's user, which it must then have.
+        as_user: whether uploaded files belong to the container's user. The container must then have a user set.
     """
 
     containers: Containers

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 async def warn_of_ignored_limits(session: Session, client: Client, config: ContainerConfig) -> None:
-    """Print the warnings that Docker's clients get."""
+    """Print a warning, as Docker does, for each requested limit that the node does not support."""
     requested = JsonObject(limits_document(config))
     if limit_warnings(requested, DESCRIPTIONS):  # most containers have no such limit, and need no query
         for warning in limit_warnings(requested, (await client.node.info()).unsupported_limits):

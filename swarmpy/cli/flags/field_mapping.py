@@ -37,7 +37,7 @@ _FLAGS_BY_FIELD: Final = {
     "proxy_protocol.https_port": "route-proxy-protocol-https-port",
     "edge.acme_ca_pem": "acme-ca-file",
 }
-"""The flags of containers, networks and the cluster whose names differ from their fields, by the path's suffix."""
+"""Container, network and cluster flags that are not named after their fields, keyed by the end of the field path."""
 
 
 def replace_fields_with_flags(error: InvalidSpecError, flags: Collection[str]) -> InvalidSpecError:

@@ -29,5 +29,8 @@ async def login_name(session: Session) -> str:
 
 
 async def auth_for(session: Session, image: str, *, needed: bool = True) -> RegistryAuth | None:
-    """Call `find_auth` for a command. A running dashboard of 0.6.0 also imports this function, after an upgrade."""
+    """Return the user's registry credentials for an image.
+
+    Do not move this function: a dashboard process of release 0.6.0 that is still running after an upgrade imports it.
+    """
     return await find_auth(session, session.environ, image, needed=needed)

@@ -1,4 +1,7 @@
-"""A command's registry client. A running dashboard of 0.6.0 also imports this module, after an upgrade."""
+"""The registry client for CLI commands.
+
+Do not move this module: a dashboard process of release 0.6.0 that is still running after an upgrade imports it.
+"""
 
 from __future__ import annotations
 

@@ -42,7 +42,7 @@ _ARCHIVE_SUFFIXES: Final = (".tar", ".tar.gz", ".tgz", ".tar.xz", ".tar.bz2", ".
 
 
 def push_to_swarm(session: Session, source: str, stack: str, choice: str | None, *, quiet: bool) -> None:
-    """Upload the image in the archive file `source`, or the one of that name, and print its reference."""
+    """Upload an image to the swarm, and print its reference. `source` is an archive file or an image name."""
     if stack:
         check_stack_name(stack)
     path = Path(source)
@@ -81,7 +81,7 @@ def push_to_swarm(session: Session, source: str, stack: str, choice: str | None,
 
 
 def _archive_name(path: Path, saved_as: str) -> str:
-    """Return the name of the image in an archive or, if it has none or only a tag, that of the file."""
+    """Return the name for an archive's image. If `saved_as` is empty or only a tag, use the archive's file name."""
     return _short_name(saved_as) if set("/:") & set(saved_as) else image_name(path.name.partition(".")[0])
 
 
@@ -98,7 +98,10 @@ async def _pack_named(
     directory: Path,
     packing: Packing,
 ) -> PackedImage:
-    """Pack an image from the first store that has it. A node on this machine is the first, any other the last."""
+    """Pack an image from the first image store that has it.
+
+    The node's store is searched before the builders' if the node is on this machine, and after them if it is remote.
+    """
     stores = list(builder_names(session.environ, choice))
     if choice is None and client.has_node:
         stores.insert(0 if session.remote_context() is None else len(stores), "the node")

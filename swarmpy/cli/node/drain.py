@@ -62,7 +62,7 @@ def drain(session: Session, ref: str, detach: bool, move_volumes: bool, yes: boo
 async def _after_transfers(session: Session, client: Client, ref: str) -> Node:
     """Wait for the node's volume transfers to end, then return the node.
 
-    Transfers change what a drain leaves behind.
+    A transfer changes which volumes are on the node, and thus which data a drain would leave behind.
     """
     node = await client.nodes.get((await client.node.info()).node_id if ref == "self" else ref)
 

@@ -67,7 +67,10 @@ def _address_outside_mesh(node: Node) -> str:
 
 
 def _print_ports(session: Session, spec: ClusterSpec, *, is_converting: bool = False) -> None:
-    """Print what a firewall must allow. During the conversion to a mesh, that includes the ports outside it."""
+    """Print the ports that a firewall must allow.
+
+    While the swarm is being converted to a WireGuard mesh, it needs the ports both with and without the mesh.
+    """
     rules = {f"{CONTROL_PORT}-{CONTROL_PORT + BOOTSTRAP_OFFSET}/tcp": "from all nodes to the managers"}
     if spec.mesh is not None:
         rules[f"{spec.mesh.port}/udp"] = "between all nodes; one node of each pair may be behind NAT"

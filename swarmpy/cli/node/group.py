@@ -93,7 +93,7 @@ def ls(session: Session, filters: Sequence[str], format_: str, quiet: bool) -> N
 
 
 async def _upgrade_steps(client: Client) -> dict[str, str]:
-    """Return each node's step in the current upgrade by its id, or nothing if there is none."""
+    """Return each node's step in the current upgrade, by node ID. The result is empty if there is no upgrade."""
     try:
         upgrade = await client.upgrades.get()
     except SwarmError as error:
@@ -222,7 +222,7 @@ def rm(session: Session, refs: Sequence[str], force: bool) -> int:
 
     async def remove(client: Client, ref: str) -> str:
         node = await _get_node(client, ref)
-        # The managers refuse to remove any other node, so there is no impact to warn about.
+        # The managers remove only a worker that is down, or any worker with --force. Other cases need no warning.
         if node.role is NodeRole.WORKER and (force or node.state is NodeState.DOWN):
             _warn(session, await client.nodes.impact(node.id))
         removed = await client.nodes.remove(node.id, force=force)
@@ -316,7 +316,7 @@ def _build_filter(wanted: dict[str, tuple[str, ...]]) -> NodeFilter:
 
 
 async def _services_with_ids(client: Client, ids: set[str]) -> list[Service]:
-    """Return those of the services that still exist, including the jobs of hooks, which lists leave out."""
+    """Return the existing services with these IDs, including before-update jobs, which `services.list` omits."""
     listed = [service.service for service in await client.services.list()]
     services = [service for service in listed if service.id in ids]
     for job_id in ids & {service.hook_run.job_id for service in listed if service.hook_run is not None}:

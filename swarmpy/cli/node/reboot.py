@@ -68,7 +68,10 @@ def reboot(session: Session, /, refs: Sequence[str], cancel: bool, as_json: bool
 
 
 async def _select(session: Session, client: Client, refs: Sequence[str]) -> tuple[list[Node], bool]:
-    """Return the named nodes or else those that require a reboot, and whether any of the latter had to be left out."""
+    """Return the nodes to reboot, and whether any node was skipped.
+
+    Without `refs`, select the nodes that require a reboot, and skip those that the managers cannot reboot.
+    """
     if refs:
         named = [await client.nodes.get((await client.node.info()).node_id if ref == "self" else ref) for ref in refs]
         return list({node.id: node for node in named}.values()), False

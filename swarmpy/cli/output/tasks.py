@@ -156,7 +156,7 @@ def show_tasks(session: Session, listing: TaskListing, view: TaskTableOptions) -
 
     def sort_key(task: Task) -> tuple[Any, ...]:
         service = listing.services.get(task.service_id)
-        # An abandoned canary is newer than the task that still serves its slot.
+        # List an abandoned canary below the task that still serves its slot, although the canary is newer.
         retired = service is not None and is_retired(service, task)
         slot = (names.get(task.service_id, ()), task.service_id, task.slot, task.pinned_to)
         return (*slot, retired, -task.created_at, -task.version)

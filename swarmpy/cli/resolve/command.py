@@ -77,7 +77,7 @@ class DnsLookupResult(NamedTuple):
 async def _explain(session: Session, client: Client, found: DnsLookupResult) -> DnsExplanation:
     """Compare a response with the managers' state. If that is unavailable, warn and return an empty explanation."""
     if is_reverse := is_address(found.name):
-        # Explain the name from the PTR record, which may cover many tasks.
+        # For a reverse lookup, explain the name in the PTR record. That name may resolve to many tasks.
         ptr_name = next(iter(found.answer.others), "").rstrip(".")
         found = found._replace(name=ptr_name, answer=DnsLookupResponse(found.answer.code, (found.name,)))
     if not found.name:

@@ -25,7 +25,7 @@ class DnsQueryOrigin(NamedTuple):
     has_ipv6: bool = False
 
     def sees(self, subject: DnsTarget) -> bool:
-        """Return whether its stack lets it resolve a name. A container on no network sees only its own stack."""
+        """Return whether this origin may resolve `subject`. A container on no network resolves only its own stack."""
         return self.is_near or bool(self.networks) or subject.stack == self.stack
 
 
@@ -48,7 +48,10 @@ class DnsNameMatch(NamedTuple):
 
     @property
     def listed_on_networks(self) -> tuple[DnsTargetContainer, ...]:
-        """The members that a task's DNS server lists. A task's own name falls back to tasks that are not ready."""
+        """The matching tasks whose addresses a task's DNS server returns.
+
+        The name of a single task or slot resolves to tasks that are not ready if no ready task has that name.
+        """
         backends = tuple(member for member in self.members if not member.flaw)
         if not self.is_hostname and self.part in ("", TASKS_LABEL, "canary"):
             return backends

@@ -211,7 +211,10 @@ def _merge_hosts(current: Iterable[str], added: Iterable[str], removed: Iterable
 
 
 def _merge_mounts(current: Iterable[Mount], added: Sequence[Mount], removed: Iterable[str]) -> tuple[Mount, ...]:
-    """Return the updated mounts. An added mount replaces the one at its target; validation rejects two added there."""
+    """Return the updated mounts. An added mount replaces the existing mount with the same target.
+
+    If two added mounts have the same target, both are kept, so that spec validation rejects them.
+    """
     to_remove = set(removed)
     by_target = {mount.target: mount for mount in added}
     kept = [by_target.get(mount.target, mount) for mount in current if mount.target not in to_remove]
@@ -224,7 +227,7 @@ def _merge_capabilities(container: ContainerSpec, flags: FlagValues) -> dict[str
     So `--cap-drop ALL` after `--cap-add ALL` leaves the default set, as in Docker. RESET clears the list.
     """
     if not flags.any("cap-add", "cap-drop"):
-        return {}  # a stack file's spelling must stay, or any update would replace the tasks
+        return {}  # keep the names as a stack file spelled them: normalizing them would replace the tasks
     added, dropped = (list(map(_normalize_capability, flags.items(flag))) for flag in ("cap-add", "cap-drop"))
     now_added = [] if _RESET in added else list(map(_normalize_capability, container.cap_add))
     now_dropped = [] if _RESET in dropped else list(map(_normalize_capability, container.cap_drop))

@@ -214,7 +214,7 @@ async def _print(session: Session, prefix_format: _PrefixFormat, batches: AsyncG
 
 
 async def _logs_from_older_leader(client: Client, ref: str, extent: dict[str, Any]) -> AsyncGenerator[LogBatch]:
-    """Yield the logs of current tasks, with the names that a search would include."""
+    """Yield the logs of current tasks from a leader too old for log searches, adding service, slot and node names."""
     nodes = {node.id: node.name for node in await client.nodes.list()}
     names: dict[str, tuple[str, str]] = {}
     async with aclosing(client.logs(ref, **extent)) as batches:

@@ -100,7 +100,10 @@ def _apply_hook_flags(hook: UpdateHook | None, flags: FlagValues) -> UpdateHook 
 
 
 def apply_autoscaling_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
-    """Return `spec` with its autoscaling policy changed. `--scale-on` replaces all targets; `none` also the bounds."""
+    """Return `spec` with its autoscaling policy changed.
+
+    `--scale-on` replaces all load targets. `--scale-on none` also clears the minimum and maximum number of replicas.
+    """
     if not flags.any("scale-on", *_SETTINGS_BY_FLAG):
         return spec
     fields: PolicyFields = {}

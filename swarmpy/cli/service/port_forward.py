@@ -105,7 +105,7 @@ def _listen(session: Session, addresses: Mapping[str, bool], mapping: PortMappin
             message = f"cannot listen on {_format_address(address, port)}: {cause}; {fix}"
             if is_required:
                 raise precondition(message) from error
-            if error.errno == errno.EADDRINUSE:  # clients of `localhost` may reach that other program
+            if error.errno == errno.EADDRINUSE:  # clients of `localhost` may reach the program that has the port
                 session.warn(f"Warning: {message}")
             continue
         listener.setblocking(False)
@@ -118,7 +118,7 @@ def _format_address(address: str, port: int) -> str:
 
 
 async def _check_access(session: Session, client: Client, ref: str) -> None:
-    """Raise unless the service exists and, if it has a running task, the caller may connect to that."""
+    """Raise if the service does not exist, or if the caller may not connect to its running task."""
     try:
         target = (await client.services.running_tasks(ref))[0]
     except SwarmError as error:
@@ -127,7 +127,7 @@ async def _check_access(session: Session, client: Client, ref: str) -> None:
         session.warn(f"Warning: {error.message}")
         return
     try:
-        # Port 0 gets through all checks of permissions and is then rejected, so the program sees no connection.
+        # The node checks permissions before it rejects port 0, so this tests access without connecting to the task.
         await client.on_node(target.task.node_id).task_access.dial(target, 0)
     except SwarmError as error:
         if error.code in (Code.PERMISSION_DENIED, Code.UNAUTHENTICATED):

@@ -52,7 +52,7 @@ def rebalance(session: Session, refs: Sequence[str], detach: bool, quiet: bool) 
 
 
 async def _check_moves(client: Client, services: Sequence[Service]) -> None:
-    """Raise FAILED_PRECONDITION if a task stayed, as it does when its new node stops accepting tasks meanwhile."""
+    """Raise FAILED_PRECONDITION if a task did not move, for example because its new node stopped accepting tasks."""
     from swarmpy.client import TaskFilter
 
     tasks = await client.tasks.list(TaskFilter(service_ids=tuple(service.id for service in services)))

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 @click.command(context_settings={"allow_interspersed_args": False})
 @click.option("--no-attach", is_flag=True, help="Pass no input, and print the task's log. For images without `sh`.")
-@click.option("-i", "-t", is_flag=True, hidden=True, expose_value=False)  # out of habit; both are automatic
+@click.option("-i", "-t", is_flag=True, hidden=True, expose_value=False)  # ignored: stdin and TTY are automatic
 @click.argument("ref", metavar="SERVICE[.SLOT]")
 @click.argument("command", metavar="[--] COMMAND [ARG]...", nargs=-1, type=click.UNPROCESSED)
 @click.pass_obj
@@ -52,7 +52,7 @@ def _run_attached(session: Session, name: str, slot: int, command: Sequence[str]
         async with client.services.run_attached(name, command, slot=slot, tty=tty, size=size, on_wait=warn) as attached:
             try:
                 return report_exit(session, await relay_streams(session, attached, stdin=True, sig_proxy=True))
-            except click.Abort as error:  # its advice is for containers, which keep running
+            except click.Abort as error:  # its message is meant for a container that keeps running
                 raise click.Abort("Interrupted.") from error
 
     return session.run(work)

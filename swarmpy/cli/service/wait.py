@@ -90,7 +90,7 @@ def background_note(services: Iterable[Service]) -> str:
 
 
 def print_if_unchanged(session: Session, before: Service, after: Service) -> None:
-    """Say so if an update changed no setting, and neither resumed an update nor repeated a hook or a job."""
+    """Print a notice if an update had no effect: it changed no setting, resumed no update, and reran no hook or job."""
     is_resumed = before.update_status.state.is_paused and not after.update_status.state.is_paused
     is_same = (before.spec, before.spec_version, before.iteration) == (after.spec, after.spec_version, after.iteration)
     if is_same and not is_resumed:

@@ -66,7 +66,10 @@ async def _remove_all(session: Session, client: Client, volumes: Sequence[StackV
 
 
 def users_in_other_stacks(services: Iterable[Service], stacks: Collection[str]) -> dict[str, str]:
-    """Return the name of a remaining service for each volume that one mounts. Its node knows only of running tasks."""
+    """Map each volume that a service outside `stacks` mounts to that service's name.
+
+    A volume's node cannot provide this, because it knows only about running tasks.
+    """
     return {
         mount.source: service.name
         for service in services

@@ -68,7 +68,7 @@ def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, fo
 
 
 def _is_between_turns(operation: Operation) -> bool:
-    """Return whether the mesh conversion is blocked before its next node starts. No node's progress shows that wait."""
+    """Return whether the mesh conversion is blocked between two nodes. The per-node progress does not show this."""
     return operation.kind == OperationKind.CONVERSION and bool(operation.blocked_by) and not operation.node_id
 
 

@@ -61,7 +61,7 @@ class RestoreDestination:
         self._announce(restored)
         print_recovery_notes(self._session, restored.kept)
         if self.is_drill:
-            # A drill must not send alerts, but a node of release 0.5.0 or earlier restores the receivers.
+            # A trial restore must not send alerts, but nodes of release 0.5.0 or earlier restore the alert receivers.
             for receiver in await client.alerts.list():
                 await client.alerts.remove(receiver.id)
             self._session.echo("- not kept: alert receivers and heartbeat URLs; add them if this copy is to stay")

@@ -61,10 +61,11 @@ async def _missing_images(client: Client) -> tuple[list[SwarmImageStatus], bool]
 
 
 class _RestoreAttempts:
-    """Detects failed attempts to restore an image that began during this wait, after its holders were marked down.
+    """Detects when the attempts to restore the missing images have failed.
 
-    An earlier `problem` proves nothing: it may be from the snapshot, from the target's outdated credentials, or from a
-    copy that did not try the backups yet.
+    An attempt counts only if it began during this wait, after the nodes that held the image were marked down. An
+    earlier `problem` proves nothing: it may be from the snapshot, from the backup target's outdated credentials, or
+    from a copy that did not try the backups yet.
     """
 
     def __init__(self) -> None:

@@ -154,7 +154,7 @@ def prune(ctx: click.Context, every: bool, volumes: bool, force: bool, filters: 
 
 
 def _remove_local_networks(session: Session, prune_filter: PruneFilter, node: str) -> None:
-    """Remove another node's unused local networks and print their names. Swarm networks are not that node's."""
+    """Remove another node's unused local networks and print their names. Swarm networks are kept."""
     from swarmpy.client.pruning import prune_local_networks
 
     names = session.run(lambda client: prune_local_networks(client.on_node(node).local_networks, prune_filter))

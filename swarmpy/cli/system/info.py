@@ -130,7 +130,7 @@ async def _machine(session: Session, client: Client) -> tuple[HostInfo, str]:
     from swarmpy.linux.host_info import HostInfo
 
     if not client.has_node:
-        return HostInfo("", ""), ""  # not shown to users
+        return HostInfo("", ""), ""  # the user port does not reveal these details
     if client.remote is not None:
         found = await client.remote.machine()
     else:

@@ -53,8 +53,8 @@ def dial_stdio(session: Session, name: str) -> None:
 def relay(connection: socket.socket, source: int, target: int) -> None:
     """Copy `source` to a socket, and the socket to `target`, until the server closes the connection.
 
-    The end of `source` only half-closes the socket, because a container may still write after its input has ended.
-    The socket is closed once `target` has no reader either, so that an idle stream does not outlive its client.
+    At EOF on `source`, the socket is only half-closed, because a container may still write after its input has ended.
+    It is closed fully once `target` has also lost its reader, so that an idle stream does not outlive its client.
     """
     import select
     import socket

@@ -37,7 +37,7 @@ def shutdown(session: Session, only_with_machine: bool, within_s: float) -> None
     if only_with_machine:
         if not is_machine_shutting_down(session.environ):
             return
-        # It is this machine that shuts down, whichever context root has made current.
+        # Use the local node even if root's current context is a remote one, because this machine is shutting down.
         directory = session.state_dir or systemd_state_dir(session.environ)
         session = session.with_options(state_dir=directory, context="default")
     session.require_local(

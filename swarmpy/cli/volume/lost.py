@@ -39,7 +39,7 @@ def restore_lost(session: Session, *, at: float, yes: bool) -> int:
     for message in errors:
         session.warn(f"Error: {message}")
     nodes = () if errors else session.run(lambda client: client.nodes.list())
-    if down := [node for node in nodes if node.state is NodeState.DOWN]:  # by ID, since names may be ambiguous
+    if down := [node for node in nodes if node.state is NodeState.DOWN]:  # suggest IDs: names may be ambiguous
         managers = " ".join(node.id for node in down if node.manager is not None)
         demote = f"{session.command_prefix} node demote {managers} && " if managers else ""
         remove = f"{session.command_prefix} node rm {' '.join(node.id for node in down)}"
@@ -56,13 +56,16 @@ def _describe(lost: LostData) -> str:
 
 
 def held_back(backup_times: Mapping[str, float], replicas: int) -> list[str]:
-    """Return the replicas that wait for the others, given the backup time of each one that is to be restored."""
+    """Return the replicas to restore later, so that those with the newest backups form a majority first.
+
+    `backup_times` has the backup time of each replica that is to be restored. `replicas` is the total count.
+    """
     needed = replicas // 2 + 1 - max(0, replicas - len(backup_times))
     return sorted(backup_times, key=backup_times.__getitem__, reverse=True)[needed:] if needed > 0 else []
 
 
 class VolumeRecovery:
-    """One run of the command. `at` is the Unix time of the data to restore, or 0 for the latest."""
+    """Recovers the volumes of lost nodes. `at` is the Unix time of the data to restore, or 0 for the latest."""
 
     def __init__(self, session: Session, client: Client, lost: Sequence[LostData], at: float) -> None:
         self._session, self._client, self._lost, self._at = session, client, lost, at
@@ -77,7 +80,7 @@ class VolumeRecovery:
                 self._errors.append(f"{loss.source} has no backup: {abandon} starts without it")
 
     async def run(self) -> list[str]:
-        """Return the errors. One failure does not stop the other restores."""
+        """Recover all lost volumes, and return the error messages. One failure does not stop the other restores."""
         for node_id in sorted({loss.node_id for loss in self._lost} - {""}):
             await self._client.backups.adopt(node_id)
         remaining = list(self._volumes)
@@ -92,7 +95,7 @@ class VolumeRecovery:
                         group.create_task(self._restore_service(service, replicas, refused))
             if len(refused) == len(remaining):
                 return [*refused.values(), *self._errors]
-            remaining = sorted(refused)  # a constraint may need the task of a service that has started meanwhile
+            remaining = sorted(refused)  # retry: a constraint may depend on a service that has started meanwhile
         return self._errors
 
     async def _restore_service(self, service: str, replicas: Sequence[str], refused: dict[str, str]) -> None:

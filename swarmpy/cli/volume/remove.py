@@ -39,7 +39,10 @@ async def remove_volume(client: Client, node: str | None, name: str, *, force: b
 
 
 async def _wait_for_release(client: Client, node: str | None, name: str) -> None:
-    """Wait until a volume is unused, a container that is not being removed uses it, or the timeout expires."""
+    """Wait for the containers that use a volume to be removed.
+
+    Stop waiting if one of them is not being removed, or if the timeout expires.
+    """
     deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
     while time.monotonic() < deadline_s and (users := (await on_node(client, node).volumes.get(name)).used_by):
         for container_id in users:

@@ -22,7 +22,7 @@ class Panel(NamedTuple):
 
 
 Action = Callable[[Client, str, Form], Awaitable[list[str] | Panel]]
-"""Acts on the object with an id. A list is the message to show, followed by warnings."""
+"""An action on the object with the given id. It returns a `Panel`, or a message to show followed by any warnings."""
 
 
 def text_of(form: Form, name: str) -> str:

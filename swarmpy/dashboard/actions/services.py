@@ -85,7 +85,7 @@ def _changed_since_opened(what: str) -> SwarmError:
 async def edit(
     to_flags: Callable[[ServiceSpec, Form], Iterable[FlagValue]], client: Client, service_id: str, form: Form
 ) -> list[str] | Panel:
-    """Return a preview of the form's change. Apply it if the form has the digest of a preview of that very change."""
+    """Preview the form's change, or apply it if the form's digest shows that the user has previewed this change."""
     service = await _unchanged_service(client, service_id, form)
     flags = list(to_flags(service.editable_spec, form))
     spec, command = apply_flags(service.spec, flags), update_command(service.name, flags)
@@ -133,7 +133,10 @@ async def restore(client: Client, service_id: str, form: Form) -> list[str]:
 
 
 async def roll_back_stack(client: Client, service_id: str, form: Form) -> list[str]:
-    """Undo the latest deploy of a service's stack. The stack's name is a label, which may not be safe in a URL."""
+    """Undo the latest deploy of a service's stack.
+
+    The URL identifies the stack by one of its services, because a stack's name may not be safe in a URL.
+    """
     revision = _number(form, "revision", MAX_REVISION)
     stack = (await client.services.get(service_id)).service.stack
     members = await client.services.list(ServiceFilter(labels={STACK_LABEL: stack}))

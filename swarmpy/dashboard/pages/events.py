@@ -77,7 +77,7 @@ class EventRow(NamedTuple):
 
 
 def select_events(events: Iterable[NodeEvent]) -> VisibleEventHistory:
-    """Drop the `update` events of internal writes, which say nothing that another event does not."""
+    """Select the events to show. The `update` events of internal writes are dropped, because they are redundant."""
     selected, gaps, availability = [], [], dict[str, str]()
     for event in events:
         if event.kind == GAP_KIND:

@@ -16,7 +16,7 @@ _SEARCH_PARAMETERS: Final = ("q", "regex", "stderr", "since", "until", "at")
 
 
 def log_page(view: PageContext, service: Service | None = None) -> Page:
-    """Show the logs that the URL names, or those of `service`. A name that is unknown here may have been removed."""
+    """Show the logs that the URL names, or those of `service`. The URL may name a removed service."""
     mirror, parameters = view.mirror, dict(view.url.query)
     if service is not None:
         parameters["service"] = service.name

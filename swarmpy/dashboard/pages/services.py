@@ -197,7 +197,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
 
 
 def _addresses(view: PageContext, service: Service) -> dict[str, str]:
-    """Return the URLs of a service's routes and published ports, by label. A wildcard route has an empty one."""
+    """Return the URLs of a service's routes and published ports, by label. A wildcard route's URL is empty."""
     listing = route_listing(view).value if service.spec.routes else None
     routes = {route.address: route_url(route, listing.settings) if listing else "" for route in service.spec.routes}
     ports = port_urls(service, view.mirror.nodes.values())

@@ -27,7 +27,7 @@ from swarmpy.units import format_duration
 LOGS_BEFORE_S: Final = 300
 LOGS_AFTER_S: Final = 60
 SAME_FAILURE_S: Final = 5.0
-"""How far apart the times may be that a node and the managers record for one failure."""
+"""A node and the managers each record a task's failure. Records at most this far apart count as the same failure."""
 KINDS: Final = {"deploy": "Deploys", "crash": "Failures", "scale": "Scaling", "alert": "Alerts"}
 _CRASH_ACTIONS: Final = ("fail", "oom")
 _DEPLOY_ACTIONS: Final = ("rollout", "release", "analysis", "hook")
