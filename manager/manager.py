@@ -356,7 +356,7 @@ class Manager:
         self._leader_tracker.set_leadership(leadership)
         self._supervisor.set_leadership(leadership)
         if leadership.is_leader or leadership.leader_id == NO_MEMBER:
-            self._dispatcher.election.start()  # a leader's dispatcher ends the hold once it runs
+            self._dispatcher.election.start()  # new sessions wait; on the leader, until its dispatcher runs
         else:
             self._dispatcher.election.end()
 

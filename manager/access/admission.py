@@ -85,7 +85,7 @@ def review(
 
     Args:
         is_new_data: the data of a secret or config changes.
-        changes: those of the current transaction, if any.
+        changes: the rows that the current transaction has changed, if there is one.
     """
     access = _access(view, caller, spec.labels.get(STACK_LABEL, ""))
     if before is None:
@@ -145,7 +145,7 @@ def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> 
     """Return the spec to store for the current caller; see `confine`.
 
     Raises:
-        SwarmError: PERMISSION_DENIED if its tasks would have no node, or be parted from their data.
+        SwarmError: PERMISSION_DENIED if its tasks would have no node, or be separated from their data.
     """
     caller = current_caller()
     confined, needs = confine(view, caller, spec, before)
@@ -155,10 +155,12 @@ def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> 
 
 
 def confine_rollback(view: StoreView, spec: ServiceSpec, service: Service) -> ServiceSpec:
-    """Return the spec to store when the current caller restores an earlier one: it does not return to managers.
+    """Return the spec to store for a rollback by the current caller.
+
+    Unless the caller may run tasks on manager nodes, the result keeps any constraint that excludes them.
 
     Raises:
-        SwarmError: PERMISSION_DENIED if that would part a task from its data.
+        SwarmError: PERMISSION_DENIED if that constraint would separate a task from its data.
     """
     caller = current_caller()
     restored = spec if caller.is_admin else _access(view, caller, service.stack).restored(spec, service.spec)
@@ -191,9 +193,10 @@ def check_abort(view: StoreView, service: Service) -> None:
 def confine(
     view: StoreView, caller: Principal, spec: ServiceSpec, before: Service | None
 ) -> tuple[ServiceSpec, list[NeededException]]:
-    """Return a deployer's spec with its tasks kept off managers, and a need if that costs them their node or data.
+    """Return a deployer's spec with a constraint that excludes manager nodes, and the permissions that it lacks.
 
-    Scaling and restarting change nothing else, so they never move the tasks of a service that an admin deployed.
+    Permission to run on managers is needed if the constraint leaves the tasks without a node, or without their data.
+    Scaling and restarting add no constraint, so they never move the tasks of a service that an admin deployed.
     """
     stack = spec.labels.get(STACK_LABEL, "")
     if caller.is_admin or not caller.may(Role.DEPLOYER, stack):
@@ -209,7 +212,7 @@ def confine(
 
 
 def _data_needs(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[NeededException]:
-    """Return a need if only the constraint that keeps a spec off managers would part its tasks from their data."""
+    """Return the permission to run on managers as needed, if only excluding them separates tasks from their data."""
     data = data_ruled_out(view, spec, confined)
     if not data:
         return []
@@ -269,7 +272,7 @@ def _access(view: StoreView, caller: Principal, stack: str) -> StackAccess:
 
 
 def _excess(access: StackAccess, spec: ServiceSpec) -> list[NeededException]:
-    """Return what an existing service has beyond what the caller could deploy."""
+    """Return the permissions that the caller lacks to deploy an existing service's spec."""
     return _except_name(access.refusals(access.confine(spec)))
 
 
@@ -279,7 +282,7 @@ def _except_name(needs: Iterable[NeededException]) -> list[NeededException]:
 
 
 def _added(access: StackAccess, spec: ServiceSpec, before: ServiceSpec) -> list[NeededException]:
-    """Return the excess of a spec that the service does not already have."""
+    """Return the permissions that the caller lacks for `spec`, except those that `before` already required."""
     needs = [] if differs_only_in(before, spec, SCALING_FIELDS) else _excess(access, spec)
     known = {need._replace(path="") for need in _excess(access, before)} if needs else set()
     return [need for need in needs if need._replace(path="") not in known]
@@ -310,7 +313,11 @@ def _is_rollback(
 
 
 def _adds_files_to_job(before: ServiceSpec, spec: ServiceSpec) -> bool:
-    """A job's next run gets the latest data of its files, and rotations check only the files that it mounts now."""
+    """Return whether a job would mount a secret or config that it does not mount now.
+
+    A job's next run gets the latest data of its files, and a change of that data is checked only against the jobs that
+    mount the file at that time.
+    """
     return spec.mode.kind.is_job and not _mounted_ids(spec) <= _mounted_ids(before)
 
 
@@ -319,14 +326,15 @@ def _mounted_ids(spec: ServiceSpec) -> set[str]:
 
 
 def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator[NeededException]:
-    """Yield the excess of the stack's services that use a secret or config.
+    """Yield the permissions that the caller lacks for the stack's services that use a secret or config.
 
-    A file can control a program, and a route's passwords decide who can use it.
+    Changing its data needs them, since a file can control a program, and a route's passwords decide who can use it.
     """
     for service in (service for service in view.all(SERVICES) if service.stack == access.stack):
         in_routes = {name.casefold() for route in service.spec.routes for name in route.secret_names}
         if row.id in _mounted_ids(service.spec) or (isinstance(row, Secret) and row.name.casefold() in in_routes):
-            # Other services are confined when they get the new data, but a job gets it with any restart.
+            # Other services get a deployer's restrictions together with the new data. A job gets the data with any
+            # restart, so its spec is checked as it is.
             is_job = service.spec.mode.kind.is_job
             needs = _except_name(access.refusals(service.spec)) if is_job else _excess(access, service.spec)
             for need in needs or _data_needs(view, service.spec, access.confine(service.spec)):
@@ -334,7 +342,10 @@ def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator
 
 
 class _StoredNeighbors:
-    """The `Neighbors` of a stack in the store. Stacks that the caller may deploy cannot take names from it."""
+    """Answers the allow-list's questions about other stacks from the store.
+
+    A stack that the caller may deploy too does not count as the owner of a name.
+    """
 
     def __init__(self, view: StoreView, caller: Principal, stack: str) -> None:
         self._view, self._caller, self._stack = view, caller, stack
@@ -345,7 +356,11 @@ class _StoredNeighbors:
         return None if row is None else (row.name, stack_of(row))
 
     def is_taken(self, name: str) -> bool:
-        """A name belongs to the longest stack that it starts with, unless a shorter one already mounts that volume."""
+        """Return whether a name belongs to another stack, which the caller may not deploy.
+
+        A name belongs to the stack with the longest matching prefix, unless a stack with a shorter name already mounts
+        a volume of that name.
+        """
         for other in (name[:end] for end, character in enumerate(name) if character == "_"):
             if other.casefold() == self._stack.casefold() or self._caller.may(Role.DEPLOYER, other):
                 continue

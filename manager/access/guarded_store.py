@@ -90,9 +90,11 @@ class GuardedStore:
             return result
 
         if request_id and caller.token_id:
-            request_id = f"{caller.token_id}/{request_id}"  # a known id returns its result without running `guarded`
+            # The store answers a repeated request id with the earlier result, without running `guarded`. So each token
+            # gets its own namespace of ids.
+            request_id = f"{caller.token_id}/{request_id}"
         result = await self._store.update(guarded, request_id=request_id)
-        # Such a result is the row as it is now, on which the caller may have lost its role.
+        # A repeated request returns the row as it is now, and the caller may since have lost its role on that row.
         if isinstance(result, _LABELED_ROWS) and not caller.may(Role.OPERATOR, stack_of(result)):
             raise caller.denied("get the result of this request", Role.OPERATOR)
         return result

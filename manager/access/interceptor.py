@@ -165,7 +165,10 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
                     continue  # a snapshot replaced the state, which the next pass reads
 
     async def _raise_when_cut_off(self) -> NoReturn:
-        """Raise once this manager has long been unable to learn of revocations. All streams share the read barriers."""
+        """Raise once this manager has not reached a leader for `MAX_CUT_OFF_S`, and so may have missed a revocation.
+
+        One successful read barrier counts for all streams.
+        """
         started_s = self._clock.monotonic()
         while True:
             await self._clock.sleep(CONTACT_INTERVAL_S)

@@ -26,7 +26,9 @@ TIMEOUT_S: Final = 2.0
 
 
 class UserPortMonitor:
-    """Copies each manager's report on its user port to `Node.user_port_problem`. While the port is off, it asks none.
+    """Copies each manager's report on its user port to `Node.user_port_problem`.
+
+    No manager is queried while the user port is turned off.
 
     Args:
         get_health: queries the manager at an address, within a timeout in seconds.

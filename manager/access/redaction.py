@@ -53,7 +53,7 @@ def _redact_spec(spec: S) -> S:
 
 def _mask(value: Any, sensitivity: Sensitivity, default: Any) -> Any:
     match sensitivity, value:
-        case Sensitivity.PUBLIC | Sensitivity.PRIVATE, _:  # the secrets are further down
+        case Sensitivity.PUBLIC | Sensitivity.PRIVATE, _:  # only its nested fields can be secret
             return tuple(map(_redact_spec, value)) if isinstance(value, tuple) else _redact_spec(value)
         case Sensitivity.ENVIRONMENT, _:
             return tuple(f"{entry.partition('=')[0]}={HIDDEN}" for entry in value)

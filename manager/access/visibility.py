@@ -174,7 +174,8 @@ class CommitFilter:
 
     def __init__(self, store: Store, caller: Principal, wanted: Iterable[Table[Any]], since: int | None) -> None:
         self._store, self._caller, self._wanted = store, caller, frozenset(wanted)
-        # A task's removal may be read when its service and versions are gone from the store too.
+        # The ids of the visible services. They are remembered because, by the time a task's removal is read, its
+        # service and versions may be gone from the store too.
         self._seen_services: dict[str, None] = {}
         if tables.TASKS in self._wanted:
             self._remember_services(since)

@@ -74,7 +74,7 @@ class LoopFailure:
 
 
 LoopFailures: TypeAlias = Mapping[AuxiliaryLoop, LoopFailure | None]
-"""The loops that are not known to run well. None is a loop that has neither failed nor run for long enough."""
+"""The loops that are not known to be healthy. The value is None if a loop has not failed, but has not run long yet."""
 
 
 def loop_issues(view: StoreView, failures: LoopFailures) -> list[ClusterIssue]:

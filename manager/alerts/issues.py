@@ -102,7 +102,7 @@ class _IssueDetails:
 
 
 _Checks = Iterator[_IssueDetails | Condition]
-"""The results of checking one object. A bare `Condition` is undecided."""
+"""The results of checking one object. A bare `Condition` means that it is not known whether the object has it."""
 
 
 def find_issues(
@@ -452,7 +452,10 @@ def _check_starts(view: StoreView, service: Service) -> _Checks:
 
 
 def _check_awaited_loop(service: Service, failures: LoopFailures) -> _Checks:
-    """Report a service that a failing loop holds up, since a user with a role on its stack sees no node's issues."""
+    """Report a service that a failing control loop holds up.
+
+    The loop's own issue belongs to a node, so users with a role on only the service's stack do not see it.
+    """
     for loop, is_needed, summary in (
         (AuxiliaryLoop.AUTOSCALER, service.is_idle, "is idle, and may not start for its clients"),
         (AuxiliaryLoop.HOOKS, awaits_hook(service), "has an update that waits for its before-update command"),

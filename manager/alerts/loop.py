@@ -61,7 +61,11 @@ class AlertLoop:
         self._delivery_errors = delivery_errors
 
     def list_issues(self) -> list[ClusterIssue]:
-        """Return the current issues. If finding them is what makes this loop fail, return those of failing loops."""
+        """Return the current issues.
+
+        If the search for issues raises and the alert loop is known to be failing, return only the issues of failing
+        loops.
+        """
         try:
             return self._find_issues().issues
         except Exception as error:
@@ -71,7 +75,7 @@ class AlertLoop:
             return loop_issues(self._store.view(), self._loop_failures)
 
     async def run(self) -> None:
-        # First, so that a failure of the code below is itself alerted after the restart.
+        # Alert on failing loops first, so that a failure of the code below is itself reported when this loop restarts.
         failing = self._with_mutes(DetectedIssues(loop_issues(self._store.view(), self._loop_failures)))
         await self._start_alerts(failing.issues, failing)
         timers = IssueTimers()

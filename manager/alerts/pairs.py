@@ -39,7 +39,7 @@ class FaultReport(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class _BrokenPath:
-    """One direction of a pair. It is certain once it has been broken for long enough."""
+    """A path from one node to another that is reported as broken. `is_certain` is set after `BROKEN_AFTER_S`."""
 
     pair: NodePair
     mtu: PathMtu | None
@@ -53,7 +53,7 @@ class _BrokenPath:
 
 
 def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float) -> tuple[list[ClusterIssue], set[str]]:
-    """Return the issues, and the keys of those that are undecided.
+    """Return the issues of broken network paths, and the keys of the issues that can be neither raised nor ended yet.
 
     Args:
         reports: by node ID. A new leader has none yet, and a new worker sends none at first.

@@ -110,9 +110,10 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
 
 
 def _unhealthy_predecessor(task: Task, history: Sequence[Task]) -> Task | None:
-    """Return the task that `task` replaces, if it failed without ever being ready, or is one of two unhealthy ones.
+    """Return the task that `task` replaces, if that one failed and shows that the slot is stuck.
 
-    A task that takes over a minute to fail resets the count of restarts, so that count does not show such a loop.
+    That is so if it never became ready, or if it and the task before it both failed their health checks. A task that
+    takes over a minute to fail resets the count of restarts, so that count does not show such a loop.
     """
     earlier = [other for other in history if other.slot_id == task.slot_id and other.created_at < task.created_at][-2:]
     if not earlier or earlier[-1].state is not TaskState.FAILED or earlier[-1].spec_version != task.spec_version:

@@ -29,7 +29,7 @@ def _muted_until(view: StoreView, issue: ClusterIssue, awaited: Node | None, now
     targets = [(MuteKind.CLUSTER, "")]
     if issue.kind == "service":
         targets += [(MuteKind.STACK, issue.stack), (MuteKind.SERVICE, issue.name)]
-    elif issue.kind == "node" and issue.condition != Condition.CONTROL_LOOP_FAILED:  # that one is about any leader
+    elif issue.kind == "node" and issue.condition != Condition.CONTROL_LOOP_FAILED:  # a loop fails on any leader
         targets.append((MuteKind.NODE, issue.name))
     if awaited is not None:
         targets.append((MuteKind.NODE, awaited.name))

@@ -13,7 +13,10 @@ from swarmpy.model.swarm_image import COPIES, SwarmImage
 
 
 def image_issues(view: StoreView) -> Iterator[ClusterIssue]:
-    """Yield one issue for each affected service, about its worst image. A swarm of one node needs one copy."""
+    """Yield one issue for each service whose swarm images have too few copies, about the worst-affected image.
+
+    A swarm of one node needs only one copy.
+    """
     images = view.all(SWARM_IMAGES)
     wanted = min(COPIES, max(1, sum(map(can_hold, view.all(NODES))))) if images else 0
     short = [image for image in images if len(ready_holders(view, image)) < wanted]

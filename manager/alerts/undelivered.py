@@ -14,7 +14,10 @@ OVERDUE_S: Final = 60.0
 
 
 class DeliveryFailure(NamedTuple):
-    """Why a receiver's last attempt failed, and when it first dropped a message, unless it has accepted one since."""
+    """Why the last delivery to a receiver failed.
+
+    `dropped_at` is when a message was first dropped, or None if the receiver has accepted a message since.
+    """
 
     reason: str = ""
     dropped_at: float | None = None

@@ -53,7 +53,7 @@ class Allocator:
                 self._handle_commit(first)
             for commit in watch.drain():
                 self._handle_commit(commit)
-            # Also after work: a woken waiter may be gone, leaving its address to the next.
+            # Do this after a batch too: a requeued row may have been deleted, which leaves its address to the next.
             self._requeue_waiters()
 
     def _resync(self, view: StoreView) -> None:
@@ -83,7 +83,7 @@ class Allocator:
                 self._track_unplaced(task)
 
     def _track_unplaced(self, task: Task) -> None:
-        """Record whether a task's addresses can be taken back. A slot that has had a node keeps them."""
+        """Record an unscheduled task as one whose addresses can be taken back, unless its slot has had a node."""
         is_unplaced = task.state is TaskState.PENDING and task.pending_reason and task.networks
         if is_unplaced and not is_replacement(self._store.view(), task):
             self._transactions.unplaced.add(task)

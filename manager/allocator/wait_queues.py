@@ -58,7 +58,7 @@ class AddressWaitQueues:
         woken: list[AddressRequest] = []
         for key in sorted(queues, key=lambda waiter: not waiter.is_replacement) if count else ():
             queue = queues[key]
-            # The new slots of a version are all alike, so a long queue costs one check.
+            # A version's requests for new slots are all alike, so stop at the first that cannot be served.
             servable = (filter if key.is_replacement else takewhile)(can_serve, queue.values())
             first = list(islice(servable, count - len(woken)))
             woken += (queue.pop(request.row_id) for request in first)
@@ -76,7 +76,7 @@ class _QueueKey(NamedTuple):
 
 
 def task_request(service: Service | None, task: Task) -> AddressRequest:
-    """Return a task's request, as that of a new slot. `service` is None if it was removed."""
+    """Return a task's request for addresses, with `is_replacement` unset. `service` is None if it was removed."""
     stack, name = (service.stack, service.name) if service is not None else ("", "")
     user = AddressUser(stack, name, task.slot_key)
     return AddressRequest(task.id, AddressWaiterKind.TASK, user, task.service_version_id)
@@ -133,7 +133,10 @@ class UnplacedTasks:
         return self._reclaimable[network_id]
 
     def pop(self, network_id: str) -> str:
-        """Remove and return the last task of the version with the most. `reclaimable` must not be 0."""
+        """Remove and return the last unplaced task of the service version that has the most of them on a network.
+
+        Call this only if `reclaimable(network_id)` is above 0.
+        """
         on_network = (version_id for version_id, networks in self._networks.items() if network_id in networks)
         version_id = max(on_network, key=lambda key: len(self._versions[key]))
         task_id = next(reversed(self._versions[version_id]))

@@ -24,9 +24,9 @@ from typing import Final
 from swarmpy.model.base import Model
 
 MIN_WINDOW_S: Final = 30.0
-"""A limit applies to this long a period or longer ones."""
+"""The shortest period over which the requests are compared with a limit."""
 GLITCH_S: Final = 4
-"""How many of its worst seconds are not enough to fail a version. Each one delays the rollback of a broken version."""
+"""How many of a version's worst seconds are ignored as a glitch. Each one delays the rollback of a broken version."""
 MIN_FACTOR: Final = 1.25
 """How much worse than the old version the new one must be. With enough traffic, any difference is significant."""
 _ABOVE_LIMIT_EVIDENCE: Final = math.log(1e2)
@@ -163,7 +163,10 @@ class Comparison:
         return total
 
     def _effective_limit(self, limit: float) -> float:
-        """Return the limit, raised to what the old version's last requests allow if there are no others to compare."""
+        """Return the allowed ratio of bad requests.
+
+        If no old task gets traffic any more, `limit` is raised to `MIN_FACTOR` times the old version's last ratio.
+        """
         if not self._is_alone:
             return limit
         return max(limit, MIN_FACTOR * max(self.baseline.ratio, self._latest_of_old(_BASELINE_REQUESTS).max_ratio))

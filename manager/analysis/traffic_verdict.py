@@ -117,7 +117,10 @@ class TrafficJudge:
             yield _Metric(self._latency, MAX_SLOW_RATIO, f"slower than {format_duration(policy.max_latency_s)}")
 
     def _hanging_metric(self, policy: RolloutPolicy, contenders: ComparedVersions) -> Iterator[_Metric]:
-        """Apply the error limit to requests that hang. Only a serving old version can rule out long polling."""
+        """Yield a metric that applies the error limit to requests that hang, unless there is a latency limit.
+
+        It needs an old version that still serves, since only a comparison can tell hanging from long polling.
+        """
         if not policy.max_latency_s and not contenders.is_alone:
             noun = f"unanswered after {format_duration(HANGING_AFTER_S)}"
             yield _Metric(self._latency, policy.max_error_ratio, noun)
@@ -160,7 +163,7 @@ class TrafficJudge:
 
 
 def _shortened(wait_s: float, policy: RolloutPolicy) -> float:
-    """Return a wait for a verdict that does not delay a timed promotion."""
+    """Return `wait_s`, capped so that waiting for a verdict does not delay an automatic promotion."""
     return min(wait_s, policy.promote_after_s or wait_s)
 
 

@@ -65,7 +65,8 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         view = self._store.view()
         if any(target.name == request.name and unseal_access(view, target) == access for target in all_targets(view)):
             return pb.BackupsResponse()  # a retry
-        # Checked twice, since opening the target may create a repository whose key would otherwise be lost.
+        # Check now as well as in the transaction. Opening the target may create a repository, whose key would be lost
+        # if the transaction then refused the target.
         _check_new_target(view, request.name, access.url)
         target = BackupTarget(
             id=new_id(self._random_bytes),
@@ -248,7 +249,7 @@ def target_of_volume(view: StoreView, volume: str, target_name: str) -> BackupTa
 
 
 def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
-    """Yield the statuses as the loop is about to store them, and then an empty one for all other data in use."""
+    """Yield the backup statuses, updated for the current settings, and then an empty one for all other data in use."""
     statuses = {backup.id: retired for backup in view.all(BACKUPS) if (retired := plan.retired(backup, True, now))}
     statuses |= {key: plan.reconciled(view.get(BACKUPS, key), covered, now) for key, covered in coverage(view).items()}
     yield from statuses.values()

@@ -115,9 +115,7 @@ class ClusterKeysApi:
 
 
 def _build_next_root(current: RootCA, root: RootCaKeyPair) -> NextRoot | None:
-    """Return the CA `root`, cross-signed by the current root CA so that it can replace it; None if
-    they are the same.
-    """
+    """Return the new root CA, cross-signed by the current one; None if `root` is already the current one."""
     digest, (subject, _) = root_digest(root.cert_pem), subject_and_public_key(root.cert_pem)
     if digest == current.digest:
         return None

@@ -77,7 +77,10 @@ def _without_proxy_labels(labels: Mapping[str, str]) -> dict[str, str]:
 
 
 def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Task]) -> Node | None:
-    """Return the node with a replica's data or, for mounts that have no claims, with its task. None means any node."""
+    """Return the node that has a replica's data; None means that any node will do.
+
+    If the replica has mounts but no record of where their data is, return the node of its task.
+    """
     version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     assert version is not None, "each service has its version"
     replica = next_task(service, slot)

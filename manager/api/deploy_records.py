@@ -64,7 +64,10 @@ def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Ser
 
 
 def amend_deploy_record(tx: Transaction, service: Service, spec: ServiceSpec) -> None:
-    """Apply a later command's change of live settings to the latest deploy's record, so that its undo keeps it."""
+    """Copy a change that replaces no tasks, such as new routes, into the spec that `stack rollback` would restore.
+
+    Undoing the latest deploy then keeps the change, which was made after that deploy.
+    """
     record = tx.get(DEPLOY_RECORDS, service.id)
     if record is None or record.before is None or service.spec.task != spec.task:
         return

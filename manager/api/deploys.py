@@ -88,7 +88,7 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         )
 
         def change(tx: Transaction) -> StackDeploy:
-            # A ticket from a future revision would block all other deploys.
+            # Deploys are ordered by their tickets' store revisions, so a future revision would block all others.
             if not 0 < deploy.ticket.revision < tx.revision:
                 raise invalid("the deploy's ticket is not from this swarm, or is older than its restore: deploy again")
             if request.is_staged:

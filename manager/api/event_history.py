@@ -190,7 +190,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
             )
 
     def _stack_of(self, change: RowChange[Any]) -> str | None:
-        """Return the changed object's stack, or None if all may see it. A task of an unknown service is in none."""
+        """Return the changed object's stack: None if all users may see the object, "" if it has no known stack."""
         if change.table in (NODES, UPGRADES):
             return None
         row: Any = change.after or change.before

@@ -58,7 +58,7 @@ _STDERR: Final = 2
 
 
 class LogsServicer(logs_pb2_grpc.LogsServicer):
-    """Serves the leader's log calls. `get_requests` returns a connected node's end of them."""
+    """Serves log searches and purges on the leader. `get_requests` returns a connected node's `NodeLogRequests`."""
 
     def __init__(
         self,
@@ -91,7 +91,8 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                     async for response in responses:
                         yield response
             searched = {result.node.id: result.searched_at for result in results if result.searched_at}
-            # Without a pattern, a subscription can read an older node's current tasks.
+            # A node that is too old to search counts as missing only with `grep`. Otherwise the subscription below
+            # reads the logs of its current tasks.
             yield pb.SearchLogsResponse(
                 missing=_missing(result for result in results if result.is_supported or request.grep)
             )

@@ -61,7 +61,10 @@ class NodesApi:
         return read_page(self._store.view(), NODES, page, matches)
 
     def impact(self, ref: str, spec: NodeSpec | None) -> Sequence[str]:
-        """Return warnings about the data and services that a new spec would affect, or the removal if it is None."""
+        """Return warnings about the data and services that a node's new spec would affect.
+
+        If `spec` is None, the warnings are about removing the node.
+        """
         view = self._store.view()
         node = find_node(view, ref)
         if spec is not None:
@@ -163,9 +166,10 @@ def _check_promotion(view: StoreView, node: Node) -> None:
 
 
 def _is_confined(service: Service) -> bool:
-    """Return whether a service has the constraint that is added for deployers, and a user has deployed it.
+    """Return whether a service probably got its workers-only constraint because a deployer deployed it.
 
-    The spec does not record who wrote a constraint. Its volumes' owner label outlasts an update by an admin.
+    The spec does not record who wrote a constraint, so there are two signs: a user deployed the current version, or a
+    mount has the owner label that deployers' volumes get, which outlasts an update by an admin.
     """
     task = service.spec.task
     by_user = service.origin is not None and service.origin.user not in ("", LOCAL_USER)

@@ -62,7 +62,7 @@ def _checked_nodes(view: StoreView, refs: Sequence[str], force: bool) -> list[No
 
 
 def _cancel_some(now_s: float, tx: Transaction) -> list[str]:
-    """Cancel a batch. The queue is emptied first, or its next node would get its turn."""
+    """Cancel a batch of reboots. Queued ones go first, since canceling a running one would start the next."""
     found = [(node, node.reboot) for node in tx.all(NODES) if node.reboot and not node.reboot.is_canceled]
     batch = sorted(found, key=lambda pair: pair[1].has_begun)[:MAX_NODES]
     for node, reboot in batch:

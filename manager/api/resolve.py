@@ -62,7 +62,10 @@ def find_network(view: StoreView, ref: str) -> Network:
 
 
 def find_task(view: StoreView, ref: str) -> Task:
-    """Return the task that `ref` names: its id, or `<service>.<place>` or `<service>.<place>.<id>`."""
+    """Return the task that `ref` names: its id, `<service>.<slot>` or `<service>.<slot>.<id>`.
+
+    For a global service, a node's id takes the place of the slot.
+    """
     return require_role(view, TASKS, _find_task(visible(view), ref))
 
 
@@ -103,7 +106,8 @@ def _find(view: StoreView, table: Table[T], ref: str, named: Sequence[T], min_pr
 
 
 def _find_by_prefix(view: StoreView, table: Table[T], prefix: str) -> list[T]:
-    # No id lies between "the prefix with its last character lowered, then ~" and the first id with the prefix.
+    # Start the scan just before the first id with this prefix. For "abc" that is "abb~", since "~" sorts after every
+    # character of an id.
     position = prefix[:-1] + chr(ord(prefix[-1]) - 1) + "~"
     matches: list[T] = []
     while len(matches) <= MAX_SHOWN:

@@ -194,7 +194,7 @@ def _check_all(view: StoreView, records: Sequence[DeployRecord], *, force: bool)
 def _undo_next(
     tx: Transaction, records: Sequence[DeployRecord], now_s: float
 ) -> tuple[DeployRecord, StackRollbackStep]:
-    """Undo the first record whose ports and routes are free. The deploy may have moved them to another service."""
+    """Restore the first service whose earlier ports and routes are free. Another service may still hold them."""
     conflicts = []
     for record in records:
         try:

@@ -72,7 +72,7 @@ def _endpoint_move(service: Service, spec: ServiceSpec) -> str:
 
 
 def _stable_spec(service: Service, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec of the tasks that serve meanwhile: the rollback target, before `spec` adds live settings."""
+    """Return the spec of the old tasks, which keep serving while an update to `spec` waits for a hook or a canary."""
     if service.previous_spec is None or rollback_target(service, spec) == service.spec:
         return service.spec
     return service.previous_spec

@@ -153,7 +153,10 @@ def _port_flags(edge: EdgeSpec, port: int) -> str:
 
 
 def _edge_ports_published_by(edge: EdgeSpec, spec: ServiceSpec) -> set[int]:
-    """With constraints for routes, host-mode ports are left out: their tasks may run on the other nodes."""
+    """Return the HTTP and HTTPS ports for routes that a spec also publishes.
+
+    If only some nodes serve routes, host-mode ports are left out, since their tasks may run on the other nodes.
+    """
     return set(edge.ports) & {
         port.published
         for port in spec.endpoint.ports

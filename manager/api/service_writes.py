@@ -155,7 +155,9 @@ def restore_spec(
     auth: RegistryAuth | None = None,
     restored_from: int = 0,
 ) -> Service:
-    """Roll a service back to a spec that it had before, but keep its restrictions. Nothing is written if this raises.
+    """Roll a service back to a spec that it had before. Nothing is written if this raises.
+
+    A rollback neither weakens the protection of the service's data, nor opens a route that is now restricted.
 
     Args:
         restored_from: the version that had the spec; 0 to find it.
@@ -237,7 +239,8 @@ def replace_spec(
     # A hook runs only once per version, so retrying a failed one takes a new version. Scaling is not a retry.
     is_retry = service.hook_state is HookState.FAILED and spec.mode == service.spec.mode
     before = service.previous_spec
-    if is_retry or spec != service.spec:  # a repeated deploy, even with new credentials, leaves the way back alone
+    # A repeated deploy of the same spec, even with new credentials, does not change the rollback target.
+    if is_retry or spec != service.spec:
         before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
         amend_history(tx, service, spec)
     changed = msgspec.structs.replace(

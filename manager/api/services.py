@@ -118,7 +118,7 @@ class ServicesApi:
             version: the service version that the change is based on.
             auth, deploy_id, take_routes, source: see `WriteOptions`.
             keep_at_most_one: keep the stored `at_most_one`, because the client is too old to send that field.
-            allow_regressions: do not judge the version against what worked before.
+            allow_regressions: accept the new version even if it stops running or listening where the old one did.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`, INVALID_ARGUMENT, NOT_FOUND.

@@ -25,7 +25,8 @@ from swarmpy.rpc.policy import PACKAGE
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
 MAX_SESSIONS_PER_IDENTITY: Final = {IssuerKind.BROWSER: 20, IssuerKind.CI: 100}
-"""A further login ends the oldest. The parallel jobs of a branch share one identity."""
+"""A login beyond this limit ends the oldest session. CI gets more, as the parallel jobs of a branch share an identity.
+"""
 MAX_SESSIONS_PER_ISSUER: Final = 5000
 
 

@@ -116,7 +116,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         if image.is_part:
             return pb.CommitUploadResponse()
         await wait_with_timeout(self._clock, SECOND_COPY_TIMEOUT_S, self._wait_for_copies(image.id))
-        # The parts were kept until now, so that the second node would not delete their layers.
+        # The image's partial uploads were kept until now, so that the second node would not delete their layers.
         if plan.parts_of(view, image):
             await self._store.update(partial(_delete_parts, image))
         view = self._store.view()

@@ -175,7 +175,7 @@ def _several_copies(view: StoreView, volume: str, node_ids: Sequence[str]) -> st
 
 
 def _task_counts(view: StoreView, node_id: str, service_ids: Collection[str]) -> tuple[int, int]:
-    """Return how many tasks of some services a node has, and how many in all."""
+    """Return how many of a node's tasks belong to the given services, and how many tasks the node has in all."""
     tasks = [task for task in view.find(TASKS, "node_id", node_id) if task.is_wanted]
     return sum(task.service_id in service_ids for task in tasks), len(tasks)
 

@@ -54,7 +54,7 @@ class ServiceScaler:
         self._spec_revision = 0
         self._peaks: deque[tuple[float, _TasksNeeded]] = (
             deque()
-        )  # the needs that no later one has reached, oldest first
+        )  # each estimate that is higher than all later ones, with its time, oldest first
 
     def decide(self, service: Service, load: ServiceLoad, now_s: float) -> ReplicaChange | None:
         """Record the current load, and return the change that it calls for, if any."""
@@ -98,7 +98,7 @@ class ServiceScaler:
         )
 
     def _record(self, need: _TasksNeeded, now_s: float, window_s: float) -> _TasksNeeded:
-        """Add a need to the window, and return the window's largest."""
+        """Record how many tasks are needed now, and return the highest such estimate of the last `window_s` seconds."""
         while self._peaks and self._peaks[-1][1].replicas <= need.replicas:
             self._peaks.pop()
         self._peaks.append((now_s, need))

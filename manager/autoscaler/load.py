@@ -70,7 +70,7 @@ class CpuMeter:
         self._ready_since_s: dict[str, float] = {}  # on this manager's clock; tasks only have their nodes' times
 
     def measure(self, tasks: Iterable[Task], samples: Mapping[str, NodeStatsSample], now_s: float) -> CpuLoad:
-        """Return the use of the ready ones among a service's `tasks`. `samples` are by node ID."""
+        """Return the CPU use of a service's ready tasks. `samples` are by node ID."""
         ready = [task for task in tasks if task.is_endpoint]
         self._ready_since_s = {task.id: self._ready_since_s.get(task.id, now_s) for task in ready}
         warm: list[float] = []
@@ -86,7 +86,8 @@ class CpuMeter:
             age_s = sample.received_s - self._ready_since_s[task.id]
             if age_s >= WARM_UP_S:
                 warm.append(usage.cpu_cores)
-            elif age_s >= sample.report.period_s:  # an earlier sample may overlap those from before it shared the load
+            # Skip a sample that began before the task was ready: other tasks' samples may include the same load.
+            elif age_s >= sample.report.period_s:
                 warming.append(usage.cpu_cores)
         if not warm:
             return CpuLoad(silent_node_ids=frozenset(silent))

@@ -118,7 +118,8 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
         return {}
     slots = {task.slot for task in view.find(TASKS, "service_id", service.id) if task.desired_state < TaskState.REMOVE}
     locations = (location for slot in slots or claimed for location in locate(view, name, slot).values())
-    # A replica whose volume is now on a file server has a void claim. Use that claim, not an older local one.
+    # If a replica's volume is now on a file server, its newest claim says that it has no local data (`is_void`). Use
+    # that claim, not an older local one.
     claims = filter(
         None, (location.history[0] if slots and location.history[0].is_void else location.own for location in locations)
     )
@@ -128,9 +129,10 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
 
 
 def _one_for_each_volume(candidates: Collection[Sequence[BackupSubject]]) -> Iterator[BackupSubject]:
-    """Choose for each volume among the policies of the services that write to it, so that none of them loses by it.
+    """Yield one backup subject for each volume, given one candidate for each service that writes to the volume.
 
-    A replica's volumes are saved with one policy, so the retention of a shared volume extends to the others.
+    The best policy is chosen, with the longest retention. A replica's volumes are saved with one policy, so the
+    retention of a shared volume extends to the replica's other volumes.
     """
     keeps: dict[str, list[float]] = {}
     for sharing in candidates:
@@ -177,7 +179,8 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubjec
 def _dump_problem(service: Service, policy: BackupPolicy, dumped: Mount) -> str:
     """Return why a dump could not be restored, or an empty string if it could.
 
-    A dump is loaded into the named volume, so it cannot restore data in an image volume that is mounted inside it.
+    A dump is loaded into the named volume, so it cannot restore a volume that is mounted inside that one
+    because the image declares it with `VOLUME`.
     """
     below = f"{normalize_path(dumped.target)}/"
     for mount in filter(is_image_volume, service.effective_spec.task.container.mounts):

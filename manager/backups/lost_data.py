@@ -29,7 +29,7 @@ Inventory = Mapping[str, Mapping[str, float]]
 
 
 def is_lost(node: Node | None) -> bool:
-    """A node that has no boot id has not connected since the swarm was restored."""
+    """Return whether a node is removed or down, or has no boot id because it has not connected since a restore."""
     return node is None or node.state is NodeState.DOWN or not node.boot_id
 
 

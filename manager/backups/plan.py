@@ -283,7 +283,10 @@ def _due_jobs(view: StoreView, covered: Mapping[str, BackupSubject], now: float)
 
 
 def _follows_volumes(view: StoreView, job: Job, now: float) -> bool:
-    """Return whether to save the swarm's state because a round of backups has ended, or data has moved, since."""
+    """Return whether to back up the swarm's state now, because volumes were backed up or moved after its last backup.
+
+    It waits for the volume backups that are still running, unless its last backup is older than `OVERDUE_AFTER_S`.
+    """
     if job.node_id or job.work is not BackupWork.BACKUP:
         return False
     state = _status(view, job.covered[0])

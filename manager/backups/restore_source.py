@@ -79,7 +79,7 @@ class BackupSource:
     async def _load_dump(self, transfer: VolumeTransfer, volume: str, backup: RestoredBackup) -> None:
         """Load a dump, and start over with a longer delay if the restore command may have come too early.
 
-        A ready task does not prove that its database is. Many services have no health check, and the official images
+        The task may be ready before its database is. Many services have no health check, and the official images
         initialize an empty volume with a temporary server, which passes the usual checks and is then shut down.
         """
         delay_s = 0.0

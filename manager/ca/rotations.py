@@ -67,9 +67,7 @@ class KeyRotationReconciler:
         return None if cluster is before else cluster
 
     def _activate_root(self, cluster: Cluster, root: NextRoot) -> Cluster:
-        """Make `root` the cluster's trusted root CA, and generate new join tokens, since tokens contain the CA's
-        digest.
-        """
+        """Make `root` the trusted root CA, and generate new join tokens, since tokens contain the CA's digest."""
         root_ca = RootCA(
             cert_pem=root.cert_pem,
             key_pem=root.key_pem,

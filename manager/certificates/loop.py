@@ -60,7 +60,7 @@ class _Attempt(NamedTuple):
 
 
 class CertificateLoop:
-    """A control loop for one term."""
+    """Issues and renews the certificates of routes. A new instance runs each time this manager becomes the leader."""
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes, orders: AcmeOrders) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
@@ -121,7 +121,7 @@ class CertificateLoop:
         rows = self._store.view().all(CERTIFICATES)
         hosts = [row.id for row in rows if row.renewals_requested > row.renewals_started]
         for host in self._attempts.keys() & hosts:
-            self._attempts[host].task.cancel()  # its key is older than the request
+            self._attempts[host].task.cancel()  # a requested renewal needs a new key, and this attempt has an older one
         await self._store.update_each(hosts, start_requested_renewal)
 
     def _start_renewal_check(

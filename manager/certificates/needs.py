@@ -59,7 +59,7 @@ class HostCertificates:
         return {host: self.need_of(route) for host, route in self._routes.items() if self.owner(route, host) == host}
 
     def need_of(self, route: RouteSpec) -> NeededCertificate:
-        """Return the need of each host of a route that uses TLS."""
+        """Return the kind of certificate that each host of a route needs. The route must use TLS."""
         if route.tls is TlsMode.INTERNAL:
             return NeededCertificate(route.tls, INTERNAL_SOURCE)
         if route.tls is TlsMode.SECRET:

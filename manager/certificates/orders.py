@@ -224,7 +224,7 @@ class AcmeOrders:
             thumbprint = await self._call(account_thumbprint, key_pem)
 
             def create(tx: Transaction) -> bytes:
-                if (stored := tx.get(ISSUER_KEYS, ACME_ACCOUNT)) is not None:  # by an attempt that was cancelled
+                if (stored := tx.get(ISSUER_KEYS, ACME_ACCOUNT)) is not None:  # stored by a cancelled attempt
                     return unseal_key(tx, stored.id, stored.sealed_key)
                 sealed = seal_key(tx, ACME_ACCOUNT, key_pem, self._random_bytes)
                 tx.create(ISSUER_KEYS, IssuerKey(id=ACME_ACCOUNT, sealed_key=sealed, thumbprint=thumbprint))

@@ -72,10 +72,10 @@ def latest_renewal_time(valid_from: float, expires_at: float) -> float:
 
 
 def next_window_check(window: RenewalWindow, renew_at: float, now: float) -> float:
-    """Return when to ask the CA again about a host's certificate.
+    """Return when to ask the CA again for the renewal window of a host's certificate.
 
-    After a renewal that it has asked for, that is an hour later at the earliest. Otherwise a CA that wants every
-    certificate renewed at once would get an order per check.
+    If the renewal is due before the next check, the check waits until an hour after the renewal. Otherwise a CA that
+    wants every certificate renewed at once would get an order per check.
     """
     check_at = now + min(max(window.retry_after_s or 6 * HOUR_S, 60.0), DAY_S)
     return max(check_at, renew_at + HOUR_S) if renew_at <= check_at else check_at

@@ -65,8 +65,8 @@ def reason_to_keep(view: StoreView, adoption: Adoption, copies: Mapping[str, Vol
     """Return why the leader must not restart the Compose project automatically; empty if it may.
 
     Args:
-        copies: each adopted volume as its node has reported it. The node remembers a use that a restored swarm, or one
-            that has removed the stack, no longer knows of.
+        copies: each adopted volume as its node has reported it. The node remembers that a task has used a volume, even
+            if the swarm no longer does because it was restored or the stack was removed.
     """
     stack, volumes = adoption.id, adoption.volumes
     if latest := next((deploy for deploy in stack_deploys(view, stack) if deploy.is_active), None):

@@ -46,8 +46,8 @@ def next_step(state: DeployState) -> Step:
         return _copy(state, restore, transfers)
     tasks = (task for service_id in restore.held for task in state.view.find(TASKS, "service_id", service_id))
     held = [task for task in tasks if is_held([state.deploy], task)]
-    # Stop the held services' tasks. A task without a node is not running, so it is stopped only if it would block the
-    # task of the restored version.
+    # Stop the tasks of the services that must not run while their data is swapped. A task without a node is not
+    # running, so it is stopped only if it would block the task of the restored version.
     restored = {event.service_id for event in state.latest.values()}
     if wanted := [task.id for task in held if task.is_wanted and (task.node_id or task.service_id in restored)]:
         return partial(_stop_tasks, state.deploy, wanted)

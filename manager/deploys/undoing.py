@@ -215,7 +215,7 @@ def _may_go_forward(state: DeployState, service: Service) -> bool:
 
 
 def _has_spec(service: Service, spec: ServiceSpec) -> bool:
-    """Return whether a service is back at a spec. `release` is ignored, since a rollback keeps those settings."""
+    """Return whether a service is back at a spec. The rollout settings are ignored, since a rollback keeps them."""
     return spec_digest(service.spec) == spec_digest(replace(spec, release=service.spec.release))
 
 

@@ -96,7 +96,7 @@ class AssignmentTracker:
         self._removed_networks: list[str] = []
         self._deferred_stops: set[str] | None = None
         self.stopping: set[str] = set()
-        """Tasks that were asked to stop and have not reported stopping. Their worker waits for the drain watermark."""
+        """Tasks that were asked to stop and have not stopped. Their worker waits until no node sends them traffic."""
 
     @property
     def is_due(self) -> bool:

@@ -188,7 +188,7 @@ class Dispatcher:
         if self._sessions.get(session.node_id) is session:
             del self._sessions[session.node_id]
             if self._store.view().get(NODES, session.node_id) is None:
-                # The node was removed while its session was opening; it must not block the watermark forever.
+                # The node was removed while its session was opening, so draining tasks must not wait for it.
                 self._forget_node(session.node_id)
 
     def record_heartbeat(self, session: WorkerSession) -> None:
@@ -451,8 +451,9 @@ class Dispatcher:
             self._rate_limiter.mark_dirty(session, after.id)
 
     def _resend_port_history(self, predecessor: Task) -> None:
-        """Resend the assignment of a task's replacement, so that it also waits for a port that the task just began to
-        serve.
+        """Resend the assignment of `predecessor`'s replacement.
+
+        The replacement then also waits to listen on a port that `predecessor` has just begun to serve.
         """
         for task in self.view.find(TASKS, "slot", predecessor.slot_key):
             if task.is_wanted and not task.ready and task.node_id in self._sessions:
@@ -512,7 +513,7 @@ class Dispatcher:
             await self._clock.sleep(len(self._sessions) * PUBLISH_DELAY_PER_SESSION_S)
 
     async def _wake_for_endpoints(self) -> None:
-        """Wake the sessions in batches. As a separate function, it keeps no ended session alive between rounds."""
+        """Wake the sessions in batches. This is a separate function so that its list is freed after each round."""
         sessions = [
             session for session in self._sessions.values() if session.wants_endpoints or session.has_stopping_tasks
         ]
@@ -583,7 +584,7 @@ class Dispatcher:
             await self._store.update(_update_node_fields(node_id, level, fields))
 
     async def handle_leave(self, session: WorkerSession, *, is_join_aborted: bool) -> None:
-        """Mark a node DOWN at once that has stopped its tasks and left the cluster.
+        """Mark a node DOWN at once, because it has stopped its tasks and left the cluster.
 
         A node whose join has failed is removed, or its name would be ambiguous after the next attempt.
         """

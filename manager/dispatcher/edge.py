@@ -191,7 +191,7 @@ def _knows_route_options(node: Node) -> bool:
 
 
 def _describe_newer_routes(entries: Iterable[_Route | _Certificate]) -> Iterator[str]:
-    """Yield the problem of a node that does not know the options in use."""
+    """Yield the problem to report for a node whose release is too old for the options that the routes use."""
     options = {option for entry in entries if isinstance(entry, _Route) for option in entry.spec.level_8_options}
     if options:
         yield (

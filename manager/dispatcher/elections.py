@@ -12,11 +12,11 @@ from typing import Final
 from swarmpy.clock import Clock, wait_with_timeout
 
 MAX_HOLD_S: Final = 2.0
-"""Counted from the start of the election. A manager that has no leader for longer may be cut off from the others."""
+"""The longest hold, from the start of the election. A manager without a leader for longer may be cut off."""
 
 
 class ElectionHold:
-    """Tracks whether this manager is about to learn where sessions belong."""
+    """Makes new sessions wait while an election is in progress, until this manager can accept or redirect them."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -41,7 +41,9 @@ from swarmpy.model.task import Task
 MAX_HISTORY_UPDATES: Final = 256
 MAX_HISTORY_BYTES: Final = 16 * 1024 * 1024
 MAX_IPV6_ADDRESSES: Final = 16
-"""Per node. All other nodes get them, and list each of the node's private ports with each of them."""
+"""The limit for one node. Every other node gets these addresses, and has an entry for each of them and each of the
+node's private ports.
+"""
 
 
 def service_endpoint(service: Service) -> ServiceEndpoint:
@@ -156,7 +158,7 @@ def changed_rollouts(commit: Commit) -> list[str]:
 
 
 def _with_backends(update: EndpointsUpdate, backends: Collection[Backend]) -> EndpointsUpdate:
-    """Return `update` with these backends, each in the list that only nodes that can handle it will read."""
+    """Return `update` with these backends. Starting and canary backends go in lists that older nodes do not read."""
     return msgspec.structs.replace(
         update,
         backends=tuple(row for row in backends if not row.starting and not row.canary),
@@ -248,7 +250,7 @@ class EndpointSet:
         return self._published_revision
 
     def update_port_aliases(self, view: StoreView, commit: Commit) -> list[str]:
-        """Follow the routes and ports that a commit moves; return the IDs of the services whose backends change."""
+        """Record the target ports that a commit renumbers; return the IDs of the services whose backends change."""
         changed = []
         for change in commit.changes_to(SERVICES):
             if change.before and change.after and change.before.spec_revision == change.after.spec_revision:

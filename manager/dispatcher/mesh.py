@@ -51,7 +51,7 @@ def source_address(grpc_peer: str) -> str:
 def with_mesh_session(cluster: Cluster | None, before: Node, node: Node, source: str) -> Node:
     """Return a node that has opened a session from the address `source`, with what that means for the mesh.
 
-    A new node is required to be on the mesh in the transaction that makes it ready, so that no task can slip onto it.
+    The transaction that makes a new node ready also requires it to join the mesh, so that it gets no task before that.
     """
     if cluster is None or cluster.spec.mesh is None:
         return node
@@ -66,7 +66,7 @@ def with_mesh_session(cluster: Cluster | None, before: Node, node: Node, source:
 
 
 def mesh_peer(node: Node) -> MeshPeer | None:
-    """Return a node as its peers are told; None unless it has been admitted."""
+    """Return the WireGuard peer entry that other nodes get for a node; None until it is admitted to the mesh."""
     mesh = node.mesh
     if mesh is None or not mesh.public_key:
         return None

@@ -133,7 +133,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         description = msgspec.structs.replace(description, addresses=addresses)
         has_data_plane = Capability.DATA_PLANE in description.capabilities
         row = self._store.view().get(NODES, name.node_id)
-        # otherwise its endpoints revision may be from another history
+        # Trust the node's endpoints revision only if this store knows the node's current boot. Otherwise the revision
+        # may come from another store, such as the one before a restore.
         is_known = row is not None and row.boot_id == hello.boot_id
         session = WorkerSession(
             new_id(self._random_bytes),
@@ -163,7 +164,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
                 await self._dispatcher.statuses.write([(row.id, report) for report in reports])
                 reports = ()
             await self._store.update(_register_node(name.node_id, hello, description, source, self._clock.now()))
-            if row is not None and row.is_off_mesh:  # it did not count until now, and may have come onto the mesh
+            # The node was off the mesh, so its endpoints revision was ignored. It may have joined the mesh now.
+            if row is not None and row.is_off_mesh:
                 self._record_applied(session, hello)
             if reports:
                 await self._queue_reports(session, 0, reports)

@@ -334,7 +334,7 @@ class WorkerSession:
             yield pb.ManagerMessage(managers=pb.ManagerList(managers=managers))
 
     def _log_settings_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
-        """Yield changed log settings, if the node knows them. Others do not need the driver's credentials."""
+        """Yield changed log settings, if the node supports them. Older nodes do not need the driver's credentials."""
         cluster, node = find_cluster(view), view.get(NODES, self.node_id)
         if cluster is None or node is None or Capability.KEPT_LOGS not in node.description.capabilities:
             return

@@ -54,7 +54,8 @@ class ImageDirectoryServicer(swarm_images_pb2_grpc.ImageDirectoryServicer):
         return pb.AuthorizeReadResponse()
 
     async def ReportBlobs(self, request: pb.BlobsByStack, context: Any) -> pb.BlobsByStack:
-        await self._read_barrier()  # the node deletes what a deposed leader would not know of
+        # The node deletes the blobs that the response omits, so it must not come from a deposed leader's stale store.
+        await self._read_barrier()
         node_id = self._caller(context)
         present = {stack: frozenset(blobs.digests) for stack, blobs in request.stacks.items()}
 

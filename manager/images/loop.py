@@ -33,7 +33,7 @@ _log: Final = structlog.get_logger()
 
 
 class ImageReplicator:
-    """Adds holders and gives them up. `hold` has a node, given by its id, fetch a copy of an image."""
+    """Adds and removes the nodes that hold each image. `hold(node_id, image)` makes a node fetch a copy."""
 
     def __init__(self, store: Store, clock: Clock, hold: Callable[[str, SwarmImage], Awaitable[None]]) -> None:
         self._store, self._clock, self._hold = store, clock, hold
@@ -63,7 +63,7 @@ class ImageReplicator:
         uses_at: Callable[[Any], Container[str]] = cache(image_uses)  # once for each view or transaction
 
         def desired(view: StoreView, image: SwarmImage) -> SwarmImage | None:
-            if image.id not in self._copying.values():  # an earlier leader's copy
+            if image.id not in self._copying.values():  # any copy in progress was an earlier leader's
                 image = replace(image, new_holder="")
             return plan.reconciled(view, image, is_used=image.id in uses_at(view), now_s=self._clock.now())
 

@@ -67,7 +67,7 @@ def new_holders(view: StoreView, image: SwarmImage) -> list[Node]:
 
 
 def reconciled(view: StoreView, image: SwarmImage, *, is_used: bool, now_s: float) -> SwarmImage | None:
-    """Return an image without its removed and surplus holders and with its expiry, or None if it has expired."""
+    """Return an image with its expiry updated and its removed or surplus holders dropped; None if it has expired."""
     expires_at = 0.0 if is_used else image.expires_at or now_s + UNUSED_GRACE_S
     if expires_at and expires_at <= now_s:
         return None
@@ -101,7 +101,7 @@ def abandoned_parts(view: StoreView, image: SwarmImage) -> list[SwarmImage]:
 
 
 def readable_digests(view: StoreView, image: SwarmImage, node_id: str) -> set[str] | None:
-    """Return the blobs of an image that a node may fetch, or None if it has no business with the image."""
+    """Return the blobs of an image that a node may fetch, or None if the node has no reason to fetch the image."""
     if not image.is_complete:
         return known_layers(view, image) if node_id == image.upload_node else None
     if node_id in _nodes_with_blobs(image) or has_task_with(view, node_id, image):
@@ -123,9 +123,9 @@ def sources(view: StoreView, image: SwarmImage) -> list[Node]:
 
 
 def after_report(view: StoreView, image: SwarmImage, node_id: str, digests: Collection[str]) -> SwarmImage:
-    """Return an image, given the blobs of its stack that a node has.
+    """Return an image with its holders updated, after a node has reported which blobs of the image's stack it has.
 
-    A holder may have lost its copy with its disk. A node that has joined again may have the only one.
+    A holder may have lost its copy with its disk. A node that has joined again may have the only copy.
     """
     has_all = all(blob.digest in digests for blob in image.blobs)
     if node_id in image.holders and not has_all:

@@ -27,7 +27,7 @@ MAX_RESTART_DELAY_S: Final = 30.0
 RECOVERY_S: Final = 360.0
 """How long a loop must run before its failure is over. The rollout analysis can take five minutes to reach a bug."""
 MAX_UNREPORTED_RETRIES: Final = 10
-"""How many failed writes in a row are put down to a leadership transfer, which rejects writes and may be aborted."""
+"""How many failed writes in a row are not reported. A leadership transfer rejects writes, and may then be aborted."""
 
 
 class ControlLoop(Protocol):

@@ -46,7 +46,11 @@ def plan_admissions(spec: MeshSpec, status: MeshStatus, nodes: Iterable[Node], l
 
 
 def _for_phase(node: Node, mesh: NodeMesh, phase: MeshPhase) -> NodeMesh:
-    """Decide whether a node may still use its former address. Once switching has begun, only an admitted one may."""
+    """Return a node's mesh settings for a phase of the conversion: whether it may still use its address outside the
+    mesh.
+
+    Once nodes have begun to switch, only a node whose key was already accepted may keep that address until its turn.
+    """
     if phase is MeshPhase.ACTIVE or (phase is MeshPhase.SWITCHING and not mesh.public_key):
         return mesh.as_required()
     if mesh.public_key and node.data_addr == mesh.address:  # it may have switched after a restored snapshot was saved

@@ -65,7 +65,7 @@ def unprepared(view: StoreView) -> Iterator[str]:
 
 
 def identities(view: StoreView) -> dict[str, tuple[str, str]]:
-    """Return the mesh address and key of each node that is up, by id. A test of pairs holds only for these."""
+    """Return the mesh address and key of each node that is up, by id. If these change, connectivity is tested again."""
     return {node.id: (node.mesh.address, node.mesh.public_key) for node in live_nodes(view) if node.mesh is not None}
 
 
@@ -90,7 +90,7 @@ def next_change(view: StoreView, raft: RaftStatus, now_s: float) -> Node | Clust
         return None
     remaining = []
     for node in view.all(NODES):
-        if node.mesh is None:  # it is joining, and will be off the mesh until it is on it
+        if node.mesh is None:  # a node that is joining gets no tasks until it is on the mesh, so it needs no turn
             continue
         if node.mesh.turn is not None:
             turn = NodeRebootPlanner(view, raft, node, node.mesh.turn, now_s, holds.of_conversion(view, cluster))

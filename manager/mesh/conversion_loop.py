@@ -121,7 +121,11 @@ def _start_switching(
 
 
 def _report(spec: MeshSpec | None, before: tuple[str, ...], problems: tuple[str, ...], tx: Transaction) -> None:
-    """Store a test's problems, unless a request has come during the test. They may have been fixed by then."""
+    """Store the problems that a connectivity test found, unless the conversion was requested again or canceled
+    meanwhile.
+
+    The user may have fixed the problems before making that request.
+    """
     cluster = get_cluster(tx)
     if (cluster.spec.mesh, cluster.mesh_status.problems) == (spec, before) and not cluster.mesh_status.is_canceled:
         tx.update(CLUSTERS, replace(cluster, mesh_status=replace(cluster.mesh_status, problems=problems)))

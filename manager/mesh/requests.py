@@ -59,7 +59,8 @@ def converting(view: StoreView, requested: MeshSpec, now_s: float, *, force: boo
     mesh = with_free_range(requested, dict(_taken_ranges(view, cluster)))
     _refuse_published_port(view, mesh.port)
     force = force or status.is_forced
-    # Nodes report problems with the current settings until they have the new ones, so those are left to the loop.
+    # If the settings are being changed, the nodes' problems are still about the old ones. The conversion loop checks
+    # them later instead.
     if obstacles := [*(conversion.blockers(view) if current is None else ()), *_risks(view, force)]:
         raise precondition(f"the swarm cannot be converted yet: {summarize(obstacles)}")
     status = replace(status, phase=MeshPhase.PREPARING, problems=(), is_forced=force)

@@ -189,7 +189,11 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
 
 
 def _spec_identity(service: Service) -> tuple[object, ...]:
-    """Return the fields whose change voids a decision. A promotion must not overtake a pause or a failed analysis."""
+    """Return the service's fields whose change makes an earlier decision stale.
+
+    They include the user's request and the analysis verdict, so that a pause or a failed analysis stops a promotion
+    that was decided but not yet written.
+    """
     intent = (service.release_request, service.analysis_verdict)
     return (service.spec_version, service.updated_at, service.iteration, *intent)
 

@@ -122,7 +122,8 @@ class CanarySlots:
 def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
     """Return the first canary that exited since the rollout was last updated or resumed, however long it had run."""
     revision = max(service.spec_revision, service.retry_revision)
-    # Filter a task's earlier runs by time. They share the store version of the task's row, which keeps changing.
+    # A task that was restarted in place has earlier runs. Filter those by time, because they share the store version of
+    # the task's row, which keeps changing.
     runs = (run for run in all_runs(canaries) if run in canaries or run.status_at >= service.updated_at)
     exited = (task for task in runs if exited_on_its_own(task) and not task.has_program_fault)
     return next((task for task in exited if task.version >= revision), None)

@@ -300,7 +300,8 @@ def _cannot_run_its_command(context: ServiceContext, slot: JudgedSlot) -> Findin
 def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     """Judge a slot whose task exits soon after it starts.
 
-    A new service that replaces another service fails as quickly as an update would. Other services get more tries.
+    A new service that replaces another service is judged bad after as few exits as an update. Other services get more
+    tries.
     """
     if is_taking_over(context.service):
         finding = find_update_failure(context, slot.tasks)

@@ -227,7 +227,11 @@ class Orchestrator:
         return findings
 
     def _member_guard(self, context: ServiceContext) -> MemberGuard | None:
-        """Return the guard for a service with members. Until all managers can override a wait, there is none."""
+        """Return the `MemberGuard`, which keeps a replica with its own volume running while another one is missing.
+
+        Return None for a service without such replicas, and while some manager is too old to let the user skip the
+        wait.
+        """
         service, view = context.service, self._store.view()
         if not has_members(service.spec) or cluster_level(view) < features.MEMBER_WAITS:
             return None

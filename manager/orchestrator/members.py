@@ -47,7 +47,7 @@ class MemberGuard:
         return MemberWait(missing=tuple(sorted(self._missing)), held=tuple(sorted(held or self._held)), since=since)
 
     def is_or_was_held(self, slot: SlotId) -> bool:
-        """Return whether this pass or the previous one has held the slot."""
+        """Return whether this pass or the previous one has kept the slot's task running because another is missing."""
         return slot.slot in self._held or slot.slot in self._stored.held
 
     def is_given_up(self, slot: SlotId) -> bool:
@@ -63,7 +63,7 @@ class MemberGuard:
             return plan
         if self._context.disposition(serving[-1]) is NodeEffectOnTask.LEAVING:
             must_wait = bool(self._members.awaited((slot.slot,), self._drain_request(serving[-1])))
-        else:  # the rest of the update's own batch may be missing
+        else:  # an update may have as many members missing as its parallelism allows
             others = self._missing - {slot.slot}
             must_wait = self._update_waits and len(others) >= active_policy(self._context.service).parallelism
         if must_wait:
@@ -77,7 +77,7 @@ class MemberGuard:
         outdated, switching = rollout.slots(SlotUpdatePhase.OUTDATED), rollout.slots(SlotUpdatePhase.SWITCHING)
         if not outdated or not self._missing:
             return switch
-        # One that is up again, but not trusted yet, may be stopped only if no other is missing.
+        # A member that has only just come back still counts as missing. Stop it only if no other is missing.
         up = (
             {task.slot for task in self._members.tasks if self._members.is_up(task)}
             if len(self._missing) > 1
@@ -89,7 +89,7 @@ class MemberGuard:
         if not self._update_waits:
             return sorted({*switch, *first})
         serving = outdated - absent
-        # Waiting for the member that the update itself has stopped is the normal course of events.
+        # Do not record a wait for a member that the update itself has just stopped, since that is normal.
         in_turn = {slot.slot for slot in switching}.difference(self._stored.missing)
         if self._missing - in_turn or not serving.isdisjoint(switch):
             self._held.update(slot.slot for slot in serving)
@@ -107,7 +107,7 @@ class MemberGuard:
 
     @property
     def _update_waits(self) -> bool:
-        """Whether the update waits for missing members. One that stops all members at once has no reason to."""
+        """Whether the update waits for missing members. An update that stops all members at once does not."""
         return bool(active_policy(self._context.service).parallelism) and not self._is_update_overridden
 
     @property

@@ -123,7 +123,11 @@ class UpdateProgressTracker:
         )
 
     def _plan_members(self, context: ServiceContext, members: MemberGuard) -> UpdatePlan:
-        """Plan the update of a service with members. Neither a wait for one nor its accepted absence is a failure."""
+        """Plan the update of a service whose replicas are members, each with its own volume.
+
+        A slot does not fail because it waits for a missing member, or because the user has chosen to continue without
+        it.
+        """
         rollout = self.rollout
         for slot in (*rollout.slots(SlotUpdatePhase.SWITCHING), *rollout.slots(SlotUpdatePhase.FAILED)):
             if members.is_given_up(slot):
@@ -148,7 +152,7 @@ class UpdateProgressTracker:
         for slot in plan.start_canaries:
             lanes = split_slot(context.service, get_tasks(slot))
             self._canaries.mark_started(slot, context.now)
-            if not is_free(lanes.main):  # or the slot's first task is being created, which triggers another pass
+            if not is_free(lanes.main):  # otherwise its first task is being created, which triggers another pass
                 yield lanes.to_actions(slot, SlotPlan([StartTask(slot, context.service.spec_version)]))
         for slot in plan.stop_canaries:
             lanes = split_slot(context.service, get_tasks(slot))

@@ -211,7 +211,7 @@ class ServiceContext:
         return self.disposition(task) is NodeEffectOnTask.LOST
 
     def moves_for_reboot(self, task: Task) -> bool:
-        """Return whether a task leaves its node only because that is cordoned. One with data there stays."""
+        """Return whether a task leaves its node only because the node is cordoned. A task with data there stays."""
         node = self.node(task.node_id)
         if node is None or not node.is_cordoned or node.spec.availability is Availability.DRAIN or not task.slot:
             return False
@@ -322,7 +322,7 @@ class ServiceContext:
 
     @property
     def monitors_new_slots(self) -> bool:
-        """Whether new slots take part in the update: that of an idle service has no task to replace."""
+        """Whether new slots take part in the update. They must if the service was idle, since no task is replaced."""
         return self.service.scales_to_zero and is_update_open(self.service)
 
     def is_in_rollout(self, task: Task) -> bool:

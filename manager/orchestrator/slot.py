@@ -181,7 +181,10 @@ def _plan_lost_tasks(context: ServiceContext, tasks: Sequence[Task], plan: SlotP
 
 
 def _takes_over_from_lost(context: ServiceContext, task: Task, lost: Task) -> bool:
-    """Return whether a task makes the slot's lost task redundant, or is about to start and may not run beside it."""
+    """Return whether `task` takes over the slot from `lost`, a task on a lost node.
+
+    It does once it works or has completed. If the two must not run at the same time, it does when it is about to start.
+    """
     if not task.node_id or context.is_on_down_node(task) or context.is_lost(task):
         return False
     if task.is_wanted and _blocks_successor(context, lost):
@@ -272,7 +275,8 @@ def _cancel_handover(tasks: Sequence[Task], wanted_tasks: Sequence[Task], keep: 
 def _is_left_by_update(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether the update that was replacing a serving task with `head` has been superseded or rolled back."""
     is_unfinished = task.is_endpoint and task.spec_version != head.spec_version
-    is_superseded = context.is_outdated(head) or context.has_other_template(head.spec_version)  # as behind a canary
+    # During a canary stage no task counts as outdated, so compare the templates too.
+    is_superseded = context.is_outdated(head) or context.has_other_template(head.spec_version)
     return is_unfinished and is_superseded and context.disposition(task) is NodeEffectOnTask.STAYS
 
 
@@ -301,7 +305,10 @@ def _must_make_way(context: ServiceContext, task: Task, head: Task) -> bool:
 
 
 def _needs_successor(context: ServiceContext, task: Task, head: Task) -> bool:
-    """Return whether a handover still has a purpose. While an update is paused, the head may be just as outdated."""
+    """Return whether `task` still needs to be replaced by `head`, the slot's newest task.
+
+    While an update is paused, `head` may have the same outdated version as `task`.
+    """
     if context.disposition(task) is not NodeEffectOnTask.STAYS:
         return True
     if _predates_return(context, task, head):
@@ -331,7 +338,8 @@ def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task 
     if any(context.is_exclusive(task) or _leaves_stop_first(context, task) for task in older):
         return True
     if head is not None and head.hostname and head.hostname in map(effective_hostname, older):
-        return True  # The head took an older task's hostname for a stop-first update. The order may have changed since.
+        # `head` took an older task's hostname for a stop-first update. Wait even if the update order has changed since.
+        return True
     is_fallback = head is not None and has_fallen_back(context.service, head)
     return any(_is_replaced_in_place(context, task) and (is_fallback or context.is_stop_first(task)) for task in older)
 

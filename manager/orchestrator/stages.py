@@ -73,7 +73,7 @@ def plan_start(context: ServiceContext, slots: Sequence[Sequence[Task]]) -> Upda
     is_new = not stored.stable_version if stored.stage.is_gated else service.spec_version == 1 and not any(slots)
     stable = stored.stable_version if stored.stage.is_gated else context.previous_version
     rollout_status = replace(rollout_status, stable_version=stable, rollback_reason="")
-    # A return to the stable template, or a change of placement alone, brings nothing new to try.
+    # Skip the stages for a return to the stable template, or a change of placement alone: there is nothing to test.
     if not (is_new or (stable and context.has_other_template(stable))) or not context.has_rollout_stages:
         return UpdatePlan(rollout_status=rollout_status, is_over=True)
     if stable:  # new tasks will have this version, so it must not count as retired
@@ -206,7 +206,7 @@ def _plan_rollout(context: ServiceContext, rollout: RollingUpdateSlots) -> Updat
             return UpdatePlan(plan.switch, _in_progress(service), min(end_at, plan.wake_at or end_at))
     elif _awaits_verdict(service):
         switch = _first_batch(service, rollout, plan.switch)
-        if switch or plan.wake_at is not None or rollout.slots(SlotUpdatePhase.DONE):  # or no task can be judged
+        if switch or plan.wake_at is not None or rollout.slots(SlotUpdatePhase.DONE):  # otherwise no task can be judged
             return UpdatePlan(switch, _in_progress(service), plan.wake_at)
     return _enter(context, service.release, RolloutStage.ROLLING)
 

@@ -199,7 +199,7 @@ def _next_slots(
         capacity = max(0, config.parallelism - busy)
         if delayed and len(outdated) > capacity:
             wakes.append(min(delayed))
-    # Slots that are down or in a handover, perhaps through an interrupted update, use up the parallelism first.
+    # First update the slots that are already down or have two tasks, as after an interrupted update.
     chosen = nsmallest(
         capacity, outdated, key=lambda slot: (rollout.status(slot).is_kept, rollout.status(slot).is_undisturbed, slot)
     )

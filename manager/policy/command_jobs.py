@@ -47,6 +47,9 @@ def command_job(
 
 
 def _with_source_of(service: Service, slot: int, mount: Mount) -> Mount:
-    """Fill in the service's placeholders, for which a worker might use the job's and so mount an empty volume."""
+    """Return a mount with the service's id, name and slot filled into the placeholders of its source.
+
+    The worker would fill in the job's values instead, and so mount an empty volume.
+    """
     values = {".Service.ID": service.id, ".Service.Name": service.name} | ({".Task.Slot": str(slot)} if slot else {})
     return replace(mount, source=substitute(mount.source, lambda text: values.get(text[2:-2].strip(), text)))

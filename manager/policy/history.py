@@ -110,7 +110,7 @@ def archive_version(tx: Transaction, service: Service, rollback_reason: str | No
 
 
 def amend_history(tx: Transaction, service: Service, spec: ServiceSpec) -> None:
-    """Apply a change of a service's live settings to its earlier versions, so that a rollback keeps it."""
+    """Copy a change that replaces no tasks, such as new routes, to earlier versions, so that a rollback keeps it."""
     if service.spec.task == spec.task:
         _rewrite_history(tx, service.id, partial(apply_live_change, unscaled(service.spec, spec), spec))
 
@@ -118,7 +118,8 @@ def amend_history(tx: Transaction, service: Service, spec: ServiceSpec) -> None:
 def spec_to_restore(view: StoreView, service: Service, entry: HistoryEntry) -> ServiceSpec:
     """Return an earlier version's spec, with the routes and ports that the versions right after it added or removed.
 
-    Another target port takes a new version of the same task. Only a rollback between such versions undoes that.
+    Changing a target port creates a new version with the same task spec. A rollback undoes such a change only if the
+    service still has that task spec.
     """
     spec = entry.spec
     if spec.task != service.spec.task:
@@ -141,7 +142,10 @@ def with_current_scale(spec: ServiceSpec, service: Service) -> ServiceSpec:
 
 
 def unscaled(old: ServiceSpec, new: ServiceSpec) -> ServiceSpec:
-    """Return `old` with the replicas of `new`. Scaling is frequent, and rollbacks keep it without a copy."""
+    """Return `old` with the replica count of `new`.
+
+    Scaling is then not copied into earlier specs. It is frequent, and a rollback keeps the current count anyway.
+    """
     return with_fields(old, new, ("mode.replicas",))
 
 
@@ -168,7 +172,10 @@ def version_origin(
 
 
 def inherited_source(view: StoreView, service: Service, spec: ServiceSpec, restored_from: int) -> SourceRevision | None:
-    """Return the Git commit of a new version that names none: that of the restored version, or of a kept build."""
+    """Return the Git commit to record for a new version whose request names none.
+
+    A rollback gets the restored version's commit. An update that keeps the same swarm image keeps the current commit.
+    """
     if restored_from:
         entry = view.get(SERVICE_HISTORY, version_id(service.id, restored_from))
         return None if entry is None else entry.source

@@ -91,10 +91,10 @@ def _own_spec(version: ServiceVersion, specs: Mapping[int, ServiceSpec]) -> Serv
 
 
 def _all_aliases(version: ServiceVersion, own: ServiceSpec, specs: Sequence[ServiceSpec]) -> PortAliases:
-    """Return a version's aliases for the first spec, and for the targets that only the others have.
+    """Return a version's port aliases for the current spec, `specs[0]`, and for target ports of the earlier `specs`.
 
     A keep-alive connection to a published port stays with the target that it was accepted for, and nodes learn of a
-    route's new port separately from the backends. So former targets must lead somewhere too.
+    route's new port separately from the backends. So former target ports must be forwarded too.
     """
     current, *earlier = specs
     ports = {TargetPort(port.target, port.transport) for port in version.ports}

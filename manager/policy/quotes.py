@@ -65,7 +65,8 @@ class QuoteMasker:
         if status.error and (has_exited or status.reason == Reason.UNHEALTHY):
             outcome, separator, output = status.error.partition(": ")
             status = replace(status, error=outcome + separator + self.mask(view, task, output))
-        # Before that, the text is a node's own error; while ports are closed, it only names them.
+        # Only a running task's reason can quote a check's output. Before it runs, the text is the node's own error, and
+        # while ports are closed, it only names those ports.
         if status.not_ready_reason and status.state is TaskState.RUNNING and not status.closed_ports:
             prefix = UNHEALTHY_PREFIX if status.not_ready_reason.startswith(UNHEALTHY_PREFIX) else ""
             output = status.not_ready_reason.removeprefix(prefix)

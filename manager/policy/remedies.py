@@ -1,6 +1,6 @@
 """The commands that fix issues.
 
-An issue's text quotes the same objects that it carries as data, so they agree. Pure.
+An issue's text and its list of commands are built from the same `Remedy` objects, so they agree. Pure.
 """
 
 from __future__ import annotations

@@ -44,7 +44,7 @@ def image_uses(view: StoreView) -> dict[str, set[ImageUse]]:
 
 
 def nodes_with_tasks(view: StoreView) -> dict[str, set[str]]:
-    """Return the nodes that have a task with each swarm image that has not stopped, by the image's id."""
+    """Return, for each swarm image's id, the nodes on which a task uses that image and has not stopped."""
     nodes: defaultdict[str, set[str]] = defaultdict(set)
     for task in _live_tasks(view):
         if task.node_id and (version := view.get(SERVICE_VERSIONS, task.service_version_id)):
@@ -53,7 +53,7 @@ def nodes_with_tasks(view: StoreView) -> dict[str, set[str]]:
 
 
 def has_task_with(view: StoreView, node_id: str, image: SwarmImage) -> bool:
-    """Return whether a node has a task with an image that has not stopped."""
+    """Return whether a node has a task that uses an image and has not stopped."""
     version_ids = {
         task.service_version_id for task in view.find(TASKS, "node_id", node_id) if not task.state.is_stopped
     }
@@ -62,7 +62,7 @@ def has_task_with(view: StoreView, node_id: str, image: SwarmImage) -> bool:
 
 
 def _live_tasks(view: StoreView) -> Iterator[Task]:
-    """Yield the tasks with swarm images that have not stopped."""
+    """Yield the tasks that use a swarm image and have not stopped."""
     versions = {
         version.id: version.service_id
         for version in view.all(SERVICE_VERSIONS)
@@ -80,12 +80,12 @@ def holders(view: StoreView, image: SwarmImage) -> list[Node]:
 
 
 def ready_holders(view: StoreView, image: SwarmImage) -> list[Node]:
-    """Return the holders that are not down. One that is restarting is expected back at once."""
+    """Return the nodes that hold an image and are not down. A restarting node counts, since it is back soon."""
     return [node for node in holders(view, image) if node.state is not NodeState.DOWN]
 
 
 def can_hold(node: Node) -> bool:
-    """Return whether a node runs containers and a release with swarm images, and other nodes may reach it."""
+    """Return whether a node can hold swarm images: it runs containers, supports them, and other nodes may reach it."""
     return bool(node.description.image_port) and not node.is_off_mesh
 
 

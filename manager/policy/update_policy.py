@@ -61,7 +61,7 @@ def rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec that a rollback should restore after `spec` replaces the current one.
 
     If the current template's update has not finished, the new spec may be a fix for it, so the older rollback target is
-    kept, unless blue-green has already switched all traffic. A change of live settings alone is applied to the target
+    kept, unless blue-green has already switched all traffic. A change that replaces no tasks is applied to the target
     too.
     """
     before = service.previous_spec

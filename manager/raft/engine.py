@@ -240,8 +240,7 @@ class RaftEngine:
         self.inbox.reschedule()
 
     def _should_yield_to_inbox(self, has_synced: bool) -> bool:
-        """Return whether to handle queued input before the core's remaining work: yes, if the last batch needed no
-        fsync.
+        """Return whether to handle queued input before the core's remaining work; only after a batch without an fsync.
 
         A member that catches up on a long log has thousands of apply batches ready, each of which waits for the GIL.
         Meanwhile, other members' writes may be waiting for its responses.
@@ -268,8 +267,9 @@ class RaftEngine:
         self._streams.send_snapshot(message, reader)
 
     def deliver(self, delivery: ApplyBatch) -> None:
-        """Queue work for the state machine. A snapshot is opened now, as it may be replaced before the main loop reads
-        it.
+        """Queue work for the state machine.
+
+        A snapshot is opened now, because it may be replaced before the main loop reads it.
         """
         # Other status changes can wait for the next tick, but the caller of a membership change must see it.
         has_changed = any(entry.kind is EntryKind.CONF_CHANGE for entry in delivery.entries)
@@ -291,9 +291,7 @@ class RaftEngine:
         self.inbox.put(RaftNodeCommand(lambda node: node.snapshot_sent(member_id, ok=ok)))
 
     def on_connected(self, member_id: int) -> None:
-        """Handle a new connection to a peer. If there is no leader, the peer may complete a quorum, so start an
-        election.
-        """
+        """Handle a new connection to a peer. Without a leader, start an election: the peer may complete a quorum."""
         self.inbox.put(RaftNodeCommand(self._campaign_if_leaderless))
 
     def _campaign_if_leaderless(self, node: RaftNode) -> None:

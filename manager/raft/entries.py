@@ -112,8 +112,9 @@ class EntryLog:
         return tuple(self._entries[start:stop])
 
     def tail_start(self, last: int, max_entries: int, max_bytes: int) -> int:
-        """Return the first index of the longest range of entries that ends at `last` and fits both limits, or `last +
-        1`.
+        """Return the first index of the longest range of entries that ends at `last` and fits both limits.
+
+        If no entry fits, return `last + 1`.
         """
         first, size_bytes = last + 1, 0
         while first > max(self.first_index, last + 1 - max_entries):

@@ -405,8 +405,6 @@ class RaftNode:
         self._storage.close()
 
     def persist_commit(self) -> None:
-        """Persist the commit index with a WAL write of its own if it has changed. This is skipped when the disk is
-        full.
-        """
+        """Persist a changed commit index with a WAL write of its own, unless the disk is full."""
         if self._hard_state != self._storage.hard_state and self._disk_space.reserve_control():
             self._storage.append((), self._hard_state)

@@ -15,7 +15,7 @@ PAGE_RECORDS: Final = 500
 _MAX_EXAMINED: Final = 5000
 """Records that one read may examine, so that a filter does not hold up the event loop."""
 _MAX_DELETIONS: Final = 64
-"""Keeps a transaction small. After an unusually large record, the following ones delete the rest."""
+"""The most records that one append deletes, to keep its transaction small. Later appends delete the rest."""
 _EMPTY: Final = AuditLogHead()
 
 

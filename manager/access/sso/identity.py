@@ -16,7 +16,7 @@ Claims = Mapping[str, Any]
 
 
 class SsoIdentity(NamedTuple):
-    """`name` is for people to read. `subject` is a digest of `sub`, which its owner cannot choose."""
+    """A verified identity. `name` is for display; `subject` is a digest of the claim `sub`, which no user chooses."""
 
     name: str
     subject: str
@@ -74,7 +74,7 @@ def add_user_info(claims: Claims, user_info: Claims) -> dict[str, Any]:
 
 
 def no_role_error(spec: IssuerSpec, identity: SsoIdentity, claims: Claims) -> SwarmError:
-    """Return the error for an identity that meets no rule. It shows its own groups, but none of the rules."""
+    """Return the error for an identity that meets no rule. It lists the identity's groups, but reveals no rule."""
     reason = f"no rule of issuer {spec.name} matches its claims"
     if spec.kind is IssuerKind.BROWSER:
         groups = values_of(claims, spec.groups_claim)

@@ -131,7 +131,8 @@ class TunnelOpener:
         except SwarmError as error:
             if error.code is Code.DEADLINE_EXCEEDED:
                 raise _no_response_error(node) from error
-            # The retries are done. A client would continue them until its own deadline, which can be hours away.
+            # This manager has already retried. If the error were retryable, the client would keep retrying until its
+            # own deadline, which can be hours away.
             raise SwarmError(error.code, error.message, retryable=False) from error
         if not tunnel.claimed:  # otherwise a request repeated after a leader change was refused as a duplicate
             raise_for_result(result, node.name)

@@ -23,7 +23,7 @@ from swarmpy.rpc.policy import PACKAGE, Audit, policy_of
 from swarmpy.rpc.status import NODE_KEY
 
 _GREETING_SERVICE: Final = f"{PACKAGE}TaskAccess/"
-"""Its clients send their first request only after the node has responded."""
+"""The service whose clients send their first request only after the node has responded."""
 
 
 class NodeCallProxy(grpc.GenericRpcHandler):

@@ -97,9 +97,7 @@ class LogStateRebuilder:
         self.last_index = index
 
     def on_mark(self, mark: SnapshotMark, *, restarts: bool) -> None:
-        """Record a snapshot's metadata. Earlier entries are kept for slow followers, unless the snapshot replaces the
-        log.
-        """
+        """Record a snapshot's metadata. Unless it replaces the log, earlier entries are kept for slow followers."""
         if restarts:
             self.entries.clear()
             self.last_index = mark.index

@@ -168,7 +168,7 @@ class RaftStorage:
         def keep(path: Path) -> None:
             self._received[path] = mark
 
-        # Until then it keeps its temporary name, so readers do not find it and it is removed after a crash.
+        # The file keeps its temporary name until it is installed, so readers do not find it and a crash discards it.
         return SnapshotWriter(
             self._disk, self._snapshots, mark, self._sealer, serial=next(self._serials), finished=keep
         )
@@ -235,9 +235,7 @@ class RaftStorage:
         self._finish_snapshot(hard_state, mark.index + 1)
 
     def discard_snapshot(self, mark: SnapshotMark) -> None:
-        """Remove an unneeded snapshot file: a received one, or a local one that was superseded
-        before it was activated.
-        """
+        """Remove an unneeded snapshot file: a received one, or a local one that was superseded before activation."""
         received, path = self._find_received(mark), self._snapshots / snapshot_name(mark)
         if received is not None:
             self._unlink(received)

@@ -55,8 +55,8 @@ class WriteAheadLog:
         self._spare: PreallocatedWalSegment | None = None
         self._failure: LogFailedError | None = None
         self._reserve_bytes = self._held_bytes = max(CONTROL_RESERVE_BYTES, segment_bytes // _RESERVE_DIVISOR)
-        # Start with the reserve released: a removal that frees the disk may have been in progress, and a new leader
-        # must write an entry before it serves.
+        # Let entries use the reserved space at first. A removal that frees the disk may have been in progress, and a
+        # new leader must write an entry before it serves.
         self.release_reserve()
 
     @staticmethod
@@ -169,9 +169,7 @@ class WriteAheadLog:
         self._held_bytes = max(CONTROL_RESERVE_BYTES, min(self._reserve_bytes, free_bytes // 2))
 
     def reserve_for_mark(self, mark: SnapshotMark) -> None:
-        """Reserve WAL space for recording a new snapshot. That takes two frames, which may use all of the reserved
-        space.
-        """
+        """Reserve WAL space for the two frames that record a new snapshot. They may use the whole reserve."""
         with_mark = self._frame_bytes(rec.HARD_STATE_BYTES + len(rec.encode_mark(mark)))
         self._ensure_space(with_mark + self._frame_bytes(rec.HARD_STATE_BYTES), 0)
 
