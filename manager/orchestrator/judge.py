@@ -378,7 +378,7 @@ RULES: Final[Sequence[Rule]] = (
     _stays_up,
     _is_not_ready,
 )
-"""The rules for a slot, in the order of the table in docs/reference/tasks.md."""
+"""The rules for a slot, in order of precedence. docs/reference/tasks.md describes the common ones."""
 
 
 def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:
