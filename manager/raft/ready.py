@@ -1,4 +1,4 @@
-"""Construction of the core's `RaftWorkBatch` batches, in the order that Raft's durability guarantees require."""
+"""Construction of each `RaftWorkBatch` of the core, in the order that Raft's durability guarantees require."""
 
 from __future__ import annotations
 
@@ -43,8 +43,9 @@ class RaftWorkBatchBuilder:
 
     @property
     def is_superseded(self) -> bool:
-        """Whether a snapshot arrived after the current work batch was built, superseding the
-        batch's committed entries.
+        """Whether a snapshot arrived after the current work batch was built.
+
+        Such a snapshot supersedes the batch's committed entries.
         """
         restored = self._member.restored
         return restored is not None and (self._ready is None or restored is not self._ready.snapshot)
@@ -123,8 +124,9 @@ class RaftWorkBatchBuilder:
         )
 
     def _split_outbox(self, is_vote_persisted: bool) -> tuple[tuple[Message, ...], tuple[Message, ...]]:
-        """Split the outbox into messages sent before and after the fsync. All wait if the term or
-        vote is unpersisted.
+        """Split the outbox into the messages to send before the fsync, and those to send after it.
+
+        All messages wait for the fsync if the term or the vote has not been persisted yet.
         """
         sent, self._member.outbox = self._member.outbox, []
         if not is_vote_persisted:

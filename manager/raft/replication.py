@@ -1,7 +1,7 @@
 """Log replication from the leader to its followers (5.3), by entries where possible and otherwise by snapshot.
 
-Entries are not sent immediately. Messages are built when the core is asked for a `Ready`, so that everything since the
-last one is batched.
+Entries are not sent immediately. Messages are built when the core is asked for a `RaftWorkBatch`, so that all entries
+since the previous batch are sent together.
 """
 
 from __future__ import annotations

@@ -169,7 +169,10 @@ class ReadIndexResult(msgspec.Struct, frozen=True, gc=False):
 
 
 class LeadershipStatus(msgspec.Struct, frozen=True):
-    """The current leader, 0 for none. `is_leader` is set only once its NOOP, and so every earlier entry, is applied."""
+    """The current leader's id (0 for none) and term.
+
+    `is_leader` is set only once this member has applied its first entry as leader (a NOOP), and so every earlier entry.
+    """
 
     is_leader: bool
     term: int

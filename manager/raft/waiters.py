@@ -1,4 +1,4 @@
-"""The callers that wait for a member: one registry of all pending requests, so that every event reaches them all."""
+"""The registry of a Raft member's pending requests. It is shared, so that every Raft event reaches all of them."""
 
 from __future__ import annotations
 

@@ -30,7 +30,8 @@ class RebootRunner:
     """Reboots the queued nodes in turn.
 
     Args:
-        send_order: tells the node with an id to end the boot with an id, and returns why it refuses, if it does.
+        send_order: takes a node's id and its current boot id, and orders the node to reboot. Returns the node's reason
+            for refusing, or an empty string.
     """
 
     def __init__(

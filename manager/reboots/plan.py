@@ -48,9 +48,9 @@ from swarmpy.model.task import Task
 from swarmpy.model.task_counts import count_tasks
 
 ORDER_TIMEOUT_S: Final = 180.0
-"""How long a node may stay up in its old boot, as seen by one leader, before its reboot has failed."""
+"""How long one leader waits for a node to obey the order to reboot, before it marks the reboot as failed."""
 MAX_SETTLE_S: Final = 10.0
-"""A replica counts once it has been ready for its service's monitor period, or for this long."""
+"""A replica must stay ready for its service's monitor period to count as stable. This caps that period."""
 NOT_ALLOWED: Final = (
     "managers may not reboot it, because systemd does not run its swarmpyd, or its node.toml sets `managed = false` "
     "under [reboot]"
@@ -67,7 +67,7 @@ class SetReboot:
 
 @dataclass(frozen=True)
 class Order:
-    """Tell a node to end this boot."""
+    """Order a node to reboot, unless its boot id shows that it has already done so."""
 
     node: Node
     reboot: NodeReboot
@@ -81,7 +81,8 @@ def next_action(view: StoreView, raft: RaftStatus, now_s: float, leader_since_s:
 
     Args:
         raft: the Raft status of this member, which must be the leader.
-        leader_since_s: the Unix time since which it leads. What was stored earlier about a node may be outdated.
+        leader_since_s: the Unix time at which this member became the leader. What was stored about a node before then
+            may be outdated.
     """
     reboots = [(node, node.reboot) for node in view.all(NODES) if node.reboot is not None]
     for node, reboot in reboots:
@@ -94,7 +95,10 @@ def next_action(view: StoreView, raft: RaftStatus, now_s: float, leader_since_s:
 
 
 def _dequeue(view: StoreView, queued: Sequence[tuple[Node, NodeReboot]], now_s: float) -> SetReboot | None:
-    """Begin the first reboot that nothing blocks. Otherwise record any wait for an operation other than a reboot."""
+    """Begin the first queued reboot that no other operation blocks.
+
+    If all are blocked, update one reboot's message to name its blocker. A wait for another reboot gets no message.
+    """
     operations, change = Operations(view), None
     for node, reboot in queued:
         if (blocker := operations.blocker(holds.of_reboot(view, node, reboot))) is None:
@@ -174,7 +178,10 @@ def turn_order(node: Node, raft: RaftStatus) -> tuple[bool, bool, bool, str]:
 
 
 def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
-    """Yield the replicas that only the reboot may be keeping from starting elsewhere, without their data."""
+    """Yield the replicas that wait for this node's data only because the node is being rebooted.
+
+    Without the reboot, they might start on another node without their data.
+    """
     for name in sorted({claim.service for claim in claims_by(view, "node_id", node.id)}):
         for service in view.find(SERVICES, "name", name):
             for task in view.find(TASKS, "service_id", service.id):
@@ -187,7 +194,10 @@ def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
 
 @dataclass(frozen=True)
 class NodeRebootPlanner:
-    """The decisions about one node that has left the queue. The conversion to the mesh shares the public steps."""
+    """Plans the steps of one node's reboot, once the reboot has left the queue.
+
+    The conversion of a swarm to the WireGuard mesh reuses the public methods to drain and restore each node.
+    """
 
     view: StoreView
     raft: RaftStatus
@@ -228,7 +238,7 @@ class NodeRebootPlanner:
         return self.proceed(RebootStep.REBOOTING, ["waits for its tasks to stop"] if count else ())
 
     def recover(self) -> SetReboot | None:
-        """End the turn once the managers and the replicas are back."""
+        """End this node's reboot once the managers and the replicas are back."""
         return self.proceed(None, self._unrecovered())
 
     def _unlock_hint(self) -> str:
@@ -275,7 +285,10 @@ class NodeRebootPlanner:
                 yield f"waits for manager {node.name} to be reachable"
 
     def _updates(self) -> Iterator[str]:
-        """Yield the updates that a drain could make fail. One that waits for a person could take days."""
+        """Yield a wait message for each service update in progress that a drain could make fail.
+
+        A rollout whose new version is not approved yet is skipped, because waiting for a person could take days.
+        """
         for service, _ in tasks_by_service(self.view, self.node):
             is_rolling = service.update_status.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
             if is_rolling and not rollout_stage(service).is_gated:
@@ -311,7 +324,10 @@ class NodeRebootPlanner:
         return home is not None and home.spec.availability is Availability.DRAIN
 
     def _replicas_before(self) -> dict[str, int]:
-        """Count what must come back. Replicas that were not ready before the reboot do not hold up the next one."""
+        """Return, by service id, how many replicas must be ready again after the reboot.
+
+        Replicas that were not ready before this reboot are not counted, so they do not delay the next node's reboot.
+        """
         return {
             service.id: len({task.slot_id for task in self._own_tasks(service) if self._is_settled(task, at_once=True)})
             for service, _ in tasks_by_service(self.view, self.node)
@@ -333,7 +349,10 @@ class NodeRebootPlanner:
         return (task for task in self._tasks(service) if not is_canary(service, task) and not is_retired(service, task))
 
     def _is_settled(self, task: Task, *, at_once: bool = False) -> bool:
-        """Return whether a task is ready, and that is neither a moment in a crash loop nor an outdated status."""
+        """Return whether a task is ready, and has been for long enough to rule out a crash loop or an outdated status.
+
+        With `at_once`, it is enough that the task is ready now.
+        """
         node, service = self.view.get(NODES, task.node_id), self.view.get(SERVICES, task.service_id)
         if not task.is_endpoint or service is None or node is None or node.state is NodeState.DOWN:
             return False

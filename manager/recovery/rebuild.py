@@ -121,7 +121,7 @@ def read_report(disk: Disk, directory: Path) -> RecoveryReport | None:
     try:
         return msgspec.msgpack.decode(file.pread(file.size(), 0), type=RecoveryReport)
     except msgspec.DecodeError:
-        return None  # the file is written atomically, so it cannot be one of ours
+        return None  # a report is written atomically, so an invalid file is not a report
     finally:
         file.close()
 

@@ -1,8 +1,8 @@
 """Placement of tasks next to the services with which they share local volumes. Pure.
 
-If its group's node is full, paused or restarting, a task waits, since those states are temporary. It runs on another
-node only if the specs themselves rule the group's node out: by a constraint, a limit per node, a host port, or the
-group's own reservations. A deploy warns of those cases.
+Such services form a volume group. If the group's node is full, paused or restarting, a task waits, since those states
+are temporary. It runs on another node only if the specs themselves rule the group's node out: by a constraint, a limit
+per node, a host port, or the group's own reservations. A deploy warns of those cases.
 """
 
 from __future__ import annotations
@@ -137,7 +137,8 @@ class GroupPlacer:
         for node_id, count in Counter(self._chosen.values()).items():
             for _ in range(count if node_id in alone else 0):
                 alone[node_id].count(self._requirements.need, 1)
-        # A hook always waits for capacity on the group's node. Elsewhere it would migrate an empty volume, and succeed.
+        # A before-update command (hook) always waits for capacity on the group's node. On another node, it would run
+        # its migration on an empty volume and report success.
         filters = STATIC_FILTERS if is_hook_job(self._requirements.version.name) else self._requirements.filters
         for node_id, info in alone.items():
             passing = (check_ready, check_programs, *([check_capabilities] if reports_shutdown(info.node) else []))

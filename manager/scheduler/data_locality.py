@@ -171,8 +171,7 @@ class _NodesWithPlannedTasks:
         return rejection_reason(self._requirements, self._without(node_id, freed)) is None
 
     def last_writer_is_stopping(self, task: Task, claims: Sequence[VolumeClaim]) -> bool:
-        """Return whether a stop-first task must wait because the last task that wrote to its volumes is still on the
-        node.
+        """Return whether a stop-first task must wait for the previous writer of its volumes to leave the node.
 
         The orchestrator already orders the tasks within a slot. This covers a task of a renamed service, and one that
         the orchestrator gave up on while its node was down.
@@ -191,8 +190,9 @@ class _NodesWithPlannedTasks:
         return [other for other in self._view.find(TASKS, "slot", task.slot_key) if other.id != task.id]
 
     def _is_outgoing(self, task: Task) -> bool:
-        """Return whether a task will soon leave its node: it is stopping, or its replacement has a node and is not
-        paused.
+        """Return whether a task will soon leave its node.
+
+        That is so if the task is stopping, or if its replacement has a node and the update is not paused.
         """
         if not task.occupies_node:
             return False

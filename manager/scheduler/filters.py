@@ -164,8 +164,9 @@ def check_service_affinity(requirements: NodeRequirements, info: NodeInfo) -> Pe
     return None
 
 
-# In reporting order. Placing a task can change only the results of the `DYNAMIC_FILTERS` filters.
-# `check_programs` follows the placement's filters, so that a task waits only for the repair of a node that suits it.
+# The filters are listed in the order in which their reasons are reported. Placing a task can change only the results of
+# `DYNAMIC_FILTERS`. `check_programs` comes after the filters for the service's placement settings, so that a task waits
+# for a node's missing program only if that node is otherwise suitable.
 STATIC_FILTERS: tuple[Filter, ...] = (
     check_ready,
     check_capabilities,

@@ -69,7 +69,7 @@ from swarmpy.reasons import Reason
 MAX_CONCURRENT_WRITES: Final = 8
 BATCH_SIZE: Final = 1000
 MAX_CONSECUTIVE_BATCHES: Final = 10
-"""Slices of one large group that are placed before other groups get their turn."""
+"""How many batches of one service version's tasks are placed before other versions get their turn."""
 RANKING_TTL_S: Final = 5.0
 """How long a cached node ranking may be reused for a group's tasks. It expires because node failures age out."""
 
@@ -259,7 +259,9 @@ class Scheduler:
                 return False
             sharers = volume_group(self._store.view(), requirements.version)
             if batch[0].pinned_to or writable_mounts(requirements.version.task) or sharers is not None:
-                batch = self._waiting_tasks(version_id)  # each has its own reason to wait, so none may hide the others
+                # These tasks can each wait for a different reason. Take them all, or a batch of waiting tasks would
+                # keep the later tasks from being tried.
+                batch = self._waiting_tasks(version_id)
             placement, warnings = self._place_batch(requirements, batch, sharers)
             if placement.waiting and sharers is not None:
                 self._waiting_members.add(version_id)
@@ -370,7 +372,7 @@ class Scheduler:
                 waiting = [task.id for task in tasks if task.id not in placement.nodes]
                 placement = replace(placement, waiting={reason: waiting})
         if tasks[0].pinned_to or placement.waiting:
-            self._ranking = None  # tasks may be placed without the cached ranking knowing
+            self._ranking = None  # the cached ranking would miss the tasks that are placed without it
         if placement.waiting:
             allocations = self._predecessor_allocations(self._stop_first_tasks(requirements, tasks), placement)
             placement = place_on_predecessor_nodes(requirements, placement, allocations)
@@ -409,9 +411,7 @@ class Scheduler:
         return found
 
     def _waiting_tasks(self, version_id: str, limit: int | None = None) -> list[Task]:
-        """Return up to `limit` pending tasks of a service version. Either all of them are pinned to
-        nodes, or none is.
-        """
+        """Return up to `limit` pending tasks of a service version. Either all are pinned to nodes, or none is."""
         view = self._store.view()
         rows = (view.get(TASKS, task_id) for task_id in self._groups.get(version_id, ()))
         return list(islice((task for task in rows if task is not None and is_waiting(task)), limit))
@@ -457,7 +457,8 @@ class Scheduler:
                 )
             )
         chosen = list(placement.nodes.items())
-        # A reason's node counts change with every node. With many waiting tasks, write it only if its causes change.
+        # A pending reason includes node counts, which change whenever a node does. If many tasks are waiting, store a
+        # new reason only if its causes have changed.
         exact = sum(map(len, placement.waiting.values())) <= MAX_CHANGES
         waiting = [
             (task_id, reason)
@@ -515,14 +516,16 @@ def _assign_tasks(
 
     def change(tx: Transaction) -> list[str]:
         if (stored := tx.get(SERVICE_VERSIONS, version.id)) is not None and stored.task != version.task:
-            return list(nodes)  # the version has gained image volumes since the nodes were chosen
+            # Since the nodes were chosen, the version has gained mounts for its image's VOLUME paths.
+            return list(nodes)
         skipped, transfers, deploys = [], holding_transfers(tx), holding_deploys(tx)
         for task_id, node_id in nodes.items():
             task, node = tx.get(TASKS, task_id), tx.get(NODES, node_id)
             if task is None or not is_waiting(task) or node is None or not accepts_tasks(node):
                 skipped.append(task_id)
                 continue
-            if held_by(tx, transfers, task) or is_held(deploys, task):  # a hold has begun since the node was chosen
+            # Since the node was chosen, a volume transfer or a deploy may have begun to hold the task back.
+            if held_by(tx, transfers, task) or is_held(deploys, task):
                 skipped.append(task_id)
                 continue
             assigned = msgspec.structs.replace(

@@ -85,8 +85,8 @@ class NodeInfo:
         times = self.failures.get(version_id)
         if not times:
             return 0
-        # Failures from before this leader's term have node timestamps and may be out of order. A future timestamp
-        # predates our clock being set back, so its age is unknown.
+        # Failures from before this leader's term have their nodes' timestamps, and may be out of order. A timestamp in
+        # the future means that our clock was set back, so that failure's age is unknown and it is ignored.
         recent = [rejected for at, rejected in times if now_s - FAILURE_WINDOW_S <= at <= now_s]
         return len(recent) if len(recent) >= FAILURE_THRESHOLD else sum(recent)
 

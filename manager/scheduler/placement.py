@@ -130,7 +130,7 @@ def place_on_predecessor_nodes(
             twice.
     """
     nodes = {allocation.info.node.id: allocation.info.copy() for allocation in predecessors.values()}
-    for node_id in placement.nodes.values():  # chosen a moment ago, and counted nowhere yet
+    for node_id in placement.nodes.values():  # count the tasks just placed, which `nodes` does not include yet
         if node_id in nodes:
             nodes[node_id].count(requirements.need, 1)
     successors: dict[str, str] = {}

@@ -53,8 +53,9 @@ class RankedNode:
 
 
 class SpreadNodeGroup:
-    """Nodes or subgroups that receive tasks in rank order. Full ones get none, but their tasks
-    count toward the load.
+    """Nodes or subgroups that receive tasks in rank order.
+
+    A full node or subgroup receives no more tasks, but its tasks still count toward this group's load.
     """
 
     def __init__(self, name: str, choices: Iterable[PlacementTarget]) -> None:

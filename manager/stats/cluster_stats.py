@@ -32,7 +32,7 @@ MAX_ROWS_PER_S: Final = 4000
 ROWS_PER_MESSAGE: Final = 50
 """Receiving a report costs about as much as this many of its rows."""
 _BATCH_SIZE: Final = 50  # nodes or services that are summed between yields to the event loop
-_REUSE_FRACTION: Final = 0.2  # of the period, for which callers share one set of sums
+_REUSE_FRACTION: Final = 0.2  # cached sums are reused for this fraction of the reporting period
 _DECODER: Final = msgspec.msgpack.Decoder(StatsReport)
 _by_name: Final = attrgetter("name", "id")
 
@@ -106,7 +106,10 @@ class ClusterStats:
         return {node_id: sample.report for node_id, sample in self.samples().items()}
 
     def peer_faults(self) -> dict[str, FaultReport]:
-        """Return the broken paths that each node has reported, by node id, leaving out those that do not know."""
+        """Return each node's report of broken network paths to other nodes, by node id.
+
+        Nodes that do not know the state of their paths are omitted.
+        """
         now_s = self._clock.monotonic()
         return {
             node_id: FaultReport(sample.report.peer_faults, now_s - sample.received_s)

@@ -56,7 +56,10 @@ _NODE: Final = {
 
 @dataclass(frozen=True)
 class ClusterMetricsCollector(Collector):
-    """The metrics of one set of stats. An unknown value has no series. `is_available`: the leader responded."""
+    """Converts one set of stats to Prometheus metrics. An unknown value has no series.
+
+    `is_available` is false if the leader did not respond to the request for the stats.
+    """
 
     services: Sequence[ServiceStats] = ()
     nodes: Sequence[NodeStats] = ()

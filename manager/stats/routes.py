@@ -1,4 +1,4 @@
-"""The sums of the nodes' responses by route. Pure."""
+"""HTTP response counts for each route, summed over the nodes. Pure."""
 
 from __future__ import annotations
 

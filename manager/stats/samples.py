@@ -282,7 +282,10 @@ def _add_to_totals(totals: dict[str, _TrafficCounters], key: str, row: Traffic) 
 
 
 def _is_running(task: Task, sample: NodeStatsSample | None) -> bool:
-    """Return whether a task counts as running. One that is starting or being stopped counts only if it was measured."""
+    """Return whether a task counts as running.
+
+    A task that is starting or being stopped counts only if its node's sample includes it.
+    """
     if task.state > _RUNNING:
         return False
     return task.state == task.desired_state == _RUNNING or (sample is not None and task.id in sample.report.tasks)

@@ -57,7 +57,7 @@ class RequestResultCache:
             self._size_bytes -= len(self._results.popitem(last=False)[1])
 
     def dump(self) -> list[tuple[str, bytes]]:
-        """Return everything, oldest first."""
+        """Return all (request id, result) pairs, oldest first."""
         return list(self._results.items())
 
     def load(self, entries: Iterable[tuple[str, bytes]]) -> None:

@@ -21,7 +21,7 @@ class Transaction(StoreView, Protocol):
 
     @property
     def is_full(self) -> bool:
-        """Whether further writes should go into another transaction. While this is false, any one row still fits."""
+        """Whether further writes should go into another transaction. While this is false, one more row always fits."""
 
     def size(self, table: Table[T]) -> int:
         """Return the number of rows. Unlike `all`, this does not copy a table that has pending writes."""

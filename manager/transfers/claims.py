@@ -23,14 +23,20 @@ from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 
 
 def affected_claims(view: StoreView, transfer: VolumeTransfer) -> list[VolumeClaim]:
-    """Return the claims that a transfer changes: the current claims on its two nodes, and those of its `strays`."""
+    """Return the claims that a transfer changes.
+
+    These are the current claims on its old node and its new node. A restore also changes the claims of the slots that
+    have restarted on other nodes without their data (see `strays`).
+    """
     nodes, strayed = (transfer.old_node_id, transfer.node_id), strays(view, transfer)
     claims = current_claims(view, transfer.volumes)
     return [claim for claim in claims if claim.node_id in nodes or claim.owner in strayed]
 
 
 def affected_users(view: StoreView, transfer: VolumeTransfer) -> list[VolumeUser]:
-    """Return the tasks that must not run during the swap: those on the two nodes, and those whose data is there.
+    """Return the tasks that must not run while a transfer swaps in the new copy of its volumes.
+
+    These are the tasks that use the volumes and that run on, or have their data on, the transfer's old or new node.
 
     Tasks that move along without mounting any of the volumes are included, unless they are already being stopped.
     """
@@ -82,7 +88,8 @@ def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
 def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mapping[str, VolumeCopy]) -> None:
     """Point the replicas' claims at the new copy.
 
-    Data that `strays` wrote on other nodes is reported as left behind.
+    A slot may have restarted on a third node without its data (see `strays`). What it wrote there is reported as left
+    behind.
     """
     nodes = (transfer.old_node_id, node.id)
     stray_copies = [claim for claim in affected_claims(tx, transfer) if claim.node_id not in nodes]
@@ -94,7 +101,10 @@ def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mappin
 
 
 def left_copies(view: StoreView, transfer: VolumeTransfer) -> list[VolumeClaim]:
-    """Return the claims on the copies that `strays` had written on other nodes, and that the transfer left behind."""
+    """Return the claims on the copies that a transfer has left behind on nodes other than its old node.
+
+    Those copies were written by slots that had restarted there without their data (see `strays`).
+    """
     claims = claims_on(view, transfer.volumes)
     left = (claim for claim in claims if claim.is_superseded and claim.left_at >= transfer.created_at)
     return [claim for claim in left if claim.node_id != transfer.old_node_id]

@@ -51,7 +51,10 @@ class Destinations:
         raise precondition(f"no node can take volume {transfer.name} ({causes})")
 
     def _scheduling_problem(self, view: StoreView, transfer: VolumeTransfer) -> str:
-        """Return why the scheduler would not assign a replica to the node; empty if it would. Jobs finish first."""
+        """Return why the scheduler would not assign a replica to the transfer's node; empty if it would.
+
+        Jobs are not checked, because the transfer waits for them to finish.
+        """
         users = affected_users(view, transfer)
         coming = {version.name for task, version in users if task.is_wanted}
         if problem := _needed_data_problem(view, transfer, users, coming):

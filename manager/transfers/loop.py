@@ -45,7 +45,10 @@ _Change: TypeAlias = Callable[[Transaction, VolumeTransfer], VolumeTransfer]
 
 
 class _TransferError(Exception):
-    """Fails a transfer. The store's errors must not: they end the loop, and the next leader repeats the step."""
+    """An error that fails a transfer.
+
+    An error of the store must not fail it. That error ends the loop, and the next leader repeats the step.
+    """
 
 
 class TransferRunner:
@@ -112,7 +115,8 @@ class TransferRunner:
             {version.id: version for task, version in users if task.is_wanted and not task.iteration}.values()
         )
         prepare = partial(self._nodes.prepare, transfer, versions)
-        # Skip this once the data is staged: a rollback with data may have stopped the services by then.
+        # Do not copy again once the staging volumes are complete. If this transfer restores data for a deploy's
+        # rollback, the services may have been stopped by then.
         while not transfer.is_staged:
             await self._wait(transfer, plan.turn_wait)
             try:
@@ -126,7 +130,7 @@ class TransferRunner:
             return
         while True:
             await self._wait(transfer, lambda view, transfer: plan.stop_wait(view, transfer, self._clock.now()))
-            await self._require(prepare)  # the copy may have taken hours
+            await self._require(prepare)  # prepare the node again, since the copy may have taken hours
             if await self._write(transfer, partial(plan.stop_tasks, self._clock.now())):
                 return
 

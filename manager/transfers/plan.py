@@ -42,7 +42,7 @@ from swarmpy.model.volume_copy import VolumeCopy
 from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 
 MAX_SETTLE_S: Final = 10.0
-"""A new task counts once it has been ready for its service's monitor period, or for this long."""
+"""A new task must stay ready for its service's monitor period to count as started. This caps that period."""
 MAX_ENDED: Final = 50
 """How many ended transfers are kept."""
 
@@ -119,7 +119,10 @@ def stop_tasks(now_s: float, tx: Transaction, transfer: VolumeTransfer) -> Volum
 
 
 def sync_wait(view: StoreView, transfer: VolumeTransfer) -> str:
-    """Return the task that has yet to stop; empty if none. A node that is down cannot report that."""
+    """Return a message that names a task which has yet to stop; empty if there is none.
+
+    Tasks on a node that is down are ignored, because that node cannot report that they have stopped.
+    """
 
     def may_write(user: VolumeUser) -> bool:
         return user.task.occupies_node and not is_away(view, user.task.node_id)
@@ -140,7 +143,7 @@ def commit(
 
 
 def start_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
-    """Return the stopped replica that is not ready again; empty if none."""
+    """Return a message that names a replica which the transfer stopped and which is not ready yet; empty if none."""
     return next(_start_waits(view, transfer, now_s), "")
 
 

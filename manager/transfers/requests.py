@@ -88,7 +88,7 @@ def with_node_names(view: StoreView, transfer: VolumeTransfer) -> VolumeTransfer
 
 
 def node_name(view: StoreView, node_id: str) -> str:
-    """Return a node's name. Of a removed node, only its claims still have it."""
+    """Return a node's name. If the node was removed, the name is taken from its volume claims."""
     if (node := view.get(NODES, node_id)) is not None:
         return node.name
     return next((claim.node_name for claim in claims_by(view, "node_id", node_id)), node_id)

@@ -15,7 +15,7 @@ from swarmpy.model.volume_transfer import VolumeTransfer
 
 MAX_LIVE_PASSES: Final = 3
 SHORT_PASS_S: Final = 3.0
-"""A pass that is this short has left so few changes that another one would not shorten the stop."""
+"""After a copy pass this short, so few changes remain that another pass would not shorten the tasks' downtime."""
 MAX_FINAL_PASSES: Final = 3
 """The most copy passes after the tasks have stopped. A pass is repeated only if the copy differs from its source."""
 

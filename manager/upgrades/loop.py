@@ -32,12 +32,15 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S: Final = 0.5
 NODE_TIMEOUT_S: Final = 180.0
-"""How long one leader tries one step on a node. A node whose trial fails is back long before that."""
+"""How long one leader retries one step on a node.
+
+If the new release fails on a node, the node returns to its old release well within this time.
+"""
 MAX_PRUNING: Final = 32
 _REFUSALS: Final = frozenset(
     {Code.FAILED_PRECONDITION, Code.INVALID_ARGUMENT, Code.CORRUPT, Code.PERMISSION_DENIED, Code.NOT_SUPPORTED}
 )
-"""The errors that end a step. Any other may come from a call that a restart has interrupted."""
+"""The errors that fail a step. Other errors are retried, since a node's restart may have interrupted the call."""
 _log: Final = structlog.get_logger()
 
 _Step = Callable[[Upgrade, NodeUpgrade, Node, "NodeReleases"], Awaitable[NodeUpgrade | None]]
@@ -48,8 +51,8 @@ class UpgradeRunner:
     """Executes the stored upgrade, if there is one.
 
     Args:
-        state_dir: this manager's, which has the uploaded archives.
-        connect: opens the calls to the node with an id.
+        state_dir: this manager's state directory, which has the uploaded archives.
+        connect: takes a node's id, and opens a client for that node's upgrade calls.
     """
 
     def __init__(
@@ -141,7 +144,7 @@ class UpgradeRunner:
         if Capability.UPGRADE not in node.description.capabilities:
             return replace(entry, step=UpgradeStep.SKIPPED, message=NOT_INSTALLED)
         archive, mismatch = upgrade.archive_for(node), upgrade.mismatch(node)
-        if archive is None or mismatch:  # it was down or had not joined when the upgrade was checked
+        if archive is None or mismatch:  # the node was down or had not joined when the upgrade was checked
             return replace(entry, step=UpgradeStep.SKIPPED, message=mismatch)
         try:
             running, skip_reason = await releases.stage(archive)

@@ -165,7 +165,7 @@ def after_recovery(upgrade: Upgrade) -> Upgrade:
 
 
 def quorum_wait(node: Node, nodes: Iterable[Node], raft: RaftStatus) -> str:
-    """Return whom a node has to wait for before it restarts, or "" if it may restart now."""
+    """Return a message about the managers that a node must wait for before it restarts, or "" if it may restart."""
     if may_restart(node, raft):
         return ""
     silent = frozenset(raft.conf.voters) - responsive_members(raft) - {member_id_of(node)}
@@ -177,7 +177,7 @@ def quorum_wait(node: Node, nodes: Iterable[Node], raft: RaftStatus) -> str:
 
 
 def may_confirm(node: Node, raft: RaftStatus) -> bool:
-    """Return whether a node's manager, if it has one, replicates the log."""
+    """Return whether a node's upgrade may be confirmed. A manager must first respond to the Raft leader again."""
     return node.manager is None or node.manager.raft_id in responsive_members(raft)
 
 

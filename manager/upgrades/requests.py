@@ -91,7 +91,10 @@ def _node_problem(node: Node, upgrade: Upgrade) -> str:
 
 
 def _left_behind(view: StoreView, last: Upgrade) -> list[NodeUpgrade]:
-    """Return new entries for the nodes that still await the last rollback, so that the next one can restore them."""
+    """Return new plan entries for the nodes that the last rollback did not restore.
+
+    The entries keep each node's previous release, so that a rollback of the new upgrade can restore these nodes.
+    """
     versions = {node.id: node.description.engine_version for node in view.all(NODES)}
     return [
         NodeUpgrade(entry.node_id, entry.name, previous=entry.previous, attempt=entry.attempt)

@@ -69,7 +69,10 @@ class VolumeNodeAffinity:
 
     @property
     def lacking(self) -> list[VolumeClaim]:
-        """The binding claims on data that the task cannot get by waiting. A user has to restore or release the data."""
+        """The claims that the task must wait for, but whose data it cannot get by waiting.
+
+        That data is missing, or is on another node than the newest data. A user has to restore it or release the claim.
+        """
         apart = (claim for claim in self.binding if claim.node_id != self.binding[0].node_id and not claim.is_directory)
         return list(dict.fromkeys((*(claim for claim in self.binding if claim.is_missing), *apart)))
 
@@ -122,7 +125,7 @@ def affinity_of(
     is_single = service is not None and has_one_slot(service)
     has_backups = service is not None and service.spec.backup is not None
     spec = service.spec if service is not None and cluster_spec(view).has_safe_defaults else None
-    # Until all managers are upgraded a waiting task could not be released, so none is made to wait.
+    # Until all managers are upgraded, a user cannot release a claim to end a task's wait. So no task is made to wait.
     can_bind = can_store_claims(view)
 
     def binds(claim: VolumeClaim) -> bool:
@@ -134,13 +137,16 @@ def affinity_of(
         return can_bind and claim in latest and not claim.is_released and is_tied
 
     def would_flip(claim: VolumeClaim) -> bool:
-        """After one move, outages would take the slot back and forth between copies that differ more each time."""
+        """Return whether the slot has left a copy of this data behind before, and its current node is away too.
+
+        The slot must then wait. Otherwise outages would move it back and forth between copies that keep diverging.
+        """
         has_moved = any(other.is_left_behind and other.source == claim.source for other in claims if other != claim)
         return has_moved and (is_single or is_per_slot(mounts[claim])) and _is_away(view.get(NODES, claim.node_id))
 
     def is_reported(claim: VolumeClaim) -> bool:
         if claim.is_directory and not setting:
-            return False  # it may well be on a shared file system
+            return False  # a bind-mounted directory may well be on a shared file system
         # Replicas that share a volume's name also share its contents, so only their latest move is of interest.
         return claim in latest or is_single or is_per_slot(mounts[claim])
 

@@ -383,7 +383,10 @@ def _slots(view: StoreView, spec: ServiceSpec, service_id: str) -> list[int]:
 
 
 def _missing_members(view: StoreView, service: Service) -> list[int]:
-    """Return the missing members of a service whose other members are serving."""
+    """Return the slots of a service's members (replicas with their own volumes) that have no serving task.
+
+    The list is empty if no member is serving at all.
+    """
 
     def is_serving(task: Task) -> bool:
         node = view.get(NODES, task.node_id)

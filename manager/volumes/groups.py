@@ -127,7 +127,7 @@ class VolumeGroup:
     def affinity(self, task: Task) -> VolumeNodeAffinity:
         """Return a task's volume affinity within the group.
 
-        The task must wait for a node if the group is tied to it.
+        The task may have to wait for a node that has the group's shared data, even if it has no data of its own there.
         """
         own = affinity_of(self._view, task, self._version)
         claims = tuple(claim for claim in own.latest if not self._is_outdated(claim))
@@ -168,10 +168,10 @@ class VolumeGroup:
         ]
 
     def displaced_with(self, left: VolumeClaim) -> Iterator[VolumeClaim]:
-        """Yield the other members' claims on a copy that a leader has left behind, unless their slots stay with it.
+        """Yield the group's other claims on a copy of a shared volume that one of its writers has just left behind.
 
-        The caller marks these claims as superseded. A job or a removed replica that comes back then follows the leader,
-        instead of returning to the old copy.
+        Slots that stay with the old copy are skipped. The caller marks the yielded claims as superseded. A job or a
+        removed replica that comes back then follows that writer, instead of returning to the old copy.
         """
         for claim in self.claims if left.source in self.shared else ():
             is_same_copy = (claim.source, claim.node_id) == (left.source, left.node_id) and claim.id != left.id

@@ -42,10 +42,11 @@ def gets_image_volumes(view: StoreView, version: ServiceVersion) -> bool:
 
 
 def record_image_volumes(node_id: str, task_id: str, paths: Collection[str], tx: Transaction) -> bool:
-    """Store the image volume paths that a node has reported, and mount them in the task's and the current version.
+    """Store the image's VOLUME paths that a node has reported for a task, and mount named volumes there.
 
-    Adding the mounts lets waiting tasks start. So they are added only in the transaction that stops the last task that
-    was scheduled without knowing of its data. Return False if another transaction is needed.
+    The mounts are added to the task's version and to the service's current version. That lets waiting tasks start, so
+    all tasks that were placed without regard to these volumes' data must be stopped first. If they do not all fit in
+    this transaction, the mounts are not added yet, and the result is False.
     """
     task = tx.get(TASKS, task_id)
     version = tx.get(SERVICE_VERSIONS, task.service_version_id) if task and task.node_id == node_id else None

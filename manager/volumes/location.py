@@ -103,7 +103,10 @@ def newest_claims(view: StoreView, slots: Iterable[Slot], sources: Collection[st
 def claims_by(
     view: StoreView, index: Literal["service", "slot", "volume", "source", "node_id"], key: str
 ) -> Collection[VolumeClaim]:
-    """Return stored claims by index. For `slot`, the key is a service's `slot_key`; for `source`, it is a volume's."""
+    """Return the stored claims that have `key` in an index.
+
+    For the index `slot`, the key is `slot_key(service, slot)`. For `source`, it is `slot_key(volume, slot)`.
+    """
     return view.find(VOLUME_CLAIMS, index, key)
 
 

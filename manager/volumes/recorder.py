@@ -35,9 +35,9 @@ from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 
 MAX_ORPHANS_PER_NODE: Final = 1000
-"""How many claims of removed services, and on directories of deleted tasks, are kept for one node.
+"""The limit, per node, on the claims of removed services and the claims on deleted tasks' directories.
 
-Those on directories go first, then the oldest.
+Above the limit, the claims on directories are deleted first, and then the oldest claims.
 """
 
 
@@ -174,7 +174,8 @@ class VolumeClaimRecorder:
                 left += map(self._with_volume_state, lacking)
                 displaced += map(self._with_volume_state, _displaced_claims(view, task, lacking))
                 moves.append((task.service_id, _move(task, lacking[0], new[0].node_name)))
-        # The marks go first. Once the new claims are stored, the next leader could not tell that the task has moved.
+        # Mark the old claims before storing the new claims. After a leader change in between, the opposite order would
+        # leave the next leader unable to tell that the task has moved.
         await self._store.update_each(displaced, transitions.supersede)
         if cluster_level(view) >= features.DATA_LEFT_BEHIND:
             await self._store.update_each(left, transitions.leave_behind)

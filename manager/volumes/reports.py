@@ -63,7 +63,7 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
             other = _other_copy(view, claim, found, reports)
             if other is not None and other.is_newer:
                 # Record that newer data exists, so that this copy stays outdated even if the newer copy is lost too.
-                later = replace(known, used_at=found.used_at + 1)  # more than a running task can add
+                later = replace(known, used_at=found.used_at + 1)  # later than a running task can make it
                 return replace(claim, copy=later, is_missing=True, other_copy=other)
     can_store = report.has_identities and cluster_level(view) >= features.VOLUME_COPIES
     copy = replace(found, is_empty=False) if found and can_store else None  # emptiness changes too often to store

@@ -106,7 +106,8 @@ def current_claims(view: StoreView, volumes: Collection[str]) -> list[VolumeClai
 def data_nodes(view: StoreView, volume: str) -> list[str]:
     """Return the ids of the nodes with a volume's newest data. There are several if replicas have a copy each.
 
-    Removed services count only if no other has used the volume, and then only the last one.
+    The claims of removed services count only if no existing service has used the volume. Then only the newest of those
+    claims counts.
     """
     claims = current_claims(view, (volume,))
     in_use = [claim for claim in claims if not is_orphaned(view, claim)]

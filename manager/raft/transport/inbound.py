@@ -11,7 +11,7 @@ MAX_QUEUED_RESPONSES: Final = 1024
 
 
 class InboundPeerStream:
-    """An inbound peer stream. The main loop writes all fields except `consumed_bytes`, which the Raft thread does.
+    """An inbound peer stream. The Raft thread writes `consumed_bytes`, and the main loop writes all other fields.
 
     Args:
         member_id: the member that opened the stream.

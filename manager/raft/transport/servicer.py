@@ -119,8 +119,8 @@ class RaftServicer:
     ) -> AsyncIterator[bytes]:
         """Yield the message batches of a member that this manager does not know yet.
 
-        Until the member is known, it is admitted again for each batch, since a leader may have appeared in the
-        meantime.
+        Until the member is known, its admission is checked again for each batch. If a leader has appeared in the
+        meantime, an unknown member must wait.
         """
         is_known = False
         async for data in requests:
