@@ -45,10 +45,17 @@ class Assignment(Model, frozen=True):
 
     `resources` lists the named resources (such as GPUs) that the worker allocated to the task, by kind. `stdin` gives a
     container a standard input. `node_id` is the ID of the node that a service task runs on. `port_history` determines
-    how long to wait for the task's ports to open (`health.port_wait`). `required_copies` identifies, by volume name,
-    the data without which the task must not start. `hostname` replaces the default hostname of a replica with data. If
-    `keeps_files` is set, the node reports and keeps the data that the task writes outside its volumes. If
-    `reports_image_volumes` is set, the node reports the paths that need a named volume (`swarmpy.model.image_volumes`).
+    how long to wait for the task's ports to open (`health.port_wait`). `hostname` replaces the default hostname of a
+    replica with data.
+
+    `required_copies` identifies, by volume name, the data without which the task must not start. If `keeps_files` is
+    set, the node reports and keeps the data that the task writes outside its volumes. If `reports_image_volumes` is
+    set, the node reports the paths that need a named volume (`swarmpy.model.image_volumes`). `first_start_s` is how
+    long a first start on new data may take, or 0 if it is a start like any other. `accepts_data` means that a user has
+    accepted the task's half initialized volumes.
+
+    `restart` is None unless the node may restart the task in place while it has no managers; a leader of an earlier
+    release never allows that.
 
     `first_start_s` is how long a first start on new data may take, or 0 if it is a start like any other.
     `accepts_data` means that a user has accepted the task's half initialized volumes. `restart` is None unless
@@ -88,7 +95,7 @@ class Assignment(Model, frozen=True):
 
     @property
     def name(self) -> str:
-        """The task's full name, `<service>.<place>.<task id>`, or the container name for a local task."""
+        """The task's full name, `<service>.<slot or node>.<task id>`, or the container name for a local task."""
         return self.short_name if self.local else f"{self.short_name}.{self.id}"
 
     @property

@@ -30,7 +30,8 @@ def main() -> None:
     worker = socket.socket(fileno=0)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))  # descriptors leaked by the worker's libraries
     _run_command(worker)
-    # Let the worker close first. If one of its writes failed, it would lose the last report.
+    # Wait for the worker to close the socket first. Otherwise a write by the worker could fail, and the worker would
+    # then lose this helper's last report.
     with contextlib.suppress(ConnectionResetError):
         while worker.recv(1):
             pass

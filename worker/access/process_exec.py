@@ -51,7 +51,7 @@ class CommandStreams:
             grow_pipe_buffer(stdout)
         for descriptor in (stdin, *outputs.values()):
             os.set_blocking(descriptor, False)
-        # The command's ends stay open here too, because `OutputReader` expects no EOF.
+        # This process also keeps the command's ends of the streams open, because `OutputReader` expects no EOF.
         for descriptor in self.descriptors:
             cleanup.callback(os.close, descriptor)
         self.stdin_descriptor = stdin

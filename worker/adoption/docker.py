@@ -210,7 +210,7 @@ class DockerState:
         return replace(container, own_data=tuple(summary))
 
     async def _own_databases(self, row: Any) -> list[str]:
-        """Return the databases in a container's writable layer.
+        """Return the paths of the database files in a container's writable layer.
 
         If the storage driver does not reveal that layer, only the names of the changed files are examined.
         """

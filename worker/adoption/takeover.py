@@ -99,7 +99,9 @@ class ProjectTakeover:
             raise
 
     async def hand_back(self) -> list[str]:
-        """Restart the project's containers that were running. Return the new names of the copies that replicas used.
+        """Undo the takeover: withdraw the copied volumes, and restart the project's containers that were running.
+
+        A copy that a replica has used is kept under a new name. Return those names.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, before any start, if a container is running on a copy.

@@ -69,7 +69,8 @@ async def run_restore(
 async def _run(
     api: ContainerApi, what: str, params: ExecParams, stdin: AsyncIterator[StdinChunk], write: Write
 ) -> None:
-    if params.ref not in api.runner.assignments or not api.get(params.ref).service_id:  # managers enter only tasks
+    # The managers may run commands only in service tasks, not in standalone containers.
+    if params.ref not in api.runner.assignments or not api.get(params.ref).service_id:
         raise precondition(f"the task for the {what} command is no longer on its node: try again")
     errors = b""
 
@@ -84,7 +85,8 @@ async def _run(
     if result.error:
         raise precondition(f"the {what} command could not start: {result.error}")
     if result.exit_code != 0:
-        # A word that has lost its start may be the end of a password, which the managers could not mask.
+        # If the output was truncated, drop its first word. That could be the end of a password, which the managers
+        # would not recognize and mask.
         output = " ".join(errors.decode(errors="replace").split()[len(errors) == _MAX_ERROR_BYTES :])
         message = f"the {what} command exited with code {result.exit_code}{output and ': '}{output}"
         raise precondition(message, Reason.COMMAND_FAILED)

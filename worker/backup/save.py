@@ -142,7 +142,7 @@ class VolumeSaver:
         self, directories: Mapping[str, Path], *, is_warm_up: bool = False, parent_ids: Mapping[str, str] | None = None
     ) -> list[str]:
         async def save(name: str, path: Path) -> str:
-            # From the parent, so that the snapshot has the owner and the mode of the volume's own directory.
+            # Back up from the parent directory, so that the snapshot has the owner and mode of the volume's directory.
             wrapper, parent_id = confined_to(path.parent, writable=False), parent_ids[name] if parent_ids else ""
             return await self._repositories[name].save_directory(
                 path.name, wrapper, is_warm_up=is_warm_up, parent_id=parent_id, hostname=self._hostname
@@ -169,7 +169,10 @@ class VolumeSaver:
 
 
 def _only_reads(container: Container, names: Collection[str]) -> bool:
-    """A mount whose source has a placeholder may be any of the volumes."""
+    """Return whether a container mounts any of these volumes, and only read-only.
+
+    A mount whose source has a template placeholder counts too, because it may expand to any of the volumes.
+    """
     mounts = [mount for mount in container.mounts if mount.source in names or "{{" in mount.source]
     return bool(mounts) and all(mount.read_only for mount in mounts)
 

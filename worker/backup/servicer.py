@@ -110,7 +110,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
     async def _open(
         self, message: pb.RepositoryAccess, run_id: str = "", clock_error_s: float = 0.0
     ) -> AsyncIterator[Repository]:
-        """Open a repository for one call at a time: that of a deposed leader may not have been cancelled yet."""
+        """Open a backup repository, for one call at a time. A former leader's call may still be running."""
         from swarmpy.restic.repository import open_repository
 
         access, env = from_proto(message, RepositoryAccess), self._node_env

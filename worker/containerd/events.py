@@ -113,7 +113,7 @@ async def _read(call: _Stream) -> pb.Envelope:
 
 
 def decode_event(envelope: pb.Envelope) -> Event:
-    """Decode an envelope into an `Event`."""
+    """Decode one of containerd's event messages into an `Event`."""
     at_s = to_unix_time(envelope.timestamp)
     kind, data = envelope.event.type_url.rpartition("/")[2], envelope.event.value
     match kind:

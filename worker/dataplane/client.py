@@ -139,7 +139,9 @@ class DataPlaneClient:
             ) from error
 
     async def take_version_counts(self, *, timeout_s: float = 2.0) -> tuple[VersionCounts, ...]:
-        """Return the requests by version since the previous call. A late response is returned by the next call.
+        """Return the request counts by service version since the previous call.
+
+        If the response arrives after `timeout_s`, the next call returns its counts.
 
         Raises:
             SwarmError: UNAVAILABLE if the connection is lost.

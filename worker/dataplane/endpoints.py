@@ -68,7 +68,8 @@ class EndpointTable:
     def backends(self, service_id: str) -> tuple[Backend, ...]:
         """Return the backends that get a service's traffic, ordered by slot; () if there are none.
 
-        Those that are `avoided` are left out. So are those on nodes that are down, unless no other one is ready.
+        Backends on nodes that this node cannot reach are left out (see `avoided`). So are backends on nodes that are
+        down, unless no other backend is ready.
         """
         return _serving(self._reachable(service_id))
 
@@ -85,7 +86,7 @@ class EndpointTable:
         return _serving(self._by_service.get(service_id, ()))
 
     def avoided(self, service_id: str) -> Sequence[Backend]:
-        """Return a service's backends that get no traffic from this node, because it cannot reach theirs."""
+        """Return a service's backends that get no traffic from this node, because it cannot reach their nodes."""
         if not self.unreachable_nodes:
             return ()
         return avoided_backends(self._by_service.get(service_id, ()), self.unreachable_nodes, self.neighbours.rows)

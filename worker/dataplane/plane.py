@@ -232,7 +232,8 @@ class DataPlane:
     def configure(self, message: Configure) -> None:
         """Set the node and cluster IDs. If the cluster ID changed, drop all endpoints.
 
-        The previous worker's unreachable nodes are forgotten, because the new one may never mention them.
+        The nodes that the previous worker reported as unreachable are forgotten, because the new worker may never
+        report them as reachable again.
         """
         self.set_unreachable_nodes(frozenset())
         if message.cluster_id != self._cluster_id:

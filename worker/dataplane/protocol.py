@@ -98,7 +98,8 @@ class TaskNamespace(Message, frozen=True):
         local_endpoints: the task's names on node-local networks.
         nicknames: aliases for other tasks that only this task resolves.
         ports: node ports forwarded to the task. DNAT covers IPv4; the load balancer handles IPv6 clients.
-        stack: the task's stack, whose short names take precedence. On no network, it resolves no other stack's.
+        stack: the task's stack, whose short service names take precedence. A task without networks cannot resolve the
+            names of other stacks.
     """
 
     task_id: str
@@ -210,7 +211,7 @@ class TrafficCounts(Message, frozen=True):
 
 
 class VersionTraffic(Message, frozen=True):
-    """The load balancer's requests by version since the previous `VersionTraffic`."""
+    """The load balancer's request counts by service version, since the previous `VersionTraffic`."""
 
     rows: tuple[VersionCounts, ...]
 

@@ -69,7 +69,10 @@ def _version(backend: Backend) -> _Version:
 
 
 def _replacements(version: _Version) -> set[_Version]:
-    """Return the versions that may take over this one's traffic. A canary on standby has none of the service's."""
+    """Return the versions that may take over the traffic of `version`.
+
+    A canary on standby gets none of the service's traffic, so only a task of the same version can replace it.
+    """
     return {version} if version.standby else {version, _Version()}
 
 

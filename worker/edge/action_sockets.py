@@ -29,7 +29,7 @@ _MAX_WAKE_LINE_BYTES: Final = 128
 
 @cache
 def _libcrypt() -> ctypes.CDLL:
-    """Load the library that HAProxy links to as well. Python 3.13 has no `crypt` module."""
+    """Load libcrypt, which HAProxy also needs. It is called directly because Python 3.13 has no `crypt` module."""
     library = ctypes.CDLL("libcrypt.so.1")
     library.crypt_r.restype = ctypes.c_char_p
     return library
@@ -46,7 +46,8 @@ def is_authorized(htpasswd: str, authorization: bytes) -> bool:
     hashes = {entry[0]: entry[1] for entry in entries if len(entry) > 1 and entry[1].startswith(b"$")}
     if scheme.lower() != b"basic" or b"\0" in password or not hashes:
         return False
-    expected = hashes.get(user) or next(iter(hashes.values()))  # an unknown user takes as long as a known one
+    # For an unknown user, check some other hash, so that the response time does not reveal which users exist.
+    expected = hashes.get(user) or next(iter(hashes.values()))
     actual = _libcrypt().crypt_r(password, expected, ctypes.create_string_buffer(_CRYPT_DATA_BYTES))
     return hmac.compare_digest(actual or b"", expected) and user in hashes
 
@@ -57,7 +58,7 @@ class PasswordChecker:
     Hashes are slow by design, so only one is computed at a time.
 
     Args:
-        find_htpasswd: returns the text that has a digest, or an empty one.
+        find_htpasswd: takes a digest, and returns the htpasswd text with that digest, or an empty string.
     """
 
     def __init__(self, find_htpasswd: Callable[[str], str]) -> None:

@@ -58,7 +58,8 @@ class Listener(NamedTuple):
 class Site(NamedTuple):
     """A value of the `hosts` map. HAProxy's rules read an empty field as false, and any other text as true.
 
-    `ordinary` lets requests skip the rules for aliases, guarded hosts, hosts without HTTP/2 and the access log.
+    `ordinary` is set if the host's requests may skip the rules for special cases. Those are aliases, hosts without
+    HTTP/2, the access log, and hosts with several routes of which one has an allow list or a password.
     """
 
     host: str
@@ -75,7 +76,8 @@ class RouteOptions(NamedTuple):
     Attributes:
         users: the digest of the htpasswd text.
         prefix: the path to strip.
-        redirect_port: if redirects get the prefix back, the port that tasks may name in them.
+        redirect_port: set if HAProxy adds the stripped prefix to the tasks' redirects again. It is the tasks' own port,
+            which those redirects may contain.
         cookie_path: the path of a sticky route.
     """
 
@@ -100,7 +102,7 @@ class ServerName(NamedTuple):
 
 
 class CounterTables(NamedTuple):
-    """The stick tables that count responses by server, for the analysis of a rollout."""
+    """The names of HAProxy's stick tables that count each server's responses, to check a rollout's limits."""
 
     fast: str = "fast_responses"
     grpc_error: str = "grpc_errors"
@@ -118,7 +120,7 @@ _USE_PINNED_SERVER: Final = "use-server %[var(txn.pinned)] if { var(txn.pinned) 
 
 
 def backend_names(slot: int) -> tuple[str, str]:
-    """Return the names of a slot's backends: for HTTP/1.1 and for gRPC."""
+    """Return the names of the two HAProxy backends, for HTTP/1.1 and for gRPC, of the route with the number `slot`."""
     return f"http{slot}", f"grpc{slot}"
 
 
@@ -194,7 +196,10 @@ def render_script(*, is_jailed: bool) -> str:
 
 
 def _field_fetches(prefix: str, fetch: str, fields: Sequence[str], separator: str) -> dict[str, str]:
-    """Return HAProxy's expression for each field of the text that `fetch` returns, by its placeholder."""
+    """Return an HAProxy expression for each field of the text that `fetch` yields.
+
+    The keys are the configuration template's placeholders, `<prefix>_<field>`.
+    """
     return {f"{prefix}_{name}": f"{fetch},field({number},{separator})" for number, name in enumerate(fields, 1)}
 
 

@@ -46,14 +46,17 @@ log = structlog.get_logger()
 IDLE_POLL_S: Final = 1.0
 BUSY_POLL_S: Final = 0.1
 START_TIMEOUT_S: Final = 5.0
-"""How long HAProxy may be unavailable before endpoints no longer wait for it, and that is reported as a problem."""
+"""How long HAProxy may be unavailable. After that, it is reported, and endpoint updates stop waiting for it."""
 SLOW_START_S: Final = 30.0
 """How long HAProxy may take to start, as on a busy machine that is booting, before that is reported as a problem."""
 SOCKET_RETRY_S: Final = 60.0
 ROUTE_REMOVAL_GRACE_S: Final = 0.25
 """How long requests that already matched a removed route get to reach its tasks. Other changes wait meanwhile."""
 DELETE_AFTER_S: Final = 60.0
-"""How long an unused server is kept. A request between two retries refers to it without being counted."""
+"""How long an unused HAProxy server is kept.
+
+A request that is between two retries still refers to its server, but is missing from the server's counters.
+"""
 
 
 class _Reading(NamedTuple):
@@ -170,9 +173,9 @@ class EdgeController:
         self._wake.set()
 
     def set_unresponsive(self, ports: frozenset[tuple[str, int]]) -> None:
-        """Set the addresses and ports of the tasks on nodes that are down and that fail their probes.
+        """Set the addresses and ports of the unresponsive tasks: their nodes are down, and they fail their probes.
 
-        They get neither requests nor retries, even if they are a route's last.
+        These tasks get neither requests nor retries, even if their route has no other task.
         """
         self._unresponsive, self._is_stale = ports, True
         self._wake.set()
@@ -207,7 +210,10 @@ class EdgeController:
         return RouteSample(now.at_s - before.at_s, route_counts_between(before.stats, now.stats, addresses))
 
     async def take_version_counts(self) -> tuple[VersionCounts, ...]:
-        """Return the requests since the previous call, for the services that are under analysis."""
+        """Return the request counts by version since the previous call.
+
+        Only services whose rollout is being checked against error or latency limits are counted.
+        """
         service_ids = {route.service_id for route in self._table.routes.values()}
         tasks = {
             backend.task_id: backend
@@ -342,7 +348,7 @@ class EdgeController:
             self._is_stale = True
             if current.is_loaded and not self._has_endpoints:
                 self._health.set_ports(current.ports_in_use())
-        # Without endpoints from a manager, what a running HAProxy has is newer than what is on disk.
+        # Until a manager has sent endpoints, leave a loaded HAProxy alone: its contents are newer than the saved state.
         if self._is_stale and (self._has_endpoints or not current.is_loaded):
             self._is_stale = False
             state, table, endpoints = self._state or EMPTY, self._table, self._endpoints
@@ -353,7 +359,8 @@ class EdgeController:
             desired = desired_contents(table, endpoints.backends, current, expecting_task, self._unresponsive)
             desired = desired.with_health(is_cut_off=current.is_cut_off)
             self._health.set_ports(ready_ports(table, endpoints.backends))
-            await self._sync_certificates(state)  # first, because the maps make the health check pass
+            # Load the certificates first, because the node's health check passes as soon as the maps are loaded.
+            await self._sync_certificates(state)
             await self._sync_contents(current, desired)
             if avoided := _newly_avoided(current, desired, endpoints):
                 await retry_stalled_requests(self._api, avoided)

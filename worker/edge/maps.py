@@ -50,7 +50,10 @@ _MAX_TIMEOUT_MS: Final = 2**31 - 1
 
 @dataclass(frozen=True, slots=True)
 class RouteTable:
-    """The routes that can be served, by ID; their maps, but those about tasks; and why others were left out."""
+    """The routes that can be served, by ID, and their HAProxy maps.
+
+    `maps` lacks the entries that depend on tasks. `problems` explains why other routes were left out.
+    """
 
     routes: dict[str, Route]
     maps: Maps
@@ -58,7 +61,7 @@ class RouteTable:
 
 
 def build_table(state: EdgeState) -> RouteTable:
-    """Return the table for a state. Managers validate routes, but nothing reaches HAProxy on their word alone."""
+    """Return the route table for a state. Routes are validated again here, although the managers have done so."""
     valid = [route for route in state.routes.values() if _is_valid(route)]
     problems = []
     if len(valid) < len(state.routes):

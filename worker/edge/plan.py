@@ -79,8 +79,8 @@ class Server(NamedTuple):
 class Source(NamedTuple):
     """The address from which HAProxy connects to tasks: the node's data address, or the kernel's choice in the mesh.
 
-    A server keeps its source. With this rule that stays right when the node switches to the mesh, so HAProxy need not
-    be restarted then.
+    HAProxy cannot change the source address of an existing server. Leaving the choice to the kernel for mesh addresses
+    keeps every source correct when the node switches to the mesh, so HAProxy need not be restarted then.
     """
 
     data_addr: str
@@ -190,7 +190,10 @@ def _weights(backends: Sequence[Backend]) -> list[int]:
 
 
 def _assign_slots(table: RouteTable, current: HaproxyContents) -> dict[str, int]:
-    """Keep each route's slot. A new route gets a free one, if possible without servers of a removed route."""
+    """Return each route's slot, which is the number of its pair of HAProxy backends.
+
+    An existing route keeps its slot. A new route gets a free slot, preferably one without a removed route's servers.
+    """
     slots = {route_id: int(slot) for route_id, slot in current.maps["slots"].items() if route_id in table.routes}
     draining = {server.slot for server in current.servers}
     taken = set(map(int, current.maps["slots"].values()))
@@ -234,7 +237,7 @@ def plan_commands(current: HaproxyContents, desired: HaproxyContents, source: So
         if server not in current.servers:
             target = f"{server.address}:{server.port}"
             yield ("add", "server", server.path, target, *server.options, *source.options_for(server))
-    # Before a server is enabled and hands out its cookie.
+    # Add the sticky entries now, before the servers are enabled and hand out their cookies.
     yield from _put_entries("sticky", current.maps["sticky"], desired.maps["sticky"])
     # Raise weights before enabling and lower them after disabling, so that a canary never exceeds a small share.
     weights = [(s, current.weights.get(s, 1), desired.weights.get(s, 1)) for s in current.weights | desired.weights]

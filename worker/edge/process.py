@@ -228,7 +228,7 @@ class HaproxyProcess:
             raise error
 
     async def _serves_with_old_rules(self, wanted: ProcessSettings) -> bool:
-        """Return whether the last release's HAProxy is serving routes, and can continue without a restart."""
+        """Return whether HAProxy is serving with an earlier release's configuration, and needs no restart."""
         try:
             running = await asyncio.to_thread(self._config_path.read_text)
         except FileNotFoundError:

@@ -49,7 +49,11 @@ class EdgeState(Model, frozen=True):
 
     @property
     def http1_hosts(self) -> set[str]:
-        """The hosts without HTTP/2. A client chooses the protocol before it sends a path, so one route decides."""
+        """The hosts without HTTP/2.
+
+        A client chooses the protocol before it sends a path, so one route that disables HTTP/2 does so for its whole
+        host.
+        """
         return {route.spec.host for route in self.routes.values() if not route.spec.http2}
 
 

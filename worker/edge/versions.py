@@ -1,7 +1,7 @@
 """Conversion of HAProxy's counters into request counts by version, for rollouts under analysis. Pure.
 
-HAProxy has no latency histogram. It counts each server's responses that started within the limit, and a request is slow
-if it is not among them although it has ended or is older than the limit. That includes requests that hang.
+HAProxy has no latency histogram. It only counts each server's responses that started within the latency limit. Any
+other request is slow once it has ended or is older than the limit. That includes requests that hang.
 """
 
 from __future__ import annotations
@@ -45,8 +45,8 @@ def _reading(server: Server, stats: ServerStats, counts: ResponseCounts, last: _
     fast, grpc_errors, unknown = (table.get(server.path, 0) for table in counts)
     if stats.requests < last.started:  # HAProxy was restarted
         last = _Reading()
-    # HAProxy may count one lost response as a failure and as a retry, so cap them at the requests without a complete
-    # response. Those include the ones in flight, so the cap can fall, while the failures must not.
+    # HAProxy may count one lost response both as a failure and as a retry. So cap their sum at the number of requests
+    # without a complete response. That number includes requests in flight and can fall, but `failed` must never fall.
     incomplete = stats.requests - sum(stats.responses[1:]) + stats.broken_off
     failed = max(min(stats.failures + stats.retries, incomplete), last.failed)
     errors = stats.responses[-1] + failed + grpc_errors
@@ -59,7 +59,7 @@ class _ServerCounter:
     def __init__(self, first: _Reading, max_latency_s: float) -> None:
         self.last = first
         self._max_latency_s = max_latency_s
-        self._unended = first.started - first.ended  # includes all that clients have ever abandoned
+        self._unended = first.started - first.ended  # includes every request that a client has ever abandoned
         self._recent: deque[tuple[float, int]] = deque()  # the requests started, by monotonic time
         self._due = 0
         self._missed = first.ended - first.fast
@@ -86,7 +86,7 @@ class _ServerCounter:
 
 
 class VersionCounter:
-    """Keeps the previous reading of each server under analysis."""
+    """Turns HAProxy's cumulative counters into request counts by version, by keeping each server's last reading."""
 
     def __init__(self) -> None:
         self._servers: dict[Server, _ServerCounter] = {}
@@ -101,7 +101,7 @@ class VersionCounter:
         """Return the counts since the previous call.
 
         Args:
-            backends: the task of each server under analysis.
+            backends: the task behind each HAProxy server whose requests are counted.
         """
         previous, self._servers, rows = self._servers, {}, []
         for server in backends.keys() & stats.keys():

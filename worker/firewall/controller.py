@@ -100,9 +100,9 @@ class FirewallController:
         self._checked.clear()
 
     async def stop(self) -> Set[PortRule]:
-        """Wait for the current pass, and stop changing rules. Return the abandoned ports, for `NodeUfwRules.remove`.
+        """Wait for the current pass, and stop changing rules. The session with the managers must have ended.
 
-        The session must have ended.
+        Return the ports that were kept open for other programs but have long been unused, for `NodeUfwRules.remove`.
         """
         self._settings = None
         async with self._lock:

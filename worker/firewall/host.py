@@ -59,7 +59,8 @@ class FirewallHost:
             if not _is_loopback(listener.address) and listener.address != mesh_address
         ]
         holders = socket_holders({sock.inode for _, sock in sockets})
-        # A socket that has closed since has no holder either, and must not be taken for the kernel's.
+        # A socket without a holding process is taken for the kernel's. But a socket that has closed since the first
+        # listing has no holder either, so list the sockets again.
         still_open = {listener.inode for listener in (*tcp_listeners(), *udp_listeners())}
         listeners = set()
         for protocol, listener in sockets:

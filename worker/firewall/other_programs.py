@@ -93,13 +93,16 @@ def _port_of(listener: HostListener) -> PortRule:
 
 
 def swarm_ports(ports: Iterable[PortRule], needed: NeededRules, existing: Sequence[UfwRule]) -> set[PortRule]:
-    """Return the kept ports that the node would open for the swarm if they had no kept rule."""
+    """Return the `ports` that the node would open for the swarm, if they were not kept open for other programs."""
     others = [rule for rule in existing if not rule.comment.startswith(KEPT_COMMENT)]
     return allowed_rules(needed, others).intersection(ports)
 
 
 def closed_on_leaving(ports: Iterable[PortRule], listeners: Iterable[HostListener]) -> set[PortRule]:
-    """Return the `ports` on which no other program is listening now. The caller passes those of vanished programs."""
+    """Return the `ports` on which no other program is listening now.
+
+    The caller passes the ports that were kept open for programs whose executables are gone.
+    """
     return set(ports) - _other_programs(listeners).keys()
 
 
@@ -111,7 +114,9 @@ class KeptOpenChanges(NamedTuple):
 
 
 class KeptOpenPortTracker:
-    """Records when each kept port was last in use. A worker restart resets this, which only delays deletions.
+    """Records, for each port that is kept open for another program, when it was last in use.
+
+    A worker restart resets these times, which only delays the deletion of rules.
 
     Attributes:
         abandoned: the ports on which no other program had listened for `UNUSED_S` at the last step.

@@ -102,7 +102,8 @@ class NodeUfwRules:
         """Delete the node's rules, and those for programs that are gone. ufw stays enabled with its other rules.
 
         Args:
-            abandoned_ports: the kept ports that had long been unused, from the instance that maintained the rules.
+            abandoned_ports: the ports that were kept open for other programs but have long been unused, as recorded by
+                the instance that maintained the rules.
         """
         if not self._marker.exists():
             return

@@ -112,7 +112,7 @@ class HealthCheckStateMachine:
         max_delay_s = check.start_interval_s if is_start_period else min(check.start_interval_s, check.interval_s)
         delay_s = min(self._startup_delay_s, max_delay_s)
         self._startup_delay_s = delay_s * 2
-        # Do not let the backoff delay the next probe that counts.
+        # Do not back off beyond the time from which a failed probe counts toward `retries`.
         return min(delay_s, max(_INITIAL_DELAY_S, self._counts_from_s - now_s))
 
 

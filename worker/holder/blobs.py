@@ -85,7 +85,7 @@ class HeldBlobs:
         client, ref = await self._open(stack), _upload_ref(stack, blob)
 
         async def attempt() -> None:
-            # Given a digest that it has, containerd would accept the write without seeing its bytes.
+            # Do not pass the expected digest. If containerd had that blob, it would accept the write without its bytes.
             async with client.content.write(ref) as writer:
                 await _append(writer, blob, offset, chunks)
                 await _commit(client, writer, blob)
@@ -125,7 +125,8 @@ class HeldBlobs:
                 hashed = asyncio.get_running_loop().run_in_executor(None, found.update, data)
                 data = await anext(tar, None)  # decompress the next chunk while the thread hashes this chunk
                 await hashed
-        # A snapshot's name is the digest of a short text, which must not pass for a layer.
+        # Also reject content that is too short for a tar archive. A snapshot's name (its chain ID) is the digest of a
+        # short text, so a layer with that text could take the name of another image's snapshot.
         if f"sha256:{found.hexdigest()}" != layer.diff_id or 0 < size_bytes < _TAR_BLOCK_BYTES:
             raise _corrupt_error(layer, f"it is not the archive {layer.diff_id} that the image declares")
 
@@ -175,7 +176,10 @@ async def _append(writer: ContentWriter, blob: ImageBlob, offset: int, chunks: A
 
 
 async def _commit(client: ContainerdConnection, writer: ContentWriter, blob: ImageBlob) -> None:
-    """Commit a write. containerd adds the digest that the bytes really have to the lease, even if it had the blob."""
+    """Commit a write, and drop the result if its digest is not the expected one.
+
+    containerd adds the actual digest of the bytes to the lease, even if it already had that blob.
+    """
     try:
         digest = await writer.commit(size=blob.size_bytes, labels=_UPLOADED)
     except SwarmError as error:
@@ -198,12 +202,15 @@ def _lease_id(stack: str) -> str:
 
 
 def _upload_ref(stack: str, blob: ImageBlob) -> str:
-    """Each stack has its own ref, so that none can complete, or spoil, the bytes that another has sent."""
+    """Return containerd's name for a stack's unfinished upload of a blob.
+
+    The name includes the stack, so that no stack can complete or corrupt another stack's upload.
+    """
     return f"{_lease_id(stack)}-{blob.digest}"
 
 
 def _blob_digest(resource: LeaseResource) -> str:
-    """Return the digest of a blob, or of the one that a write is for, whose ref ends with it."""
+    """Return the digest of a leased blob. For an unfinished write, the digest is the end of the write's ref."""
     return resource.id.rpartition("-")[2] if resource.type == _INGEST else resource.id
 
 

@@ -107,7 +107,7 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             await context.write(pb.BlobChunk(data=data))
 
     async def RestoreBlob(self, requests: AsyncIterator[pb.BlobChunk], context: Any) -> pb.ImageCopyResponse:
-        """A call of its own, because the managers relay `WriteBlob` only for the layers of an upload."""
+        """Do the same as `WriteBlob`, which the managers relay only for the layers of an upload."""
         return await self.WriteBlob(requests, context)
 
     async def run(self) -> None:
@@ -124,7 +124,7 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             await self._clock.sleep(REPORT_INTERVAL_S)
 
     async def report(self) -> None:
-        """Tell the leader which blobs this node has, and release those that it does not name in return."""
+        """Tell the leader which blobs this node has, and release the blobs that its response does not list."""
         await self._images()
         async with self._reporting:
             present = await self._blobs.present()
@@ -149,7 +149,7 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
 
     @asynccontextmanager
     async def _operation(self) -> AsyncIterator[ImageStore]:
-        """Run a call, which neither starts nor ends during a report.
+        """Wrap one of the leader's calls, so that it neither starts nor ends while this node is reporting its blobs.
 
         The leader stores its intent before a call, and the result after it. So a report's response covers every call
         that has started, and its request includes the blobs of every call that has ended.
@@ -162,11 +162,11 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             async with self._reporting:
                 pass
         except SwarmError as error:
-            # The caller would repeat it on this node until its deadline, instead of choosing another.
+            # If the error were retryable, the caller would keep trying this node instead of choosing another node.
             raise SwarmError(error.code, error.message, retryable=False) from error
 
     async def _fetch(self, image: SwarmImage, blobs: Sequence[ImageBlob], *, is_optional: bool = False) -> None:
-        """Take blobs from other nodes. With `is_optional`, those that none can send are left to the uploader."""
+        """Fetch blobs from other nodes. With `is_optional`, a blob that no node can send is left for the uploader."""
         if not blobs:
             return
         async with self._peers.open(image.id) as peers:

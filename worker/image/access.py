@@ -12,11 +12,14 @@ from typing import Final, NamedTuple
 
 STACKS_LABEL: Final = "swarmpy.allowed-stacks"
 _MAX_STACKS: Final = 50
-"""containerd limits a label to 4 KiB. A stack that is dropped asks the registry again."""
+"""containerd limits a label to 4 KiB. A stack that is dropped from it must prove its access at the registry again."""
 
 
 class ImageUser(NamedTuple):
-    """The stack of a task, which may be empty. `is_restricted` means that it needs its own access to private images."""
+    """The stack of the task that needs an image; empty if the task has no stack.
+
+    If `is_restricted` is set, the stack may not use a private image just because another stack has pulled it.
+    """
 
     stack: str = ""
     is_restricted: bool = False
@@ -36,11 +39,14 @@ def with_stack(labels: Mapping[str, str], stack: str) -> dict[str, str]:
 
 
 def for_new_content(labels: Mapping[str, str], private_to: str | None) -> dict[str, str]:
-    """Return the labels of a record that gets another image, pulled with the credentials of `private_to`, if any."""
+    """Return the labels for an image record whose name now points to a different image.
+
+    `private_to` is the stack whose credentials pulled the new image, or None if the image is open to all stacks.
+    """
     kept = {key: value for key, value in labels.items() if key != STACKS_LABEL}
     return kept if private_to is None else with_stack(kept, private_to)
 
 
 def _entry(stack: str) -> str:
-    """Return a digest, because a stack is named by a label, which may be empty, long, or contain commas."""
+    """Return a stack's entry in the label. It is a digest, since the name may be empty or long, or contain commas."""
     return hashlib.sha256(stack.encode()).hexdigest()[:32]

@@ -121,7 +121,8 @@ class ImageCatalog:
             record = await self._client.images.get(str(parse_reference(known)))
             await self._client.images.put(ImageRecord(str(name), record.target))
             if row.for_service:
-                # The image now belongs to the user, even if a service's pull later moves the new tag to another image.
+                # Also give the user a record by digest. The image then stays exempt from garbage collection, even if a
+                # service's pull later moves the new tag to another image.
                 exact = parse_reference(known).with_digest(record.target.digest)
                 await self._client.images.put(ImageRecord(str(exact), record.target))
         return str(name), row.id

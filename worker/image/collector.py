@@ -146,7 +146,10 @@ class ImageGarbageCollector:
 
 
 def excess_history(rows: Sequence[ImageEntry], keep: int, before_s: float) -> list[ImageEntry]:
-    """Return the untagged images beyond the newest `keep` of their repository that were pulled before a wall time."""
+    """Return the untagged images that were pulled before the wall time `before_s`.
+
+    The newest `keep` untagged images of each repository are left out.
+    """
     seen: Counter[str] = Counter()
     excess = []
     for row in sorted((row for row in rows if not row.tags), key=lambda row: -row.created_at_s):

@@ -221,7 +221,8 @@ class Puller:
         # It may have been fetched under another pull's lease.
         await client.leases.add(lease, content_resource(blob.digest))
         if job.origin is LayerOrigin.REGISTRY and UPLOADED_LABEL in (await client.content.info(blob.digest)).labels:
-            # The layer is a stack's, and a digest alone gives no right to it: the registry must have its bytes.
+            # A stack has uploaded this layer, and knowing its digest must not be enough to use it. So download it
+            # anyway, as proof that the registry has the same bytes.
             async with aclosing(job.source.registry.blob(job.source.name, blob, 0, verify=True)) as chunks:
                 async for _ in chunks:
                     job.report(PullStage.FETCHING, blob)

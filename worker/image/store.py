@@ -130,7 +130,7 @@ class ImageStore:
             refresh: resolve the tag at the registry again, even if the image is present.
             for_service: lets garbage collection remove what this call pulls.
             retry_policy: replaces the default timeouts of the pull.
-            stack: that of the service. What it pulls with credentials is recorded as private to it.
+            stack: the service's stack. An image that is pulled with credentials is recorded as private to that stack.
 
         Raises:
             SwarmError: INVALID_ARGUMENT for a bad reference; registry or containerd errors. After a retryable error,

@@ -82,7 +82,7 @@ class TaskImageProvider:
         except RegistryError as error:
             if not version_id or error.code not in DENIED_CODES:
                 raise
-            # A login alone changes nothing on the nodes.
+            # Logging in on the client is not enough, because the nodes get credentials only from a deploy.
             raise SwarmError(error.code, f"{error.message}, then deploy with `--with-registry-auth`") from error
         return image
 

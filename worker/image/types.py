@@ -18,9 +18,12 @@ IMAGE_LABEL: Final = "swarmpy.image"
 SERVICE_LABEL: Final = "swarmpy.pulled-for-service"
 """Label on image records created by a pull for a service. An image with any unlabelled record belongs to a user."""
 UPLOADED_LABEL: Final = "swarmpy.uploaded"
-"""Label on the layers and snapshots that came with a swarm image. A registry's image must prove that it has them."""
+"""Label on the layers and snapshots of an image that was uploaded to the swarm.
+
+An image from a registry may share them only after the registry has sent the same content.
+"""
 DIFF_ID_LABEL: Final = "swarmpy.diff-id"
-"""Label on a layer with the diff ID that it was found to have."""
+"""Label on a layer. Its value is the layer's verified diff ID, the digest of its uncompressed content."""
 CHILD_LABEL: Final = "containerd.io/gc.ref.content"
 SNAPSHOT_LABEL: Final = "containerd.io/gc.ref.snapshot"
 ROOT_LABEL: Final = "containerd.io/gc.root"

@@ -126,7 +126,10 @@ class LayerUnpacker:
         return job.layer
 
     async def _prove_diff_id(self, job: _LayerUnpackJob) -> None:
-        """Unpack a layer once more, so that a diff ID alone does not get an image the files of a stack's upload."""
+        """Verify a layer's diff ID by unpacking the layer, although its snapshot already exists.
+
+        Otherwise an image could get the files that a stack has uploaded, just by declaring their diff ID.
+        """
         if (await job.client.content.info(job.layer.digest)).labels.get(DIFF_ID_LABEL) != job.diff_id:
             await self._extract(job, f"prove-{job.chain}-{job.layer.digest}", commit=False)
             await job.client.content.set_labels(job.layer.digest, {DIFF_ID_LABEL: job.diff_id})

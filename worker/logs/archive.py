@@ -209,7 +209,10 @@ def _read_records(root: Path) -> dict[str, KeptLog]:
 
 
 def _read_record(directory: Path) -> KeptLog:
-    """Return a log's record. Without a valid one, the log has no service: it still expires, and admins can read it."""
+    """Return a log's record.
+
+    If the record is missing or invalid, the log belongs to no service. It still expires, and admins can read it.
+    """
     try:
         record = msgspec.json.decode((directory / RECORD).read_bytes(), type=KeptLog)
     except (FileNotFoundError, msgspec.DecodeError) as error:

@@ -46,7 +46,8 @@ class LoadBalancerSubprocess:
         self._on_busy_changed = on_busy_changed
         self._known: dict[str, tuple[Backend, ...]] = {}
         self._sent = 0
-        self._unconfirmed: dict[str, int] = {}  # withdrawn task -> number of the `Backends` that said so
+        # For each withdrawn task, the sequence number of the `Backends` message that withdrew it.
+        self._unconfirmed: dict[str, int] = {}
         self._busy: frozenset[str] = frozenset()
         self._phase_done = {phase: asyncio.Event() for phase in messages.ShutdownPhase}
         self._is_ready = self._is_stopping = False
@@ -63,7 +64,8 @@ class LoadBalancerSubprocess:
     async def watch(self) -> str:
         """Wait until the child exits or misses too many heartbeats, and return the reason."""
         try:
-            while self._missed <= MAX_MISSED_HEARTBEATS:  # count, not clock: this process may be the stalled one
+            # Count missed heartbeats instead of measuring time, because this process may be the one that stalled.
+            while self._missed <= MAX_MISSED_HEARTBEATS:
                 await wait_with_timeout(self._clock, messages.HEARTBEAT_INTERVAL_S, asyncio.wait([self._channel.ended]))
                 if self._channel.ended.done():
                     return self._channel.ended.result()

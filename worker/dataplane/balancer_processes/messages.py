@@ -81,7 +81,10 @@ class Counts(Message, frozen=True):
 
 
 class Versions(Message, frozen=True):
-    """A child's requests by version since its previous such message. Sent only during a rollout analysis."""
+    """A child's request counts by service version, since its previous `Versions` message.
+
+    It is sent only while a rollout's error and latency limits are being checked.
+    """
 
     rows: tuple[VersionCounts, ...]
 

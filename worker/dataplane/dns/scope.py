@@ -59,9 +59,9 @@ def make_view(zone: Zone, scope: Scope, stack: str = "", service_id: str = "") -
 class NoNetworkDnsView(HostDnsView):
     """The DNS names that a task on no network sees.
 
-    The names of the services in its own stack, or in none if it is in none, resolve to the addresses of nodes, with or
-    without `.swarm`. SRV records have only host-mode ports, because it cannot reach private ones. Other names are
-    forwarded upstream.
+    The task sees the services in its own stack or, if it has no stack, the services that have none. Their names resolve
+    to the addresses of nodes, with or without `.swarm`. SRV records have only host-mode ports, because the task cannot
+    reach private ports. Other names are forwarded upstream.
     """
 
     def __init__(self, zone: Zone, stack: str) -> None:
@@ -105,7 +105,8 @@ class NetworkScopedDnsView(DnsView):
         tokens = _cache_tokens(labels)
         full_name, rest = ".".join(labels), ".".join(labels[1:])
         found = self.service(full_name, tokens)
-        if labels[0] != CANARY or not self.zone.in_stack(f"{rest}_{CANARY}", rest):  # a stack's service named canary
+        # `canary.<stack>` names the stack's service `canary` if there is one, and not a service's canary tasks.
+        if labels[0] != CANARY or not self.zone.in_stack(f"{rest}_{CANARY}", rest):
             found = found or self.select_tasks(labels[0], rest, tokens)
         if found is not None:
             return found
@@ -116,8 +117,9 @@ class NetworkScopedDnsView(DnsView):
         return found or self._find_by_hostname(full_name) or self._find_local(full_name)
 
     def _find_by_hostname(self, name: str) -> ResolvedName | None:
-        """Look up tasks by hostname. The result is not cached, because the cache is invalidated
-        only by service name.
+        """Look up tasks by hostname.
+
+        The result is not cached, because the cache is invalidated only by service name.
         """
         neighbours = self.zone.table.neighbours
         task_ids = neighbours.tasks_with_hostname(name)
@@ -194,7 +196,10 @@ class NetworkScopedDnsView(DnsView):
         return ResolvedName(addresses_of(selected), tokens, service=own, peers=members[own], backends=chosen[own])
 
     def _members(self, endpoint: ServiceEndpoint, network_ids: Scope, part: str = "") -> tuple[Backend, ...]:
-        """Return the tasks to which their own names may resolve: the backends, and the other tasks that are named."""
+        """Return the tasks of a service that can be looked up by their own hostname, slot or ID.
+
+        These are its backends, and its other tasks that have `is_named` set, such as those that are not ready yet.
+        """
         backends = self.candidates(part, endpoint)
         listed = {backend.task_id for backend in backends}
         others = (
@@ -210,7 +215,7 @@ class NetworkScopedDnsView(DnsView):
         return [backend for backend in backends if not backend.starting] or backends or members
 
     def _services(self, name: str) -> list[tuple[ServiceEndpoint, Scope]]:
-        """Return the services that `name` refers to, each with the client's networks on which it does.
+        """Return the services that `name` refers to, each with the client's networks on which it has that name.
 
         The service of the client's stack with that short name comes first, then a service with exactly that name, and
         then all that have it as an alias.

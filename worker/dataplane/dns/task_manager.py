@@ -276,7 +276,8 @@ class TaskDnsManager:
     def _upstream(self, namespace: TaskNamespace) -> Upstream | None:
         if not namespace.forward:
             return None
-        # Many configurations list this server as an upstream. The loop would use up the node's forwarding capacity.
+        # Many configurations list this server itself as an upstream. Skip it, because the forwarding loop would use up
+        # the node's forwarding capacity.
         servers = tuple(server for server in namespace.servers if server != TASK_NAME_SERVER)
         if not servers:
             return Upstream(self._resolvers.servers(), lambda make: make(), namespace.task_id)
@@ -288,7 +289,8 @@ class TaskDnsManager:
         known = [address.network_id for address in row.addresses] if row else []
         own = (namespace.task_id,) if namespace.nicknames else ()  # private aliases need a separate cache
         networks = frozenset((*namespace.networks, *known, *own))
-        is_in_service = row is not None and row.service_id != row.task_id  # a standalone container is its own
+        # A standalone container is listed as a service of its own, whose ID is the task ID.
+        is_in_service = row is not None and row.service_id != row.task_id
         return _TaskScope(networks, namespace.stack, row.service_id if row and is_in_service else "")
 
     def _rescope(self, running: _RunningTaskServer) -> None:

@@ -63,7 +63,9 @@ class DnsView(ABC):
         if part in ("", "tasks"):
             return table.backends(service_id)
         backends = table.members(service_id)
-        if is_task_id(part):  # the SRV records of canaries on standby point to these names
+        # A canary on standby gets none of the service's traffic. Its task ID must still resolve, because the SRV
+        # records of `canary.<service>` point to it.
+        if is_task_id(part):
             return backends + tuple(b for b in (*table.canaries(service_id), *table.avoided(service_id)) if b.standby)
         return backends
 

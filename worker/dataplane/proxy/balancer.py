@@ -202,7 +202,10 @@ class LoadBalancer:
         return list(itertools.chain.from_iterable(pool.take_traffic() for pool in pools))
 
     def take_version_counts(self) -> tuple[VersionCounts, ...]:
-        """Return the HTTP requests since the previous call, for the services that are under analysis."""
+        """Return the HTTP request counts by version since the previous call.
+
+        Only services whose rollout is being checked against error or latency limits are counted.
+        """
         now_s = self._shared.clock.monotonic()
         return merge_counts(
             tally.take(service.service_id, version, now_s)

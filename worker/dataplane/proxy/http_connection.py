@@ -129,9 +129,9 @@ class HttpConnection(TcpConnection):
             self.client.blocked = True
 
     def _should_switch(self, pacer: SwitchPacer) -> bool:
-        """Return whether a new request belongs to another version than that of the connected backend.
+        """Return whether the rotation assigns a new request to another service version than the connected backend's.
 
-        Otherwise persistent connections would never reach a canary, or give it far more than its weight.
+        Without such switches, persistent connections would never reach a canary, or give it far more than its weight.
         """
         member, rotation = self.member, self.pool.rotation
         if member is None or not pacer.is_due(self.exchange.started, self.shared.clock.monotonic()):

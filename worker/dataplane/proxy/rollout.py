@@ -11,7 +11,7 @@ MAX_SWITCHES_PER_S: Final = 100
 
 
 class VersionTally:
-    """The HTTP requests to one version of a service that is under analysis; see `VersionCounts`."""
+    """Counts the HTTP requests to one service version, to check a rollout's limits; see `VersionCounts`."""
 
     __slots__ = ("_deadlines_s", "errors", "max_latency_s", "requests", "slow", "timed")
 
@@ -49,9 +49,10 @@ class VersionTally:
 
 
 class SwitchPacer:
-    """Decides which requests of persistent connections choose a version again: all, or under load every n-th.
+    """Limits how often persistent connections may switch to another service version.
 
-    It counts each connection's requests. A timer would give a version that fails fast more than its share.
+    Normally every request may switch. Under load, only every n-th request of each connection may. The limit counts
+    requests rather than time, because a timer would give a version that fails fast more than its share.
     """
 
     __slots__ = ("_requests", "_since_s", "_stride")

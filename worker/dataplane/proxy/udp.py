@@ -167,7 +167,7 @@ class UdpRelay:
         self.port = port
         self._sock = sock
         self._flows: dict[FlowKey, UdpFlow] = {}
-        self._count = 0  # open flows, including parting ones
+        self._count = 0  # open flows, including those that only await a withdrawn backend's response
         self._held: dict[FlowKey, tuple[bytes, float]] = {}
         self._closed = False
         sock.setblocking(False)

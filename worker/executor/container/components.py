@@ -126,7 +126,7 @@ class LazyImageStore:
 
     async def prefetch(self, reference: str, auth: Credentials | None, stack: str) -> None:
         """Pull a missing image for a stack's task that is about to come to this node."""
-        if not is_swarm_image(reference):  # other nodes send those only once the task is here
+        if not is_swarm_image(reference):  # nodes send a swarm image only to a node that already has the task
             await (await self.open()).ensure(reference, auth=auth, for_service=True, stack=stack)
 
     async def ensure(

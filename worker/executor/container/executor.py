@@ -122,7 +122,7 @@ class ContainerExecutor:
         self.window_sizes: dict[str, tuple[int, int]] = {}
         self._start_semaphore = ExpiringSemaphore(STARTS_PER_CORE * (os.cpu_count() or 1), PERMIT_EXPIRY_S)
         self._configs: dict[str, ImageConfig] = {}
-        self._roots: dict[str, tuple[Mount, ...]] = {}  # of prepared containers that have not started
+        self._roots: dict[str, tuple[Mount, ...]] = {}  # root mounts of prepared containers that have not started
         self._signalled: set[str] = set()
         self._listener: ExecutorListener | None = None
 
@@ -308,7 +308,8 @@ class ContainerExecutor:
         if size is not None:
             await self._client.tasks.resize(task_id, *size)
         await self._client.tasks.start(task_id)
-        self._exit_watcher.track(task_id, pid)  # again, for an in-flight inventory that predates the start
+        # Track it again, in case a listing of the containers has begun meanwhile and will lack the started process.
+        self._exit_watcher.track(task_id, pid)
         return started
 
     async def _resume_start(self, task_id: str) -> StartedProcess:

@@ -48,7 +48,7 @@ class ContainerExitWatcher:
         self._start_time = start_time
         self._describe = describe
         self._pids: dict[str, int] = {}
-        self._recent_pids: dict[str, int] = {}  # started since the inventory request, so it may lack them
+        self._recent_pids: dict[str, int] = {}  # started since the container listing began, so it may lack them
 
     def track(self, task_id: str, pid: int) -> None:
         """Record a container's PID. Exits of other PIDs belong to an earlier start and are ignored."""
@@ -107,7 +107,8 @@ class ContainerExitWatcher:
     def _is_known(self, event: TaskExit) -> bool:
         """Return whether the exit belongs to the container's recorded process.
 
-        A PID of 0 on either side matches: a killed shim reports none, and none is recorded for an unresponsive one.
+        A PID of 0 on either side counts as a match. The exit event has no PID if the shim was killed, and no PID is
+        recorded if the shim was unresponsive.
         """
         pid = self._pids.get(event.container_id)
         return pid is not None and (event.pid in (pid, 0) or not pid)

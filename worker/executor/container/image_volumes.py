@@ -88,9 +88,10 @@ class ImageVolumes:
             raise precondition(problem)
 
     def _find_unused_data(self, task: Assignment, directory: DataDirectory) -> str:
-        """Return an error if the image's data directory is empty, and the volume around it has other data. This blocks.
+        """Return an error message if PostgreSQL's data directory is empty, but its volume has a database elsewhere.
 
-        Only the volumes show this after `stack rm`. A service that sets PGDATA has chosen its directory.
+        This method blocks. It reads the volume, because after `stack rm` no earlier spec shows where the data was. A
+        service that sets PGDATA is not checked, since it has chosen its directory.
         """
         mounts = (mount for target, mount in directory.mounts.items() if target.startswith(POSTGRES_HOME))
         is_plain = all(is_on_one_node(mount) and not mount.driver_options for mount in mounts)
@@ -100,7 +101,8 @@ class ImageVolumes:
         def host_path(source: str) -> Path:
             return self._catalog.local.data_dir(expand(source, task, self._node())).resolve()
 
-        # A new service has not been given its image volume yet, but will return to that of a removed service.
+        # A new service has no named volume for the image's VOLUME path yet. Use the name that the volume will get,
+        # since a removed service may have left its data under that name.
         (source, part), stack = directory.location, task.version.labels.get(STACK_LABEL, "")
         source = source or volume_name(stack, task.version.name, directory.path)
         mount = directory.mounts[POSTGRES_HOME]
@@ -112,7 +114,7 @@ class ImageVolumes:
         return find_unused_data(directory, str(found.relative_to(home))) if found else ""
 
     async def rename_for_running_task(self, task: Assignment, files: ContainerFiles) -> list[str]:
-        """Rename the anonymous volumes that a task has started with, if its version now has image volumes there.
+        """Rename a running task's anonymous volumes, if its version now mounts named volumes at their paths.
 
         An existing volume that has the new name is renamed and kept. If a successor task is using that volume, the
         rename is left to `rename_for_stopped_task`. Return the new names, including those from earlier calls.

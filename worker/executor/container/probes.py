@@ -166,8 +166,8 @@ class ExecProber:
             with suppress_code(Code.ALREADY_EXISTS):
                 await self._tasks.exec(task_id, exec_id, process, stdout=stdout, stderr=stderr)
                 break
-            # The ID is left from a previous worker or the last probe: a busy shim may refuse to delete it right after
-            # exit.
+            # The exec ID is still in use, by a previous worker's probe or by the last probe. A busy shim may refuse to
+            # delete a process right after its exit.
             await self._clean_up(task_id, exec_id)
             await asyncio.sleep(_RETRY_DELAY_S)
         await self._tasks.start(task_id, exec_id)
