@@ -273,7 +273,8 @@ class TaskRuntime:
     def kernel_tables(self) -> tuple[KernelEndpointState, ...]:
         """The kernel tables that are kept in sync with the cluster's endpoints."""
         if self.networks is None:
-            return () if networking_unsupported_reason() else (self.mesh,)  # the mesh gives it an IPv4 data address
+            # A node with an IPv6 data address has no task networks yet, but the mesh can give it an IPv4 one.
+            return () if networking_unsupported_reason() else (self.mesh,)
         return tuple(t for t in (self.mesh, self.networks.kernel_sync, self.networks.publishing) if t is not None)
 
     def set_network_keys(self, ring: KeyRing) -> None:
@@ -485,14 +486,17 @@ class TaskRuntime:
 
     @cached_property
     def volume_peer(self) -> VolumePeerServicer:
-        """Sends the volumes that move away from this node straight to their new nodes."""
+        """The gRPC service that sends a volume's data directly to the node to which the volume is being moved."""
         from swarmpy.worker.volume.peers import VolumePeerServicer
 
         return VolumePeerServicer(self._identity)
 
     @asynccontextmanager
     async def serve_images(self, identity: Callable[[], Identity]) -> AsyncIterator[int]:
-        """Serve swarm images and moving volumes to other nodes during the block, and yield the port; 0 for none."""
+        """During the block, let other nodes fetch uploaded images and volumes that are being moved.
+
+        Yield the server's port, or 0 if there is no server.
+        """
         if self.containers is None or (copies := self.image_copies) is None:
             yield 0
             return

@@ -171,7 +171,10 @@ class Worker:
         self._serve_volume_data(server, parts)
 
     async def _release_copies(self, copies: ImageCopies) -> None:
-        """A node that has left keeps its copies of swarm images, which may be the last, until it is pruned."""
+        """Let `prune --all` free the unused layers of uploaded images and, outside a swarm, this node's copies of them.
+
+        A node that has left its swarm keeps those copies until it is pruned, because they may be the last ones.
+        """
         await copies.release_snapshots()
         if self._membership.identity is None:
             await copies.release_blobs()

@@ -46,7 +46,7 @@ class TaskConnections(Protocol):
 
 
 class LostTaskMonitor:
-    """Resets the connections to suspect tasks that no longer respond."""
+    """Probes the tasks on nodes that are down, and resets the connections to those that no longer respond."""
 
     def __init__(
         self, view: Callable[[], NetworkView], connections: Callable[[], TaskConnections], clock: Clock
@@ -74,11 +74,11 @@ class LostTaskMonitor:
         self._listener = listener
 
     def wake(self) -> None:
-        """Look for suspect tasks, after an endpoint update."""
+        """Check for tasks on nodes that are down. Call this after an endpoint update."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Run until cancelled. No timer runs while no task is suspect."""
+        """Run until cancelled. While there are no tasks to probe, the loop waits for `wake` without a timer."""
         while True:
             self._wake.clear()
             started_s = self._clock.monotonic()

@@ -23,12 +23,14 @@ from swarmpy.errors import SwarmError
 from swarmpy.worker.network.view import TaskAddress
 
 SWEEP_DELAYS_S: Final = (0.1, 0.1, 0.2, 0.2, 0.4, *[0.5] * 10)
-"""The pauses between sweeps. VIPs change within the first ones, and the last outlasts a cached DNS response."""
+"""The pauses between checks for pending connects. The first checks come quickly, while the VIPs are being updated. The
+last comes after cached DNS responses have expired.
+"""
 _log = structlog.get_logger()
 
 
 class PendingConnectSweeper:
-    """Sweeps the tasks' pending connects for a few seconds after more tasks have become avoided.
+    """Redirects local tasks' unanswered connection attempts for a few seconds after more tasks become unreachable.
 
     Args:
         avoided: returns the addresses of the tasks that get no new traffic.
@@ -48,11 +50,11 @@ class PendingConnectSweeper:
         self._problem = ""
 
     def wake(self) -> None:
-        """Look for newly avoided tasks, after a change of the endpoints or of the unreachable nodes."""
+        """Check for newly unreachable tasks. Call this when the endpoints or the unreachable nodes change."""
         self._wake.set()
 
     async def run(self) -> None:
-        """Run until cancelled. No timer runs between losses."""
+        """Run until cancelled. While there is nothing to redirect, the loop waits for `wake` without a timer."""
         known: frozenset[TaskAddress] = frozenset()
         delays_s: list[float] = []
         while True:

@@ -243,7 +243,10 @@ def service_routes(table: EndpointTable, service_id: str, published_on: Sequence
 def group_by_port(
     found: Iterable[DnatRoute], canary_shares: Mapping[str, float] = MappingProxyType({})
 ) -> dict[PortAddress, tuple[PortAddress, ...]]:
-    """Return the cycle of backends of each published port. `canary_shares` has the weighted canaries, by task ID."""
+    """Return each published port's backends in round-robin order, repeated according to their weights.
+
+    `canary_shares` has the share of the traffic for each weighted canary, by task ID.
+    """
     ports: defaultdict[PortAddress, list[tuple[PortAddress, float]]] = defaultdict(list)
     for route in sorted(found):
         ports[route.entry].append((route.target, canary_shares.get(route.task_id, 0.0)))

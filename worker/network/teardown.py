@@ -44,7 +44,7 @@ def tear_down_networks(state_dir: Path, key: str) -> list[str]:
     if config.gateway_record.exists():  # otherwise no task was ever attached on this node
         steps += [_remove_links, _remove_rules, _remove_ipsec]
     if (state_dir / "run" / MESH_DIRECTORY).exists():
-        steps.append(_remove_mesh)  # last, because its guards must outlast the rules that forward into it
+        steps.append(_remove_mesh)  # last, or DNAT rules could forward mesh traffic unencrypted
     problems = []
     for step in steps:
         try:
@@ -64,7 +64,7 @@ def _remove_links(config: NodeNetworkConfig) -> None:
 
 
 def _remove_mesh(config: NodeNetworkConfig) -> None:
-    """Remove the device and the guards. The key and the peers stay on disk for the next start."""
+    """Remove the WireGuard device and the mesh's route and firewall rules. The key and peers stay on disk."""
     MeshDevice(config.state_dir, config.key).remove()
     remove_guards(config.key)
     shutil.rmtree(config.state_dir / "run" / MESH_DIRECTORY, ignore_errors=True)
@@ -82,7 +82,7 @@ def _remove_rules(config: NodeNetworkConfig) -> None:
     with NetfilterSocket.open() as sock:
         ours = {f"{PREFIX}{config.key}", f"{PORTS_PREFIX}{config.key}"}
         if not any(row.name.startswith(PREFIX) for row in dump.tables(sock) if not row.name.endswith(config.key)):
-            # Before removing the rules that restrict forwarding; other nodes on this host need it.
+            # No other node on this host needs forwarding. Turn it off before the rules that restrict it are removed.
             routing.restore_forwarding()
         for table in sorted(ours):
             delete_table(sock, table)

@@ -313,7 +313,7 @@ def _ipv6_addresses(nodes: Mapping[str, NodeAddress]) -> dict[str, tuple[str, ..
 
 
 def _is_lost(before: NodeAddress, after: NodeAddress | None) -> bool:
-    """Return whether a node's tasks may have vanished, given its rows before and after an update."""
+    """Return whether a node's tasks may have vanished because it is or was down, was removed, or has rebooted."""
     return after is None or before.is_down or after.is_down or before.boot_id not in ("", after.boot_id)
 
 

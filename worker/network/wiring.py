@@ -93,7 +93,7 @@ class TaskNetworkConfig(Model, frozen=True):
 
     @property
     def has_ipv6(self) -> bool:
-        """Whether the task gets IPv6 through its node. It never does if its IPv4 does not leave through the node."""
+        """Whether the node forwards IPv6 for the task. It does so only if it also forwards the task's IPv4."""
         if not self.way_out or self.enclosed or self.router:
             return False
         open_networks = (link.row.id for link in self.links if not link.row.internal)
@@ -102,7 +102,7 @@ class TaskNetworkConfig(Model, frozen=True):
 
 
 def with_ipv6_choices(wiring: TaskNetworkConfig, rows: Mapping[str, NetworkRow]) -> TaskNetworkConfig:
-    """Return a task's configuration with the `ipv6` settings of those of its networks that are in `rows`."""
+    """Return a task's configuration with its networks' `ipv6` settings updated from `rows`."""
     latest = {network_id: rows[network_id].ipv6 for network_id in wiring.networks if network_id in rows}
     choices = {key: choice for key, choice in {**wiring.ipv6_choices, **latest}.items() if choice is not None}
     return wiring if choices == wiring.ipv6_choices else msgspec.structs.replace(wiring, ipv6_choices=choices)

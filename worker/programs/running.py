@@ -31,7 +31,7 @@ class ProcessState(enum.Enum):
 
 
 class ListenerCache:
-    """Remembers which process listens on a UNIX socket, because each connection costs containerd a millisecond."""
+    """Caches which process listens on a UNIX socket. Finding out takes a connection, which costs containerd 1 ms."""
 
     def __init__(self, socket_path: Path) -> None:
         self.socket_path = socket_path
@@ -56,7 +56,7 @@ async def inspect_process(pid: int | None, installed: str) -> ProcessState:
     """Return the state of a process.
 
     Args:
-        pid: as `listener_pid` returns it.
+        pid: the result of `listener_pid`; None if the process is not running.
         installed: the path of its program; empty if that is not known.
     """
     if pid is None:

@@ -92,7 +92,8 @@ class ReserveGuard:
 
     async def _wait_for_next_reading(self, interval_s: float) -> None:
         if not self._runner.has_tasks.is_set():
-            await self._runner.has_tasks.wait()  # it is set before the task is prepared, so the limit is ready in time
+            # The event is set before a task is prepared, so the limit is ready when the task starts.
+            await self._runner.has_tasks.wait()
         else:
             await self._clock.sleep(min(interval_s, until_tick_s(self._clock, MAX_INTERVAL_S)))
 

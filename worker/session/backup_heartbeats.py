@@ -32,7 +32,9 @@ from swarmpy.rpc.status import TO_ANY_LEADER
 
 SILENT_AFTER_PERIODS: Final = 1.5
 SILENT_AFTER_PERIODS_IN_FAILOVER: Final = 2.5
-"""Still less than the timeout of a leader that has not changed."""
+"""During a failover, backup heartbeats start after this many periods without an acknowledgement. That is still within
+the timeout of the old leader, in case it has not changed after all.
+"""
 LEAD_TIME_S: Final = 3.0
 """With a long period, backup heartbeats start only this long before the timeout, to spare a slow leader the load."""
 _ROUND_TRIP_STEPS: Final = 10
@@ -68,7 +70,8 @@ class BackupHeartbeats:
     def on_leader_lost(self) -> None:
         """Record that the leader's side has closed the session. If it worked until now, allow time for a failover.
 
-        A new leader waits six periods, and the backup connections of all nodes would only delay their new sessions.
+        Backup heartbeats then start later. A new leader waits six heartbeat periods for each node, and backup
+        connections from all nodes would only delay their new sessions.
         """
         if self._remaining_s() > 0:
             self._silent_after_periods = SILENT_AFTER_PERIODS_IN_FAILOVER

@@ -95,7 +95,10 @@ class RouteUpdateForwarder:
             controller.set_unresponsive(ports)
 
     def on_session_start(self) -> None:
-        """Report that this node has routes, so that the leader sends an update even if it has none, or a problem."""
+        """Send the routes' status to the leader if this node serves routes or has a problem with them.
+
+        The leader then sends an update even if the swarm has no routes any more.
+        """
         for controller in self._controllers:
             controller.on_session_start()
         if self._controllers or self.problems:
@@ -112,7 +115,7 @@ class RouteUpdateForwarder:
         return rows
 
     async def take_version_counts(self) -> tuple[VersionCounts, ...]:
-        """Return the requests by version through the load balancer and HAProxy since the previous call."""
+        """Return the load balancer's and HAProxy's request counts per service version since the previous call."""
         rows = await self._endpoints.take_version_counts()
         for controller in self._controllers:
             rows = merge_counts(rows + await controller.take_version_counts())
@@ -177,7 +180,8 @@ class RouteUpdateForwarder:
 
 async def erase_routes(node_env: NodeEnvironment) -> None:
     """Stop HAProxy and delete the routes and their keys, on a node that is not in a cluster."""
-    # The directory stays if a worker is stopped after it has deleted the files, but before HAProxy was stopped.
+    # Check HAProxy's directory too. It remains if a worker was stopped after deleting the files but before stopping
+    # HAProxy.
     if _has_served_routes(node_env.state_dir) or (node_env.state_dir / "run" / haproxy.CONFIG).parent.exists():
         try:
             await asyncio.to_thread((node_env.state_dir / STATE_FILE).unlink, missing_ok=True)

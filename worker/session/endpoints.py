@@ -176,7 +176,7 @@ class EndpointUpdateForwarder:
             self._queue.put_nowait(update)
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Set the nodes that this node cannot reach. Their tasks get no new traffic on any path while others can."""
+        """Set the nodes that this node cannot reach. Their tasks get no new traffic if the service has other tasks."""
         self._unreachable_nodes = node_ids
         self._unreachable_changed.set()
         for table in self._tables:
@@ -220,7 +220,7 @@ class EndpointUpdateForwarder:
             return None
 
     async def take_version_counts(self) -> tuple[VersionCounts, ...]:
-        """Return the load balancer's requests by version since the previous call, if the data plane can count them."""
+        """Return the load balancer's request counts per service version since the previous call, if available."""
         if self._plane is None or self.hello is None or not self.hello.counts_versions:
             return ()
         try:

@@ -16,7 +16,7 @@ from swarmpy.rpc.status import TO_ANY_LEADER
 from swarmpy.worker.concurrency.timers import Timer, Timers
 
 STALLED_AFTER_PERIODS: Final = 1.5
-"""The event loop ticks once a period, in the same wake-up as the session's heartbeat. Half a period more is a stall."""
+"""The event loop ticks once per heartbeat period. After this many periods without a tick, it counts as stalled."""
 HUNG_AFTER_S: Final = 60.0
 """An event loop blocked for this long is considered hung. Heartbeats stop so that tasks get rescheduled."""
 _log = structlog.get_logger()

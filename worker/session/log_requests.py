@@ -32,7 +32,7 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True)
 class _OpenRequest:
-    """`replies` has the next reply. `wanted` is set while the leader waits for one."""
+    """A log request in progress. `replies` holds its next reply, and `wanted` is set while the leader waits for one."""
 
     replies: asyncio.Queue[pb.LogReply] = field(default_factory=lambda: asyncio.Queue(1))
     wanted: asyncio.Event = field(default_factory=asyncio.Event)
@@ -125,7 +125,8 @@ class SessionLogRequests:
             return
         if query.ends_now:
             query = msgspec.structs.replace(query, until=min(query.until or now, now))
-        with os.fdopen(syscalls.memfd_create("log-search"), "w+b") as file:  # too large for a job's arguments
+        # The search is passed in a file, because it is too large for the subprocess's arguments.
+        with os.fdopen(syscalls.memfd_create("log-search"), "w+b") as file:
             file.write(msgspec.msgpack.encode(ScanJob(query, tuple(logs))))
             file.seek(0)
             async with aclosing(self._catalog.store.processes.stream(scan_from_file, file)) as values:

@@ -108,7 +108,7 @@ class ImageMetrics(Collector):
 
 
 class PeerMetrics(Collector):
-    """The Prometheus collector for the failure detector. Only peers that have been dropped have series of their own."""
+    """The Prometheus collector for peer probes. Only peers that have ever been unreachable get their own series."""
 
     def __init__(self, peers: PeerMonitor) -> None:
         self._peers = peers

@@ -34,7 +34,10 @@ class AssignedRole:
 
 
 def is_removed_member(own_id: int, assigned: AssignedRole) -> bool:
-    """Return whether Raft member `own_id` was removed. An ID newer than `assigned` joined later and does not count."""
+    """Return whether Raft member `own_id` was removed from the group.
+
+    An ID of `next_member_id` or higher was not removed: that member joined after the leader sent `assigned`.
+    """
     return 0 < own_id < assigned.next_member_id and own_id != assigned.member_id
 
 

@@ -190,7 +190,7 @@ class Session:
             dial_blocking: returns a channel for the thread that sends heartbeats while the event loop is blocked; None
                 disables that thread.
             sampler: produces stats reports for the leader; None sends none.
-            take_version_counts: returns the requests for release analyses since its last call; None sends none.
+            take_version_counts: returns request counts per service version since its last call; None sends none.
         """
         self._runner, self._endpoints = runner, endpoints
         self._logs, self._timers = logs, timers
@@ -313,7 +313,7 @@ class Session:
             self._outbox.announce_leave(is_join_aborted=is_join_aborted)
 
     async def _describe(self) -> NodeDescription:
-        """Return the node's description. An attempt that directly follows a lost session or a refusal reuses it."""
+        """Return the node's description. It is cached across immediate reconnection attempts, unless it has changed."""
         if self._description is None or self._is_outdated:
             self._is_outdated = False
             self._description = await self._hello_info.describe()

@@ -43,7 +43,7 @@ class ContainerEventPublisher:
     def __init__(self, events: EventBus, clock: Clock, mounts: MountResolver = _configured_mounts) -> None:
         """
         Args:
-            mounts: given a container's id and configured mounts, returns all its mounts, including image volumes.
+            mounts: given a container's id and configured mounts, adds those for its image's `VOLUME` paths.
         """
         self.events = events
         self._clock = clock

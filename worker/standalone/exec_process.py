@@ -35,9 +35,11 @@ from swarmpy.worker.standalone.sessions import (
 
 EXEC_ID_PREFIX: Final = "exec-"
 HANG_UP_ID_PREFIX: Final = f"{EXEC_ID_PREFIX}hup-"
-"""Marks a command that ends with its client, so that the next worker hangs it up if this one crashes."""
+"""The ID prefix of an exec that must end when its client disconnects. If this worker crashes, the next one recognizes
+the prefix and sends the command SIGHUP.
+"""
 HANG_UP_GRACE_S: Final = 5.0
-"""The time between SIGHUP and SIGKILL for such a command."""
+"""The time between SIGHUP and SIGKILL for an exec whose client has disconnected."""
 _RETRY_DELAY_S: Final = 0.1
 T = TypeVar("T")
 
@@ -161,7 +163,10 @@ class ExecProcess:
             await self._clock.sleep(HANG_UP_GRACE_S)
 
     async def _signal_tree(self, number: int) -> bool:
-        """Signal the command's processes, and return whether all got it. containerd can signal only the first."""
+        """Signal the command and its descendants, and return whether all of them got the signal.
+
+        containerd itself can signal only the command's main process.
+        """
 
         async def send() -> bool:
             async with self._tasks.unpaused(self._id):  # frozen processes can neither exit nor reap

@@ -200,7 +200,7 @@ class NetworkAttacher:
             async with self._lock:
                 updated = self._save_networks(networks.remove_network(self._container_manager.get(container_id), name))
                 if not networks.is_fully_attached(updated):
-                    self._pending_attach.add(container_id)  # that network may have been blocking the others
+                    self._pending_attach.add(container_id)  # the removed network may have made attaching fail
                 await self._sync_interfaces(container_id)
                 return self._container_manager.get(container_id)
 
@@ -276,7 +276,8 @@ class NetworkAttacher:
         if not networks.is_fully_attached(cluster_record) or (force and cluster_record.config.task.networks):
             others = (other for other in self._container_manager.records.values() if other.id != wanted.id)
             if not (force or starts or wanted.is_live) and networks.has_address_conflict(cluster_record, others):
-                return self._save_networks(wanted)  # the address's holder will be gone when this one starts
+                # Another container has the static address, so allocate it only when this one starts.
+                return self._save_networks(wanted)
             try:
                 allocated = await self._request_attachment(cluster_record)
             except SwarmError as error:
@@ -301,7 +302,8 @@ class NetworkAttacher:
             what = "links" if with_local_options.links else "a MAC address"
             raise invalid(f"{what} can only be set on local networks, and {with_local_options.target} is not one")
         try:
-            # A just-removed container may hold the address. Report that here: we hold the lock, so nothing else can.
+            # The managers may still reserve a static address for a container that was just removed. Send the current
+            # attachments first. The background loop cannot, because the lock is held here.
             while (
                 any(attachment.address for attachment in wanted)
                 and (attachments := self._current_attachments()) != self._reported

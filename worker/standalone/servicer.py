@@ -43,7 +43,7 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
         await self._container_api.manager.ready.wait()
         return self._container_api
 
-    async def Create(self, request: pb.CreateContainerRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its answers is as good
+    async def Create(self, request: pb.CreateContainerRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine handler
         api = await self._ready_api()
         await context.send_initial_metadata(())  # send headers now: the first response may be slow
 
@@ -182,7 +182,7 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
         async for response in stream_logs(await self._ready_api(), request):
             yield response
 
-    async def Attach(  # type: ignore[override]  # a coroutine that writes its answers is as good
+    async def Attach(  # type: ignore[override]  # a coroutine handler
         self, requests: AsyncIterator[pb.StreamRequest], context: Any
     ) -> None:
         await serve_session(await self._ready_api(), requests, context.write)
@@ -204,7 +204,7 @@ class ContainersServicer(containers_pb2_grpc.ContainersServicer):
         api.manager.event_feed.publish_action(api.get(begin.ref), "extract-to-dir")
         return pb.CopyInResponse()
 
-    async def CopyOut(self, request: pb.CopyOutRequest, context: Any) -> None:  # type: ignore[override]  # the same
+    async def CopyOut(self, request: pb.CopyOutRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine handler
         api = await self._ready_api()
         found = await file_transfer.stat_file(api, request.ref, request.path, follow=request.follow_link)
         stat = pb.FileStat(

@@ -74,7 +74,7 @@ class AttachSessionResult:
 
 @dataclass(frozen=True, slots=True)
 class AttachParams:
-    """Parameters of an attach. With `awaits`, a stopped container is attached for its next run, started elsewhere."""
+    """Parameters of an attach. With `awaits`, attach to a stopped container and wait for another call to start it."""
 
     ref: str
     start: bool = False
@@ -182,7 +182,7 @@ async def attach(
     Raises:
         SwarmError: NOT_FOUND; FAILED_PRECONDITION if it is neither running nor to be started, or is being removed.
     """
-    if params.start:  # a tap opened during the previous run's cleanup would end with that run
+    if params.start:  # wait for the previous run's cleanup, which would end the output stream that is opened below
         await api.manager.wait_until_startable(api.get_standalone(params.ref, "start").id)
     container = api.get(params.ref)
     config = container.config

@@ -96,7 +96,7 @@ def standalone_container_view(record: ContainerRecord, status: TaskStatus | None
 
 
 def effective_mounts(container_id: str, requested: Iterable[Mount], image: ImageConfig | None) -> tuple[Mount, ...]:
-    """Return a container's mounts, including image volumes. Anonymous volumes get their generated names."""
+    """Return a container's mounts, including its image's `VOLUME` paths. Anonymous volumes get generated names."""
     return named_mounts(container_id, requested, image.volumes if image is not None else ())
 
 

@@ -17,7 +17,7 @@ from swarmpy.worker.standalone.record import ContainerRecord
 
 
 class VolumeSource(NamedTuple):
-    """A container named by `--volumes-from`, and the anonymous volumes that it has inherited itself."""
+    """A container named by `--volumes-from`, and the anonymous volumes that it inherited from other containers."""
 
     container: Container
     inherited: Collection[str]
@@ -38,7 +38,8 @@ def with_volumes(
 ) -> tuple[ContainerConfig, tuple[str, ...]]:
     """Return a new container's config with all its mounts, and the names of the anonymous volumes that it inherits.
 
-    Of several mounts at one path the container's own wins, then that of the last source, then a declared volume.
+    If several mounts have the same target, the container's own mount wins. Next comes the mount of the last
+    `--volumes-from` container, and then a volume in `declared_volumes`.
     """
     container = config.task.container
     own = [mount for mount in container.mounts if mount.target not in config.declared_volumes]
@@ -68,7 +69,7 @@ def volumes_to_remove(record: ContainerRecord, image_volumes: Sequence[str]) -> 
     with_data = automatic if record.remove_volumes is None else record.remove_volumes
     names = [*record.inherited_volumes] if with_data else []
     for mount, named in zip(requested, named_mounts(record.id, requested, ()), strict=True):
-        # `--ipc shareable` keeps /dev/shm in a tmpfs volume, which Docker's users do not know of.
+        # `--ipc shareable` keeps /dev/shm in a tmpfs volume. Users do not expect it, so remove it even without `-v`.
         is_shm = mount.target == SHM and mount.driver_options.get("type") == "tmpfs"
         if (_is_anonymous(mount) and (with_data or is_shm)) or (is_shm and config.host_config.ipc_of):
             names.append(named.source)

@@ -20,7 +20,7 @@ def error_boundary(action: str) -> Iterator[None]:
     Errors caused by a shortage of file descriptors, memory or threads are always made retryable.
 
     Args:
-        action: the action, for the message `cannot {what}`.
+        action: the action, for the message `cannot {action}`.
 
     Raises:
         SwarmError: the original error, or INTERNAL for any other exception.

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 RETRY_TIMEOUT_S: Final = 30.0
 """How long a node retries preparing or starting a task before it gives up."""
 OOM_BLAME_S: Final = 10.0
-"""How long after the OOM kill of one of its processes a task's failure is attributed to that."""
+"""If a task fails within this time after one of its processes was OOM-killed, the kill is reported as the cause."""
 
 _NAMING_ATTEMPTS: Final = 15
 _CLEANUP_OPERATIONS: Final = frozenset(
@@ -215,7 +215,7 @@ class TaskOperations:
         """Return whether to stop retrying, so that the task can be rescheduled, possibly on another node.
 
         Local tasks never give up, because a user is waiting for them here. Neither does the start of a plain process,
-        which may already be running. A container's start can, because releasing the container stops it.
+        which may already be running. A container's start may give up, as releasing the container stops it.
         """
         is_container = tracked.assignment.version.task.runtime is Runtime.CONTAINER
         can_reschedule = operation is TaskOperationKind.PREPARE or (
@@ -400,7 +400,8 @@ class TaskOperations:
         except SwarmError as error:
             if error.code is not Code.NOT_FOUND or tracked.status.pid:
                 raise
-        if tracked.process is Process.RUNNING:  # its start was still in progress, and has failed: no exit follows
+        # The start that was in progress has failed, so no exit event will follow.
+        if tracked.process is Process.RUNNING:
             tracked.process = Process.ABSENT
         return False
 
@@ -507,7 +508,10 @@ class TaskOperations:
         )
 
     def _without_old_oom_kills(self, tracked: TrackedTask) -> TaskExitResult | None:
-        """Return the task's exit, without OOM kills that it outlived. Otherwise a deploy would end it as failed."""
+        """Return the task's exit result, leaving out earlier OOM kills that the task survived.
+
+        Otherwise a task that a deploy stops normally would be reported as failed.
+        """
         ended, seen_s = tracked.ended, tracked.oom_seen_s
         if ended is None or not 0 < ended.oom_kills <= tracked.status.oom_kills:
             return ended

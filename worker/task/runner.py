@@ -348,7 +348,8 @@ class TaskRunner:
                     state = max(tracked.status.state, TaskState.STARTING)
                     self._operations.publish(tracked, state=state, pid=found.started.pid)
                 self._watch(tracked)
-                self._name_image_volumes(tracked)  # the previous worker may not have renamed all volumes
+                # The previous worker may not have renamed all volumes for the image's `VOLUME` paths.
+                self._name_image_volumes(tracked)
         elif tracked.has_had_process:
             problem = "exit status lost: this node no longer has a record of its process"
             self._record_exit(tracked, TaskExitResult(None, self._clock.now(), problem=problem))
@@ -536,7 +537,8 @@ class TaskRunner:
     def _must_wait_for_predecessor(self, tracked: TrackedTask) -> bool:
         """Return whether the task has writable mounts and an earlier task of its slot is still stopping on this node.
 
-        The managers normally order the two. They do not if they gave up on the earlier task because this node was down.
+        The managers normally start a task only after its predecessor has stopped. They do not wait if they gave up on
+        the predecessor because this node was down.
         """
         task = tracked.assignment
         if task.local or tracked.status.state is not TaskState.READY or not writable_mounts(task.version.task):

@@ -267,7 +267,7 @@ def recover_task(
     tracked.was_discoverable = tracked.ready or bool(tracked.closed_ports)
     tracked.is_interrupted, tracked.is_restarting = record.is_interrupted, record.is_restarting
     tracked.healthy = record.status.state == TaskState.RUNNING and not record.is_restarting
-    if tracked.healthy:  # before RUNNING, the field describes a start delay
+    if tracked.healthy:  # before RUNNING, `not_ready_reason` describes a start delay
         tracked.not_ready_reason, tracked.reason = status.not_ready_reason, Reason.parse(status.reason)
     if tracked.is_withdrawn:
         tracked.withdrawn_s = now_s

@@ -80,8 +80,8 @@ async def self_test(daemon: str, version: str, state_dir: Path) -> None:
 def prune_releases(installation: Installation) -> None:
     """Remove the releases that are neither current nor used by a process, such as a task host that outlived its node.
 
-    Every process of a release is started by its interpreter's full path, and may import a module at any time. The
-    watchdog of a trial that has just been confirmed is an exception, since it only has to exit.
+    A process may import a module at any time, so its release must stay. The release shows in its command line, which
+    has the interpreter's full path. The watchdog of a just-confirmed upgrade is ignored, since it only has to exit.
     """
     command_lines = (proc.read(pid, "cmdline") for pid in proc.all_pids())
     commands = b"\0".join(line for line in command_lines if WATCHDOG_MODULE.encode() not in line)

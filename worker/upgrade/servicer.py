@@ -30,7 +30,7 @@ from swarmpy.worker.upgrade import files
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
 SETTLE_S: Final = 2.0
-"""How long the worker and the data plane must have run before a trial is confirmed."""
+"""How long the worker and the data plane must have run on a new release before the upgrade is confirmed."""
 _RELEASE_NAME: Final = re.compile(r"\w[\w.+-]{0,99}", re.ASCII)
 _log: Final = structlog.get_logger()
 
@@ -52,7 +52,7 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
     async def UploadArchive(
         self, requests: AsyncIterator[pb.UploadArchiveRequest], context: Any
     ) -> pb.NodeReleasesResponse:
-        # Also on a node that is not upgraded itself, since any manager may have to send the archive to the others.
+        # Accept the archive even if this node is not being upgraded, since any manager may have to send it to others.
         first = await anext(requests, pb.UploadArchiveRequest())
         path, chunks = self._state_dir / upload_name(first.sha256), (request.chunk async for request in requests)
         try:
@@ -92,7 +92,7 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
             if status["stopping"] or status["release"] != installation.running:
                 return pb.SwitchReleaseResponse()  # this worker is about to be replaced
             if installation.running != release:
-                # An attempt that was recorded and then interrupted would count as failed.
+                # Finish even if cancelled: an attempt that is recorded but not carried out would count as failed.
                 await run_to_completion(self._start_trial(installation, request))
                 return pb.SwitchReleaseResponse()
             if installation.trial == release and request.may_confirm and self._has_settled(status["processes"]):
@@ -108,7 +108,10 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
         return pb.NodeReleasesResponse()
 
     async def _start_trial(self, installation: Installation, request: pb.SwitchReleaseRequest) -> None:
-        """Have swarmpyd exec the release, unless this attempt was made before, in which case it has failed."""
+        """Make swarmpyd switch to the requested release, on trial until the leader confirms it.
+
+        If this attempt is already on record, the node has since gone back to the old release, so raise an error.
+        """
         attempt = f"{request.release} {request.attempt}".encode()
         if self._attempt_record.exists() and self._attempt_record.read_bytes() == attempt:
             cause = self._failure_record.read_text() if self._failure_record.exists() else "swarmpyd was restarted"
@@ -117,7 +120,7 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
                 "see `journalctl -u swarmpyd` there"
             )
         if installation.current != installation.running or not request.may_restart:
-            return  # in the first case, an earlier trial has yet to end
+            return  # `current` differs from `running` until an earlier trial has ended
         if reason := await self._skip_reason():
             raise precondition(reason)
         if not installation.has_release(request.release):

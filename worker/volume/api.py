@@ -132,7 +132,7 @@ class VolumeApi:
                 raise
 
     async def list_of_stack(self, stack: str, name_prefix: str) -> Sequence[LocalVolume]:
-        """Return the named volumes that were created for a stack and have a prefix."""
+        """Return the named volumes that were created for a stack and whose names start with `name_prefix`."""
         await self._catalog.wait_for_expected(stack)
         return [volume for volume in await self.list() if _is_of_stack(volume, stack, name_prefix)]
 

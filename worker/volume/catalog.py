@@ -100,7 +100,8 @@ class VolumeCatalog:
             plugin = self.drivers.get(record.driver)
             plugin_volume = await plugin.get(record.name, briefly=True)
             if plugin_volume is None:
-                # A plugin reports a missing volume like any other error, such as a storage outage. The list is proof.
+                # A plugin reports a missing volume like any other error, such as a storage outage. Only its list of
+                # volumes shows whether the volume is really gone.
                 plugin_volume = next((listed for listed in await plugin.list() if listed.name == record.name), None)
         except SwarmError as error:
             raise SwarmError(
@@ -115,7 +116,7 @@ class VolumeCatalog:
 
         Args:
             wanted: an empty `driver` accepts any driver, and creates a local volume.
-            update: whether changed options also become those of later mounts that give none.
+            update: whether to store changed options, so that later mounts without options use them too.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, the volume exists and cannot be what is asked for; UNAVAILABLE, a plugin
@@ -321,7 +322,10 @@ class VolumeCatalog:
 
 
 def _check_owner(found: Volume, wanted: Volume) -> None:
-    """A name does not prove ownership: `shop_eu_data` may have been left by the stack `shop` or by `shop_eu`."""
+    """Raise if an existing volume belongs to another stack than the one that asks for it.
+
+    The name does not prove ownership: `shop_eu_data` may have been left by the stack `shop` or by `shop_eu`.
+    """
     stack, owner = wanted.labels.get(OWNER_LABEL), owning_stack(found.labels)
     if stack and owner and owner != stack:
         raise precondition(

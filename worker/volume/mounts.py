@@ -66,7 +66,7 @@ class HostMounter:
         return mount_syscalls.unmount(str(mount_point))
 
     def is_mounted(self, mount_point: Path) -> bool:
-        """Return whether `place` is a mount point, without accessing the file system, whose server may be down."""
+        """Return whether something is mounted at the path, without accessing it, because its server may be down."""
         points = mount_syscalls.mount_points(Path("/proc/self/mountinfo").read_text())
         return str(mount_point.parent.resolve() / mount_point.name) in points
 

@@ -59,7 +59,7 @@ class _OfferedPass:
 
 
 class VolumePeerServicer(grpc.GenericRpcHandler):
-    """The sender's end. `identity` returns None while this node is in no swarm."""
+    """The sending node's end of a direct volume move. `identity` returns None while this node is in no swarm."""
 
     def __init__(self, identity: Callable[[], Identity | None]) -> None:
         self._identity = identity
@@ -68,7 +68,7 @@ class VolumePeerServicer(grpc.GenericRpcHandler):
 
     @contextmanager
     def reachable_at(self, address: str) -> Iterator[None]:
-        """Make offers during the block, in which a server has this servicer at `address`; empty if none has."""
+        """During the block, offer receivers a direct connection to `address`. An empty address disables the offers."""
         self._address = address
         try:
             yield
@@ -77,7 +77,10 @@ class VolumePeerServicer(grpc.GenericRpcHandler):
 
     @contextmanager
     def offer(self, receiver_node_id: str, run_sender: RunSender) -> Iterator[pb.DirectOffer | None]:
-        """Let a node connect during the block. Yields None if it cannot, or if an older leader has named no node."""
+        """Yield an offer that lets the receiving node connect directly during the block.
+
+        Yield None if this node cannot accept connections, or if an older leader has not named the receiver.
+        """
         if not (receiver_node_id and self._address and (identity := self._identity())):
             yield None
             return
@@ -117,7 +120,7 @@ class VolumePeerServicer(grpc.GenericRpcHandler):
         await race(offered.ended.wait(), receive(), send())
 
     def _claim(self, pass_id: bytes, context: Any) -> _OfferedPass:
-        """Use up an offer. Raises PERMISSION_DENIED unless it was made to the caller."""
+        """Remove and return the offer for `pass_id`. Raises PERMISSION_DENIED unless it was made to the caller."""
         caller = from_alternative_names(context.auth_context().get("x509_subject_alternative_name", ()))
         offered = self._passes.get(pass_id)
         if caller is None or offered is None or (caller.cluster_id, caller.node_id) != offered.receiver:
@@ -162,10 +165,11 @@ class DirectStream:
 
 
 class SenderDialer:
-    """The receiver's end. `identity` returns None while this node is in no swarm.
+    """The receiving node's end of a direct volume move. `identity` returns None while this node is in no swarm.
 
-    After a connection has failed, the leader relays the rest of that transfer. So the passes for which the tasks are
-    stopped do not wait for a blocked port, and a path that drops only large packets does not fail every attempt.
+    After a direct connection has failed, the leader relays the rest of that transfer. The rsync passes during which the
+    tasks are stopped then do not wait for a blocked port, and a path that drops only large packets does not fail every
+    attempt.
     """
 
     def __init__(self, identity: Callable[[], Identity | None]) -> None:

@@ -28,7 +28,10 @@ _HEAD_BYTES: Final = 16 * 1024
 
 
 class StagingVolume:
-    """A locked staging volume, for the volume `name`. No container mounts it, so its links do not change under us."""
+    """A locked temporary volume that receives new data for the volume `name`.
+
+    No container mounts it, so its symlinks cannot change while it is being written.
+    """
 
     def __init__(self, name: str, directory: Path, lock: int, clock: Clock) -> None:
         self._name, self._directory, self._lock, self._clock = name, directory, lock, clock

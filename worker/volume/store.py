@@ -303,7 +303,7 @@ class VolumeStore:
         return not data.is_mount() and is_empty_directory(data)
 
     def set_options(self, name: str, options: Mapping[str, str]) -> Volume:
-        """Replace a volume's options. One that had none must be empty."""
+        """Replace a volume's options. If the volume had no options, it must be empty."""
         with self._write_lock:
             changed = self._write(self.get(name).with_options(options))
         self._on_change("update", name, LOCAL)
@@ -403,7 +403,7 @@ class VolumeStore:
         self._rename_all({name: replaced, staged: name} if (self._root / name).exists() else {staged: name})
 
     def _rename_all(self, new_names: Mapping[str, str]) -> None:
-        """Rename volumes in order, and undo that if one fails. Listeners hear of it only when all are in place."""
+        """Rename volumes in order, and undo the renames if one fails. Listeners are notified only after all succeed."""
         try:
             with self._write_lock, contextlib.ExitStack() as undo:
                 for old, new in new_names.items():

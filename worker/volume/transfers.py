@@ -66,7 +66,7 @@ class VolumeTransfers:
         self._changes = ChangeTracker()
 
     async def check_replaceable(self, transfer_id: str, name: str) -> None:
-        """Raise the error that would prevent a swap even after the service tasks have stopped."""
+        """Raise if the volume could not be replaced by its staging volume even after the service tasks have stopped."""
         existing = await self._find_plain(name)
         staged = await asyncio.to_thread(self._store.find, staging_name(name, transfer_id))
         old, new = (owning_stack(volume.labels) if volume else "" for volume in (existing, staged))
@@ -78,7 +78,10 @@ class VolumeTransfers:
 
     @asynccontextmanager
     async def open_source(self, name: str, *, measure: bool, is_final: bool) -> AsyncIterator[SourceHeader]:
-        """Check that a volume can be moved away. During the final pass, no container can start on it."""
+        """Check that a volume can be moved to another node, and yield its details for the receiver.
+
+        If this is the final rsync pass (`is_final`), no container can start on the volume during the block.
+        """
         version = await programs.rsync_version()
         async with self._catalog.lock(name) if is_final else contextlib.nullcontext():
             volume = await self._get_plain(name)
@@ -100,7 +103,7 @@ class VolumeTransfers:
     async def send(
         self, name: str, source: AsyncIterator[bytes], sink: Sink, chunk_bytes: int = programs.CHUNK_BYTES
     ) -> None:
-        """Run the sending rsync. It reports its errors to the receiver, whose result is that of the pass."""
+        """Run the sending rsync. Its exit status is ignored, because it reports its errors to the receiving rsync."""
         directory, action, command = self._store.data_dir(name), f"send volume {name}", programs.RSYNC_SENDER
         await run_program(
             action, command, directory, source=source, sink=sink, accepted=range(256), chunk_bytes=chunk_bytes
@@ -143,7 +146,10 @@ class VolumeTransfers:
     async def import_(
         self, transfer_id: str, name: str, archive: AsyncIterator[bytes], labels: Mapping[str, str] | None = None
     ) -> None:
-        """Unpack a tar archive into a new staging volume. It gets `labels` only if it is to replace no volume."""
+        """Unpack a tar archive into a new staging volume, which will replace the volume `name`.
+
+        If that volume exists, its labels are used instead of `labels`.
+        """
         existing, staged = await self._find_plain(name), staging_name(name, transfer_id)
         if await asyncio.to_thread(self._store.find, staged) is not None:
             raise precondition(f"volume {staged} exists already: run the command again")  # tar would follow its links
@@ -164,7 +170,7 @@ class VolumeTransfers:
             raise
 
     async def swap(self, transfer_id: str, names: Sequence[str]) -> list[str]:
-        """Replace volumes with their staging volumes, and return the names under which their data is kept.
+        """Replace volumes with their staging volumes, and return the names under which the old volumes are kept.
 
         Raises:
             SwarmError: NOT_FOUND, before any change, if a staging volume is missing; FAILED_PRECONDITION if a container
@@ -194,7 +200,7 @@ class VolumeTransfers:
             yield
 
     async def set_aside(self, transfer_id: str, name: str) -> None:
-        """Give a volume that has moved away its replaced name, unless that has been done."""
+        """Rename a volume that was moved to another node, so that its old data stays as a backup. Idempotent."""
         check_volume_name(name)
         self._changes.forget(name)
         replaced = replaced_name(name, transfer_id)

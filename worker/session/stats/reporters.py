@@ -1,4 +1,4 @@
-"""The reports that a session sends only when the leader asks: resource stats, and a rollout's requests by version."""
+"""Reports that are sent only when the leader asks: resource stats, and request counts per service version."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class SessionStatsReporter:
 
 
 class VersionCountsReporter:
-    """Polls `take`, if there is one, in the session's task group. A node without such requests sends nothing."""
+    """Periodically sends the request counts per service version that `take` returns, unless there are none."""
 
     def __init__(
         self,
@@ -55,7 +55,7 @@ class VersionCountsReporter:
             self._task = self._group.create_task(self._run(self._take))
 
     async def _run(self, take: TakeVersionCounts) -> None:
-        await take()  # discarded: it accumulated for an unknown time, during which errors may have come and gone
+        await take()  # discard the first counts, which cover an unknown period and may include old errors
         while True:
             await self._clock.sleep(REPORT_INTERVAL_S)
             if rows := await take():

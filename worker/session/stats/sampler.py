@@ -166,7 +166,8 @@ class StatsSampler:
             await self._clock.sleep(MAX_PERIOD_S)
 
     async def _report(self, requested_period_s: Callable[[], float], send: Callable[[bytes], Awaitable[None]]) -> None:
-        await self._take_traffic()  # discarded: it accumulated for an unknown time, possibly under another leader
+        # Discard the first counts, which cover an unknown period, possibly under another leader.
+        await self._take_traffic()
         await self._take_routes()
         traffic_since_s = self._clock.monotonic()
         before = await self._read()

@@ -42,7 +42,7 @@ async def check_first_request(method: str, data: bytes, get_container: GetContai
 
 
 async def _task_id(ref: str, get_container: GetContainer) -> str:
-    """Return the full id of a task's container. Requests are pinned to it, since a name can change its meaning."""
+    """Return the full id of a task's container. Requests use the id, since a name may later mean another container."""
     container = await get_container(ref)
     if not container.service_id:
         raise _denied_error(f"access {ref}, which is a standalone container and not a service task")

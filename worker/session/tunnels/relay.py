@@ -21,7 +21,7 @@ from swarmpy.rpc.tunnel import TUNNEL_KEY, to_result
 from swarmpy.worker.session.tunnels import policy
 
 CONNECT_TIMEOUT_S: Final = 6.0
-"""Less than the manager waits, so that it learns the cause."""
+"""Shorter than the manager's own timeout, so that the manager receives this node's error with the cause."""
 
 
 async def serve_tunnel(

@@ -51,7 +51,7 @@ class LocalNetworks:
 
     def gateways(self) -> tuple[IPv4Interface, ...]:
         """Return the node's gateway address and prefix length on each network, except LAN networks."""
-        # copied: threads call this
+        # Iterate over a copy, because other threads call this too.
         rows = [row for row in [*self._rows.values()] if row.gateway and not row.spec.is_lan]
         return tuple(IPv4Interface(f"{row.gateway}/{IPv4Network(row.subnet).prefixlen}") for row in rows)
 
