@@ -41,7 +41,11 @@ _CONTAINER_FIELDS: Final = {
     *(row.name for row in fields_of(ContainerSpec) if row.deployer is Deployer.FREE and row.name not in _SERVICES_ONLY),
     *("image", "hostname", "labels", "ulimits"),
 }
-"""The fields that may have any value: those that are free for deployers, and four that are checked only for them."""
+"""The container fields in which a project socket may set any value.
+
+These are the fields that are unrestricted for users with the deployer role, and four that are checked for deployers but
+need no check here.
+"""
 PROJECT_FIELDS: Final[AllowList] = {
     **SPEC_FIELDS,
     ContainerConfig: Fields(

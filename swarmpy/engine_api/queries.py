@@ -136,7 +136,8 @@ def parse_time(text: str, now: float) -> float:
 
 
 def parse_since(text: str, now: float) -> float:
-    """Parse the `since` of an events request into Unix time. "0" means all stored events; empty
-    gives 0, from now on.
+    """Parse the `since` of an events request into Unix time.
+
+    "0" gives 1, which selects all stored events. Empty text gives 0, which selects only future events.
     """
     return parse_time(text, now) or float(bool(text))

@@ -89,7 +89,10 @@ _MASKS: Final[Mapping[Sensitivity, View]] = {
 
 
 def _spec_view(struct: type, **others: View) -> View:
-    """Return the redaction function for the JSON of a struct in a service spec, and for `others` beside its fields."""
+    """Return the redaction function for the JSON of a struct in a service spec.
+
+    `others` has the redaction functions for JSON keys that are not fields of the struct.
+    """
     views = others
     for field in fields_of(struct):
         nested, names = nested_structs(struct).get(field.name), field.json.split()
@@ -103,7 +106,10 @@ def _spec_view(struct: type, **others: View) -> View:
 
 
 def _by_path(views: Mapping[str, View]) -> View:
-    """Return `_fields` for views whose names may be paths, such as `DNSConfig.Search`."""
+    """Return a redaction function that keeps only the keys of `views`.
+
+    A key may be a path, such as `DNSConfig.Search`.
+    """
     below: dict[str, dict[str, View]] = {}
     for path, view in views.items():
         name, _, rest = path.partition(".")

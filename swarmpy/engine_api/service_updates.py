@@ -1,7 +1,8 @@
 """Adjustments to the service updates of Docker's clients, which always send the whole spec back.
 
 They know only `Spec.Mode.Replicated.Replicas` and wait until that many tasks run, so an autoscaled service must show
-the count in force there. Under the `services` profile, an update may change only the image, replicas and `ForceUpdate`.
+the autoscaler's current count in that field. Under the `services` profile, an update may change only the image,
+replicas and `ForceUpdate`.
 """
 
 from __future__ import annotations
@@ -31,7 +32,9 @@ def with_replicas_in_force(service: Service) -> Service:
 
 
 def keep_autoscaled_replicas(service: Service, spec: ServiceSpec, read_version: int) -> tuple[ServiceSpec, list[str]]:
-    """Return a requested spec without a count that only echoes the autoscaler's, and a warning if one is ignored.
+    """Return the spec to store for an update of an autoscaled service, and a warning if its replica count is ignored.
+
+    Clients send back the count that they were shown, which is the autoscaler's. That must not replace the stored count.
 
     Args:
         read_version: the version of the service that the client read.

@@ -80,7 +80,7 @@ class ConnectionTable:
             self._add(connection, MAX_PER_CREDENTIAL)
 
     def credentials_where(self, predicate: Callable[[str], bool]) -> set[str]:
-        """Return the matching credentials among those of authenticated connections."""
+        """Return the credentials of authenticated connections for which `predicate` is true."""
         return {credential for credential in self._groups if credential and predicate(credential)}
 
     def close_all(self, credential: str) -> None:
@@ -109,7 +109,8 @@ class ConnectionTable:
 class HandshakeQueue:
     """Runs handshakes on one thread at a limited rate, and serves the waiting addresses round-robin.
 
-    None is rejected, since a valid user may share the address of a flood. `ConnectionTable` bounds how many wait.
+    No handshake is rejected, since a valid user may have the same address as a flooding client. `ConnectionTable`
+    bounds how many wait.
     """
 
     def __init__(self, clock: Clock) -> None:

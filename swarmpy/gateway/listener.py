@@ -29,7 +29,7 @@ HANDSHAKE_TIMEOUT_S: Final = 5.0
 LOGIN_TIMEOUT_S: Final = 30.0
 """A connection that has presented no valid credential is closed after this long."""
 UNAUTHENTICATED_INPUT_BYTES: Final = 256 * 1024
-"""More input waits for a valid credential, so that unauthenticated clients cannot fill the servers' buffers."""
+"""How much a client may send before it has authenticated. The limit keeps it from filling the servers' buffers."""
 LINGER_S: Final = 1.0
 ACCEPT_RETRY_DELAY_S: Final = 0.1
 KEEPALIVE_IDLE_S: Final = 60

@@ -52,7 +52,8 @@ class LoginLimiter:
         self._expiry_by_digest.update(update.credentials)
         for digest in update.revoked:
             self._expiry_by_digest.pop(digest, None)
-        # Wait for one more update, so that the manager can first end the open calls with the reason.
+        # Close a connection only at the second update in which its credential is invalid. That gives the manager time
+        # to end the open calls with an error that says why.
         invalid = self._connections.credentials_where(lambda digest: not self.is_valid(digest))
         for digest in invalid & self._invalid_before:
             self._connections.close_all(digest)

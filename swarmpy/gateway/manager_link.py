@@ -75,7 +75,10 @@ class CredentialTransport(UserTransport):
         return self._metadata
 
     async def node_info(self, request: node_pb2.InfoRequest, **options: Any) -> node_pb2.InfoResponse:
-        """Return only what `node inspect` shows: the node's own report could name other users' services."""
+        """Return a reduced node info, with only what `node inspect` shows.
+
+        The node's full response could name other users' services.
+        """
         settings = self._settings
         response = node_pb2.InfoResponse(
             node_id=settings.node_id,

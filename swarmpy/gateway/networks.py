@@ -1,7 +1,8 @@
 """`GET /networks/{id}` on the user port.
 
-Docker's client looks up a network before it sends a spec that uses it, and replaces a 404's message with its own. A
-deployer would be told to create a network that exists, and never learn which exception is missing.
+Docker's client looks up a network before it sends a spec that uses it, and replaces a 404's message with its own. So if
+a forbidden network got a 404, a deployer would be told to create a network that exists, and would never learn which
+permission is missing.
 """
 
 from __future__ import annotations

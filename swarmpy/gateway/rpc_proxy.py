@@ -110,7 +110,7 @@ async def _forward(
     context: Any,
 ) -> None:
     options = {"timeout": context.time_remaining(), "metadata": metadata}
-    if descriptor.client_streaming:  # on the wire, a stream of requests alone is like a bidirectional one
+    if descriptor.client_streaming:  # on the wire, a client-streaming call looks like a bidirectional one
         call = channel.stream_stream(method)(**options)
         await race(_relay_responses(call, context), _relay_requests(requests, call))
     elif descriptor.server_streaming:
@@ -134,4 +134,4 @@ async def _relay_requests(requests: AsyncIterator[bytes], call: Any) -> None:
         async for request in requests:
             await call.write(request)
         await call.done_writing()
-    await asyncio.Event().wait()  # the responses continue
+    await asyncio.Event().wait()  # do not return: the responses are still being relayed

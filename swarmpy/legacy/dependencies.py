@@ -68,8 +68,8 @@ class DependencyWaiter:
     async def wait(self, name: str, submitted: Mapping[str, Service]) -> None:
         """Wait until service `name` may be submitted.
 
-        A detached deploy warns of conditions instead, but does wait for hooks: a service that ran ahead of a migration
-        could damage data.
+        A detached deploy only warns about `depends_on` conditions, but it does wait for before-update commands (hooks):
+        a service that ran ahead of a migration could damage data.
 
         Args:
             submitted: the services as the deploy has left them so far.

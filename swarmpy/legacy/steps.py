@@ -53,7 +53,7 @@ class StepRunner:
         self._sources: dict[str, SourceRevision | None] = {}
         self._sent = sent
         self._submitted: dict[str, Service] = {}
-        self._warnings: dict[str, list[str]] = {}  # the names of the services that each is about
+        self._warnings: dict[str, list[str]] = {}  # maps each warning to the names of its services
 
     @property
     def changed(self) -> list[Service]:
@@ -106,7 +106,8 @@ class StepRunner:
             self._submitted[release.name] = (await self._client.services.get(release.name)).service
 
     async def _submit(self, step: DeployStep, *, take_routes: bool = False) -> None:
-        current = replace(step, service=self._submitted.get(step.name, step.service))  # it may have freed a port
+        # An earlier step may have updated the service to free a port.
+        current = replace(step, service=self._submitted.get(step.name, step.service))
         service = self._submitted[step.name] = await self._execute(current, take_routes=take_routes)
         self._sent.append(step)
         if step.action is DeployAction.REMOVE:

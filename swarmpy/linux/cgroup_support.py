@@ -42,7 +42,10 @@ _V2_CONTROLLERS: Final[Mapping[str, str]] = {
     RESERVATION: "memory",
     "blkio_weight": "io",
 }
-"""The limits that come with a controller. Its files exist only once it is enabled, which the runtime does on demand."""
+"""The cgroup v2 controller that provides each limit.
+
+A controller's files exist only once it is enabled, which the container runtime does on demand.
+"""
 DESCRIPTIONS: Final[Mapping[str, str]] = {
     "cpu_shares": "CPU shares",
     "cpu_quota_us": "CPU cfs quota",
@@ -67,7 +70,7 @@ def unsupported_limits(root: Path = ROOT) -> frozenset[str]:
     """Return the names of the limits that this machine does not support."""
     if not is_unified(root):
         return _without_files(root, _V1_FILES)
-    # For an enabled controller the files decide, since a kernel can have `io` without weights.
+    # If a controller is enabled, check for its files: a kernel can have the `io` controller without `io.weight`.
     enabled = _controllers(root / "cgroup.subtree_control") if any(root.glob("*/cgroup.procs")) else set()
     not_enabled = _controllers(root / "cgroup.controllers") - enabled
     return frozenset(name for name in _without_files(root, _V2_FILES) if _V2_CONTROLLERS.get(name) not in not_enabled)

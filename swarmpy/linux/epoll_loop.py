@@ -79,15 +79,15 @@ class Loop:
         return timer
 
     def call_soon(self, call: Callable[[], None]) -> None:
-        """Call `callback` after the descriptors that are ready now."""
+        """Call `call` after handling the descriptors that are ready now."""
         self._soon.append(call)
 
     def call_each_iteration(self, call: Callable[[], None]) -> None:
-        """Call `callback` at the end of every loop iteration."""
+        """Call `call` at the end of every loop iteration."""
         self._iteration_callbacks.append(call)
 
     def on_signal(self, signum: int, call: Callable[[], None]) -> None:
-        """Call `callback` from the loop, rather than from the signal handler, when the signal arrives."""
+        """Call `call` from the loop, rather than from the signal handler, when the signal arrives."""
         if self._wakeup_read < 0:
             self._wakeup_read, self._wakeup_write = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
             self.add(self._wakeup_read, READ, self._dispatch_signals)

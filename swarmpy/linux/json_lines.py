@@ -4,7 +4,7 @@ No client can block or crash the process: line length, queue size and the work p
 bounded, and malformed input gets an error response.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids pathlib, because importing it would increase the process's memory use.
 
 from __future__ import annotations
 

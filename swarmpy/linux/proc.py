@@ -3,7 +3,7 @@
 A process is identified by (boot ID, PID, start time), because PIDs are reused.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids pathlib, because importing it would increase the process's memory use.
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ The caller records the PID between the two steps. The child exits if its parent 
 ever runs unrecorded. Errors up to and including exec are reported over a close-on-exec socket.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids pathlib, because importing it would increase the process's memory use.
 
 from __future__ import annotations
 

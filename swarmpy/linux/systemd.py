@@ -25,7 +25,10 @@ def is_machine_shutting_down(environ: Mapping[str, str], timeout_s: float = SYST
 
 
 def reboot(environ: Mapping[str, str]) -> str:
-    """Start a reboot, and return why that failed, if it did. Raises `subprocess.TimeoutExpired` if that is unknown."""
+    """Start a reboot. Return an error message if that failed, and otherwise an empty string.
+
+    Raises `subprocess.TimeoutExpired` if `systemctl` does not finish in time; the outcome is then unknown.
+    """
     systemctl = shutil.which("systemctl", path=environ.get("PATH"))
     if systemctl is None:
         return "systemctl is not on the PATH of its swarmpyd"

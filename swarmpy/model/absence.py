@@ -80,7 +80,7 @@ UNAFFECTED: Final = FateDecision(TaskFate.UNAFFECTED)
 def node_absence(node: Node) -> NodeAbsence | None:
     """Return the absence record of a node that is down; None for other nodes.
 
-    Feature levels below 11 store no cause.
+    Swarms below feature level 11 store no such record, so one is derived from the node's last update.
     """
     if node.state is not NodeState.DOWN:
         return None
@@ -135,7 +135,10 @@ def rule_on_task(
 
 
 def _may_run(task: Task, node: Node) -> bool:
-    """Return whether a task may be running. Unless it is held at READY, it may have started without reporting that."""
+    """Return whether a task may be running on its node.
+
+    A task may have started without reporting it, unless its desired state is READY, which forbids it to start.
+    """
     return task.occupies_node and task.desired_state is not TaskState.READY and may_run_tasks(node)
 
 

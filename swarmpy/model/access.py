@@ -30,7 +30,7 @@ _RANKS: Final = {role: rank for rank, role in enumerate(Role)}
 class Quota(Model, frozen=True):
     """The most that one stack may use; 0 is unlimited. 10**9 nano-CPUs are one core. See `swarmpy.model.quota`.
 
-    `image_bytes` limits the stack's swarm images. There, 0 stands for a default.
+    `image_bytes` limits the stack's swarm images. For that field, 0 selects a default limit.
     """
 
     replicas: int = 0
@@ -91,10 +91,11 @@ class TokenKind(enum.StrEnum):
 class Token(Model, frozen=True):
     """A credential. It has the current grants of the user `user_id` or, without a user, its own `grants`.
 
-    `digest` is the SHA-256 of the secret or of the certificate's key; no secret is stored. `expires_at` is a
-    Unix time, or 0 for never. A session's `name` is the identity that its provider reported. A session has
-    the current grants of those rules of the issuer `issuer_id` whose `conditions` its `subject` met when it logged in.
-    `last_used_at` is not stored here: responses take it from the token's `TokenUse`, and have 0 if there is none.
+    `digest` is the SHA-256 of the secret or of the certificate's key; no secret is stored. `expires_at` is a Unix time,
+    or 0 for never. A session is a token from a single sign-on, and its `name` is the identity that the provider
+    reported. Its grants are the current grants of certain rules of the issuer `issuer_id`: the rules whose `conditions`
+    the session's `subject` met at login. `last_used_at` is not stored here: responses take it from the token's
+    `TokenUse`, and have 0 if there is none.
     """
 
     id: str
@@ -124,7 +125,10 @@ class Token(Model, frozen=True):
 
 
 class TokenUse(Model, frozen=True):
-    """The Unix time of a recent use of the token `id`. As a row of its own, it leaves the token's version alone."""
+    """The Unix time of a recent use of the token `id`.
+
+    It is stored separately, so that using a token does not change the token's version.
+    """
 
     id: str
     at: float

@@ -6,7 +6,11 @@ from swarmpy.model.base import Model
 
 
 class AccessSpec(Model, frozen=True):
-    """Managers serve users on the TCP port `port` (0: off). `names` are further DNS names or IP addresses of it."""
+    """The settings of the managers' TLS port for users.
+
+    `port` is the TCP port, or 0 if it is disabled. `names` are additional DNS names or IP addresses at which users
+    reach it.
+    """
 
     port: int = 0
     names: tuple[str, ...] = ()

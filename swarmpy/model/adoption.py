@@ -254,8 +254,8 @@ class AdoptedPath(Model, frozen=True):
 class AdoptedImage(Model, frozen=True):
     """The image of an adopted service: `named` is the name in the Compose file, and `image` is what actually ran.
 
-    `tag_digest` is the digest of the `named` tag during the adoption, if a registry knew it. `database` is the image's
-    `database_base`.
+    `tag_digest` is the digest of the `named` tag during the adoption, if a registry knew it. `database` summarizes the
+    image's database settings; see `engines.database_base`.
     """
 
     named: str

@@ -109,7 +109,7 @@ class ReceiverStatus(Model, frozen=True):
 
 
 class MuteKind(enum.StrEnum):
-    """What a mute covers. That of a node includes the services that wait for the node."""
+    """What a mute covers. Muting a node also mutes the services that wait for that node."""
 
     CLUSTER = "cluster"
     NODE = "node"
@@ -121,7 +121,7 @@ class AlertMute(Model, frozen=True):
     """A period in which no alert starts for the cluster, or for the node, stack or service `name`.
 
     The API writes it, and the alert loop deletes it after `expires_at`, a Unix time. `id` is its `mute_id`, so a new
-    mute replaces that of the same object. `stack` is the muted stack, or that of the muted service.
+    mute replaces an existing mute of the same object. `stack` is the muted stack, or the muted service's stack.
     """
 
     id: str

@@ -53,7 +53,7 @@ class BackupPoint(Model, frozen=True):
 def select_point(
     points: Sequence[BackupPoint], label: str, *, at: float = 0.0, ref: str = "", now: float = math.inf
 ) -> BackupPoint:
-    """Return the last of the backups of `label`, which are given oldest first. Raises NOT_FOUND.
+    """Return the newest matching backup in `points`, which are sorted oldest first. Raises NOT_FOUND, naming `label`.
 
     Args:
         at: skip those that began after the second of this Unix time, if it is not 0.
@@ -256,7 +256,10 @@ class BackupStatus(Model, frozen=True):
 
     @property
     def is_barred(self) -> bool:
-        """Whether another stack owns the backups under this volume's name. That stack's status keeps the regular id."""
+        """Whether this volume cannot be backed up, because another stack owns the backups under its name.
+
+        The owner's status has the volume's name as its id, so this status has a different id.
+        """
         return self.id == barred_status_id(self.volume, self.stack)
 
     def work(self, kind: BackupWork) -> WorkStatus:
@@ -280,7 +283,10 @@ class BackupStatus(Model, frozen=True):
 
 
 def swarm_status_id(target: str) -> str:
-    """Return the id of the status of the swarm's state in a target. That of a volume is its name, without a slash."""
+    """Return the id of the `BackupStatus` for the backups of the swarm's state in a target.
+
+    The slash keeps it distinct from the ids of volumes' statuses, which are volume names.
+    """
     return f"swarm/{target}"
 
 

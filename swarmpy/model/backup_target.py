@@ -86,7 +86,8 @@ class BackupTarget(Model, frozen=True):
         is_read_only: backups are restored from it, but none are made or deleted. Recovery from a snapshot sets it, so
             that a copy of a swarm does not write to the original's backups.
         other_owner: the `identity` of the swarm that owns the target, if that is another swarm and is known.
-        state_keep_s: the shortest retention of the swarm's state; 0 is forever, and None the default of a volume.
+        state_keep_s: the minimum time for which backups of the swarm's state are kept; 0 is forever, and None selects
+            the same default as for volumes.
     """
 
     id: str

@@ -26,7 +26,7 @@ class IssuerKey(Model, frozen=True):
 
 
 class PendingOrder(Model, frozen=True):
-    """An ACME order. It is stored before it is placed, so while `url` is empty the CA may or may not have it."""
+    """An ACME order. It is stored before it is sent, so while `url` is empty the CA may not have received it."""
 
     source: str
     sealed_key: bytes

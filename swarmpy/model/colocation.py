@@ -56,7 +56,7 @@ def are_kept_together(specs: Sequence[ServiceSpec], nodes: Sequence[Node]) -> bo
 def obstacles(
     specs: Sequence[ServiceSpec], nodes: Collection[Node], placed: Mapping[str, Collection[str]]
 ) -> Iterator[Obstacle]:
-    """Yield what keeps the tasks of a volume group from all running on one node.
+    """Yield the reasons why the tasks of a group of services that share volumes cannot all run on one node.
 
     Args:
         placed: by service name, the ids of the nodes that have its tasks. A key that is not the name of

@@ -199,7 +199,7 @@ def get_node_value(key: str, node: Node) -> str | None:
 
 
 PER_NODE_KEYS: Final = ("node.id", "node.hostname")
-"""Spread keys that need no preference, because tasks are spread across nodes by default."""
+"""Keys for which a `spread=` preference is redundant, because tasks are spread across nodes by default."""
 
 
 def spread_key(text: str) -> str:

@@ -97,7 +97,7 @@ def find_unused_data(directory: DataDirectory, found: str) -> str:
     """Return an error with the fix if a server without data would start empty; otherwise "".
 
     Args:
-        found: a data directory in the volume at `POSTGRES_HOME`, relative to that.
+        found: a data directory in the volume at `POSTGRES_HOME`, as a path relative to the volume.
     """
     if directory.is_versioned and re.fullmatch(rf"\.|data|{_VERSIONED}", found):  # the server exits by itself
         return ""

@@ -164,7 +164,8 @@ class StagedService(Model, frozen=True):
         before: what an undo restores. It is stored with the deploy's first change of the service.
         before_auth: the registry credentials of a service that the deploy has removed.
         digest, replicas: identify the spec that the deploy stored, so that later changes are noticed.
-        baseline: what worked in a service that the deploy has removed, for its successor (feature level 11).
+        baseline: the ports and routes that worked in a service that the deploy has removed. The service that replaces
+            it is compared with them (feature level 11).
     """
 
     id: str

@@ -66,7 +66,11 @@ def desired_node_ids(placement: Placement, nodes: Iterable[Node]) -> set[str]:
 
 
 def is_shutting_down(node: Node) -> bool:
-    """Return whether all tasks on a node must stop, at its own request, for maintenance, or for lack of the mesh."""
+    """Return whether all tasks on a node must stop.
+
+    They must if the node reports that it is shutting down, is being emptied for maintenance, or is not on the WireGuard
+    mesh although it has to be.
+    """
     is_emptied = node.maintenance_step in (RebootStep.STOPPING, RebootStep.REBOOTING)
     return is_emptied or node.is_off_mesh or reports_shutdown(node)
 

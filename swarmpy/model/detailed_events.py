@@ -82,7 +82,7 @@ def overlap_action(
 
 
 def task_event(task: Task, action: str, message: str, *, service: str, node: str, at: float) -> NodeEvent:
-    """Return the event for the result of `task_action`. `service` and `node` are names."""
+    """Return a task's event, with the `action` and `message` from `task_action`. `service` and `node` are names."""
     attributes = {
         "name": f"{service}.{task.slot_id}",
         "service": service,

@@ -18,7 +18,7 @@ from swarmpy.model.network import NetworkAddress, NetworkRow
 WAKE_TIMEOUT_S: Final = 60
 """How long a client waits for a task of a service that scales to zero, or is being updated."""
 WAKE_CLIENTS_PER_S: Final = 400
-"""The rate at which a node then lets the waiting clients of a port, or of routes, connect."""
+"""How many waiting clients a node connects per second once their service has a task, for each port or for routes."""
 
 
 class Transport(enum.IntEnum):
@@ -160,7 +160,8 @@ def host_mode_ports(host_ports: Iterable[HostPort], ports: Iterable[ServicePort]
     """
     published = {(port.target, port.transport) for port in ports if port.mode is PublishMode.HOST}
     found = [port for port in host_ports if (port.target, port.transport) in published]
-    # On the mesh, a port that is bound to one address has a private twin without an address.
+    # With a WireGuard mesh, a port that is bound to one address has a second entry without an address. That entry is
+    # only for traffic from other nodes, so leave it out.
     bound = {port.target_port for port in found if port.address not in ("", WILDCARD_ADDRESS)}
     return tuple(port for port in found if port.address or port.target_port not in bound)
 

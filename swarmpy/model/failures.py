@@ -127,12 +127,15 @@ def count_new_oom_kills(before: Task, after: Task) -> int:
 
 
 def is_crash(task: Task) -> bool:
-    """Return whether a task's program failed, other than for lack of memory. One that its node lost has no code."""
+    """Return whether a task's program failed, other than for lack of memory.
+
+    A task whose node has lost track of it has no exit code, and does not count.
+    """
     return task.state is TaskState.FAILED and task.exit_code is not None and task.status_reason != Reason.OUT_OF_MEMORY
 
 
 def _latest_tasks(tasks: Collection[Task]) -> Collection[Task]:
-    """Return the task that has each replica's history; none if no task has any, which is quick to see."""
+    """Return each replica's latest task, which holds its restart history. Return nothing if no task has a history."""
     if not any(task.total_restarts or task.crash_times or task.oom_times for task in tasks):
         return ()
     # An abandoned canary is newer than the task that still serves its slot.

@@ -119,7 +119,10 @@ JOIN_TOKEN_LIMITS: Final = 7
 """Minimum feature level for join tokens with a lifetime or a number of uses."""
 
 MEMBER_WAITS: Final = 8
-"""Minimum feature level for updates and drains that wait for a missing member, and for overriding that."""
+"""Minimum feature level for updates and drains that wait for a missing member, and for overriding that wait.
+
+A member is a replica with a volume of its own.
+"""
 
 DATA_LEFT_BEHIND: Final = 8
 """Minimum feature level for marking the volume claims whose data a task has left behind."""
@@ -152,7 +155,10 @@ VOLUME_TRANSFERS: Final = 8
 """Minimum feature level for moving, importing and restoring volumes, and for pinned and superseded claims."""
 
 SWARM_IMAGES: Final = 8
-"""Minimum feature level for images that the swarm keeps. A node's `image_port` needs none: each session resends it."""
+"""Minimum feature level for images that are uploaded to the swarm.
+
+A node's `image_port` needs no level, because the node sends it again whenever it connects.
+"""
 
 KEPT_LOGS: Final = 8
 """Minimum feature level for the cluster's log settings, and for the log-reader role."""
@@ -185,7 +191,7 @@ REMEDIES: Final = 9
 """Minimum feature level for recording the remedies of an alert's issue."""
 
 ARBITER: Final = 9
-"""Minimum feature level for canceling a conversion, and for the timestamps that order waiting operations."""
+"""Minimum feature level for canceling the conversion to the mesh, and for the timestamps that order operations."""
 
 PARTIAL_TRIALS: Final = 9
 """Minimum feature level for recording which part of a repository a trial restore has read."""

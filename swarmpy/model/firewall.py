@@ -10,9 +10,10 @@ from swarmpy.model.route import EdgeSpec
 
 
 def exposes_database(port: ServicePort) -> bool:
-    """Return whether a port is a database's, and published without choosing an address.
+    """Return whether a port is a well-known database port that is published without a specific bind address.
 
-    Compose files for development often publish such ports, so the port does not mean that the firewall should open.
+    Compose files for development often publish such ports, so publishing one is no sign that the user wants it opened
+    in the firewall.
     """
     is_anywhere = port.address in ("", "0.0.0.0", "::")
     return port.transport is Transport.TCP and port.target in DATABASE_PORTS and is_anywhere

@@ -28,7 +28,7 @@ def describe_half_initialized(service: Service, task: Task) -> str:
 
 
 def half_initialized_fix(service: Service, task: Task, node: str) -> str:
-    """Return advice with the commands that start over on new volumes, and that accept the half initialized data.
+    """Return advice on half-initialized data: the commands to start over with new volumes, or to accept the data.
 
     `node` is the name or ID of the task's node.
     """

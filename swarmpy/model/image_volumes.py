@@ -39,7 +39,7 @@ _HASH_LENGTH: Final = 8
 
 
 def can_keep_volumes(spec: ServiceSpec) -> bool:
-    """Return whether a service with the safe defaults gets image volumes.
+    """Return whether a service with the safe defaults gets image volumes (named volumes for its image's `VOLUME`s).
 
     A task that overlaps with its predecessor would be a second writer to the volume, and could not get a new image's
     files. So a service with start-first updates or canaries gets no image volumes, unless it looks like a database: a
@@ -85,7 +85,10 @@ def engine_volumes(spec: ServiceSpec) -> list[str]:
 
 
 def inherited_paths(spec: ServiceSpec, paths: Iterable[str]) -> tuple[str, ...]:
-    """Return the paths whose image volumes a new spec keeps. A volume that the spec mounts by name is no longer one."""
+    """Return the `VOLUME` paths in `paths` whose automatic volumes (image volumes) carry over to a new spec.
+
+    A volume that the spec mounts by name is left out, because it is now an ordinary volume.
+    """
     stack, sources = spec.labels.get(STACK_LABEL, ""), {mount.source for mount in spec.task.container.mounts}
     return tuple(path for path in paths if volume_name(stack, spec.name, path) not in sources)
 
@@ -97,7 +100,7 @@ def with_image_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:
 
 
 def add_image_volumes(task: TaskSpec, owner: ServiceSpec, paths: Iterable[str]) -> TaskSpec:
-    """Return a task template with its service's image volumes.
+    """Return a task template with a named volume (an image volume) for each of the image's `VOLUME` paths in `paths`.
 
     They are listed after the anonymous volumes they replace.
     """
@@ -116,7 +119,7 @@ def add_image_volumes(task: TaskSpec, owner: ServiceSpec, paths: Iterable[str]) 
 
 
 def without_image_volumes(task: TaskSpec) -> TaskSpec:
-    """Return a task template without its image volumes, as the user declared it."""
+    """Return a task template as the user declared it, without the volumes added for its image's `VOLUME` paths."""
     declared = tuple(mount for mount in task.container.mounts if not is_image_volume(mount))
     return task if len(declared) == len(task.container.mounts) else _with_mounts(task, declared)
 
@@ -126,7 +129,7 @@ def is_image_volume(mount: Mount) -> bool:
 
 
 def merges_new_files(mount: Mount) -> bool:
-    """Return whether an image volume gets a new image's files even if its replica has written other files there.
+    """Return whether the volume for a `VOLUME` path gets a new image's files even if a task has written to it.
 
     This is for built images and replicated services. Their volumes may hold code, which must be updated even though the
     application writes logs and caches next to it.
@@ -135,12 +138,18 @@ def merges_new_files(mount: Mount) -> bool:
 
 
 def replica_source(mount: Mount, slot: int) -> str:
-    """Return a mount's source for one replica. Each replica has its own image volumes; slot 1 has no name suffix."""
+    """Return a mount's source for one replica.
+
+    Each replica has its own volumes for the image's `VOLUME` paths. From slot 2 on, the slot is added to the name.
+    """
     return f"{mount.source}-{slot}" if slot > 1 and is_image_volume(mount) else mount.source
 
 
 def for_worker(task: TaskSpec, *, has_slots: bool) -> TaskSpec:
-    """Return a task template whose image volume names have a slot placeholder. Workers of every release expand it."""
+    """Return a task template with a slot placeholder in the names of the volumes for the image's `VOLUME` paths.
+
+    Workers of every release expand that placeholder.
+    """
     suffix = _SLOT_SUFFIX if has_slots else ""
     mounts = {
         normalize_path(mount.target): replace(mount, source=mount.source + suffix) if is_image_volume(mount) else mount
@@ -161,7 +170,7 @@ def for_one_replica(task: TaskSpec, slot: int) -> TaskSpec:
 
 
 def volume_name(stack: str, service: str, path: str) -> str:
-    """Return the name of an image volume, such as `shop_db-data-5e0c41a7`.
+    """Return the name of the volume for one of an image's `VOLUME` paths, such as `shop_db-data-5e0c41a7`.
 
     The hash distinguishes `/a/data` from `/b/data`.
     """
@@ -171,7 +180,10 @@ def volume_name(stack: str, service: str, path: str) -> str:
 
 
 def own_volumes(spec: ServiceSpec) -> dict[str, Mount]:
-    """Return the mounts that are named like image volumes, by path. Only release 0.5.0 stored such mounts in a spec."""
+    """Return the mounts that are named like the automatic volumes for an image's `VOLUME` paths, by path.
+
+    Only release 0.5.0 stored such mounts in a spec.
+    """
     stack = spec.labels.get(STACK_LABEL, "")
     mounts = (
         (normalize_path(mount.target), mount) for mount in spec.task.container.mounts if STACK_LABEL in mount.labels

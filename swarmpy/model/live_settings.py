@@ -35,10 +35,10 @@ _LIVE_FIELDS: Final = tuple(path for path, field in fields_by_path().items() if 
 
 
 def apply_live_change(old: ServiceSpec, new: ServiceSpec, earlier: ServiceSpec) -> ServiceSpec:
-    """Return an earlier spec with the live settings that a command changed from `old` to `new`.
+    """Apply a command's change from `old` to `new` to the spec `earlier`, if the change replaces no tasks.
 
-    A command that also changes the task is part of that version, and nothing of it is applied. Neither is a setting
-    that would make the earlier spec invalid, such as a canary for a version with a host-mode port.
+    A change that includes the task template creates a new version, and none of it is applied. A setting is also skipped
+    if it would make the earlier spec invalid, such as a canary for a version with a host-mode port.
     """
     if old.task != new.task or old == new:
         return earlier
@@ -95,7 +95,10 @@ class _PortMapping:
         port_field: str,
         key_of: Callable[[Entry], Hashable],
     ) -> tuple[Entry, ...]:
-        """Merge a change of routes or published ports into the earlier ones, on the earlier version's ports."""
+        """Apply the change from `old` to `new` to `earlier`, mapping target ports to those of the earlier version.
+
+        The entries are routes or published ports.
+        """
         if old == new:
             return tuple(earlier)
         before, after = {key_of(item): item for item in old}, {key_of(item): item for item in new}
@@ -114,7 +117,7 @@ class _PortMapping:
         return tuple(result.values())
 
     def _translate(self, port: int) -> int:
-        """Return the earlier port for a new route or published port; 0 if only a later version has that port."""
+        """Return the earlier version's target port that corresponds to `port`; 0 if only a later version has it."""
         return self._moved.get(port, 0) if port in self._current else port
 
 

@@ -7,7 +7,10 @@ from swarmpy.model.spec import ServiceSpec
 
 
 def manual_scaling_problem(before: ServiceSpec, after: ServiceSpec) -> str:
-    """Return why the `replicas` of `after` would have no effect, or an empty string. Stopping and starting do."""
+    """Return why the `replicas` of `after` would have no effect, or an empty string.
+
+    A change to or from 0 replicas always has an effect: it stops or starts the service.
+    """
     if not (before.follows_load and after.follows_load and before.mode.replicas and after.mode.replicas):
         return ""
     return (

@@ -26,9 +26,9 @@ from swarmpy.model.task import sanitize_text
 HIDDEN: Final = "<hidden>"
 
 _SHORT: Final = 4
-"""A value shorter than this is masked only where it is a word by itself, and a shorter part of a value not at all."""
+"""A value shorter than this is masked only as a whole word. A fragment shorter than this is never masked."""
 _LONG_PREFIX: Final = 12
-"""This much of the start of a value is masked wherever it stands. At the end of the text, `_SHORT` is enough."""
+"""A prefix of a value is masked if it has this many characters or, at the end of the text, `_SHORT` characters."""
 _URL_PASSWORD: Final = re.compile(r"://[^\s:/@]{0,256}:([^\s/]{1,256})@")
 _ASSIGNED_VALUE: Final = re.compile(r"""(?:=|: |":) ?["']?([^\s"',;&]+)""")
 _CREDENTIAL_NAME: Final = re.compile("PASS|PW|SECRET|KEY|TOKEN|AUTH|CRED|PIN|SALT", re.IGNORECASE)
@@ -56,7 +56,7 @@ class ValueMasker:
         self._first_characters = {part[0] for part in self._parts}
 
     def mask(self, text: str) -> str:
-        """Return one line of sanitized text without the values."""
+        """Return a line of sanitized text with all sensitive values masked."""
         pieces, copied, start = list[str](), 0, 0
         while start < len(text):
             length = self._match_length(text, start) if text[start] in self._first_characters else 0

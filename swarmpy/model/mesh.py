@@ -12,7 +12,11 @@ from swarmpy.model.base import Model
 from swarmpy.model.reboot import NodeReboot
 
 DEFAULT_MESH_PORT: Final = 4788
-"""Outside the ephemeral, task and published ranges, and not the 51820 of users' own tunnels."""
+"""WireGuard's UDP port.
+
+It is outside the ranges of ephemeral, task and published ports. It is not the usual 51820, which the user's own tunnels
+may need.
+"""
 WIREGUARD_OVERHEAD_BYTES: Final = 80
 """The headers that WireGuard adds to a packet over IPv6. Over IPv4 they take 20 bytes less."""
 MIN_UNDERLAY_MTU: Final = 1280
@@ -23,7 +27,7 @@ MAX_ENDPOINTS: Final = 8
 
 
 class MeshSpec(Model, frozen=True):
-    """The mesh's settings, which are fixed once the conversion to it has switched a node.
+    """The mesh's settings, which cannot change once the first node has switched to the mesh.
 
     `address_range` (CIDR) holds the nodes' mesh addresses. In a request it may be empty, which selects a free range.
     `port` is WireGuard's UDP port on every node.
@@ -78,7 +82,8 @@ class MeshReport(Model, frozen=True):
         public_key: in base64, as `wg` prints it; empty until the node has learned that its swarm has a mesh.
         endpoints: the IPv4 and IPv6 addresses at which other nodes may reach this one, best first.
         underlay_mtu: the smallest MTU of the links that have those addresses.
-        address: the mesh address with which the device, its guards and its peers are set up; empty until then.
+        address: the mesh address for which the node has set up its WireGuard device, its firewall rules and its peers;
+            empty until it has done so.
         problem: why the node cannot take part, with the fix.
     """
 
@@ -99,7 +104,8 @@ class NodeMesh(Model, frozen=True):
         is_active: the node must use `address` as its data address.
         former_address: its data address outside the mesh, while the swarm is being converted.
         problem: why the managers refuse the node, with the fix.
-        turn: the progress of its conversion, which takes the steps of a reboot. At REBOOTING it changes its address.
+        turn: the progress of the node's switch to the mesh, which goes through the same steps as a reboot. At the step
+            REBOOTING, the node changes its address.
     """
 
     address: str = ""
@@ -110,15 +116,17 @@ class NodeMesh(Model, frozen=True):
     turn: NodeReboot | None = None
 
     def as_required(self) -> "NodeMesh":
-        """Return this for a node that may no longer do anything outside the mesh."""
+        """Return a copy for a node that must use only the mesh: it is active, and no switch is in progress."""
         return replace(self, is_active=True, former_address="", turn=None)
 
 
 class MeshPeer(Model, frozen=True):
-    """An admitted node, as all nodes are told. The fields are those of its `NodeMesh` and `MeshReport`.
+    """A member of the mesh, in the form that is sent to all nodes.
 
-    `observed_endpoint` is the source address of its connection to the leader, or else a manager's advertised address,
-    if the node does not have that address itself. It is then behind NAT.
+    The fields come from the node's `NodeMesh` and `MeshReport`.
+
+    `observed_endpoint` is set only for a node behind NAT, which is seen at an address that it does not have itself. It
+    is the source address of the node's connection to the leader, or else a manager's advertised address.
     """
 
     address: str
@@ -130,7 +138,7 @@ class MeshPeer(Model, frozen=True):
 
 
 class MeshConfig(Model, frozen=True):
-    """The mesh's settings, as all nodes are told.
+    """The mesh's settings, in the form that is sent to all nodes.
 
     Attributes:
         mtu: the MTU of every node's device.

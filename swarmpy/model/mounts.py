@@ -79,7 +79,7 @@ def requires_its_node(task: TaskSpec, mount: Mount, *, has_backups: bool) -> boo
 
 
 def is_kept_by_default(spec: ServiceSpec, mount: Mount) -> bool:
-    """Return whether the safe defaults make a service wait for its data in this local mount.
+    """Return whether, by default, a service waits for the node that has this mount's data instead of moving.
 
     This is true for a single replica, which has the only copy. With more replicas, the data is assumed to be a cache.
     """

@@ -80,7 +80,7 @@ class NetworkSpec(Model, frozen=True):
 
     @property
     def ipv6_choice(self) -> bool | None:
-        """`ipv6`, or the request for it that releases up to 0.6.0 have recorded in `given`."""
+        """The user's IPv6 setting. Releases up to 0.6.0 recorded it only in `given`, so that is the fallback."""
         return True if self.ipv6 is None and '"EnableIPv6": true' in self.given else self.ipv6
 
     @property

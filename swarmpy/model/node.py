@@ -290,7 +290,10 @@ class Node(Model, frozen=True):
 
     @property
     def uses_mesh_device(self) -> bool:
-        """Whether the node says that it is on a mesh. The managers may not know, if they were restored from before."""
+        """Whether the node reports that it uses its mesh address.
+
+        The managers may have no record of the mesh, if they were restored from a snapshot that predates it.
+        """
         report = self.description.mesh
         return report is not None and bool(report.address) and report.address == self.data_addr
 
@@ -307,7 +310,8 @@ class Node(Model, frozen=True):
         if self.description.mesh is not None and self.description.mesh.problem:
             return self.description.mesh.problem
         capabilities = self.description.capabilities
-        if Capability.MESH in capabilities or Capability.PROCESS not in capabilities:  # or it is new, or shutting down
+        # A node without PROCESS is new or shutting down.
+        if Capability.MESH in capabilities or Capability.PROCESS not in capabilities:
             return ""
         if self.description.predates("0.4"):
             return "it runs a release before 0.4, which has no mesh: upgrade it"
@@ -337,7 +341,7 @@ class Node(Model, frozen=True):
 
     @property
     def mesh_endpoints(self) -> tuple[str, ...]:
-        """The node's own addresses for the mesh, and then its observed one."""
+        """The addresses at which WireGuard peers may reach the node: its own, then the one that managers see."""
         own = () if self.description.mesh is None else self.description.mesh.endpoints
         return tuple(dict.fromkeys(filter(None, (*own, self.observed_addr))))
 
@@ -368,7 +372,7 @@ class Node(Model, frozen=True):
 
     @property
     def maintenance(self) -> NodeReboot | None:
-        """The node's turn in the conversion to the mesh, or else its reboot. Tasks are treated alike in both."""
+        """The progress of the node's switch to the mesh, or else of its reboot. Both affect tasks in the same way."""
         return (self.mesh and self.mesh.turn) or self.reboot
 
     @property

@@ -11,7 +11,7 @@ from swarmpy.model.base import Model
 MAX_PING_NODES: Final = 1000
 """The maximum number of nodes in one test."""
 MAX_PEER_FAULTS: Final = 32
-"""How many faults a node reports. If it has more, its peers report the rest from their side."""
+"""The maximum number of faulty paths that a node reports. The nodes at the other ends report the rest."""
 
 _NOTICE_PREFIX: Final = b"swarmpy>"
 _HOST_AND_PORT: Final = re.compile(r"[\w.:\[\]-]{3,260}", re.ASCII)
@@ -77,7 +77,7 @@ class PingStatus(enum.StrEnum):
 
 
 class PingResult(Model, frozen=True):
-    """One direction of a pair of nodes, or without a target, a node that could not test its pairs.
+    """The test result for the path from one node to another. Without a target, the source could not run its tests.
 
     Attributes:
         source, target: the nodes' names.
@@ -104,7 +104,7 @@ class PingResult(Model, frozen=True):
 
     @property
     def is_failure(self) -> bool:
-        """Whether something is wrong. A node of an older release is not: the other nodes test the paths to it."""
+        """Whether the result is a failure. OLDER_RELEASE is not, because other nodes test the paths to that node."""
         return self.status not in (PingStatus.OK, PingStatus.OLDER_RELEASE)
 
 

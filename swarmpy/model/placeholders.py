@@ -60,10 +60,10 @@ Functions = Mapping[str, Callable[[str], str]]
 NO_FUNCTIONS: Final[Functions] = MappingProxyType({})
 
 MAX_STEPS: Final = 200_000
-"""The default budget of one template, which suffices for a config of the maximum size."""
+"""The default limit on the evaluation steps of one template, which suffices for a config of the maximum size."""
 
 HOSTNAME_STEPS: Final = 1000
-"""The budget of a host name, which managers expand for every task."""
+"""The limit on the evaluation steps of a host name's template. It is low because managers expand it for every task."""
 
 _STEPS_PER_TEMPLATE: Final = 10
 _PARSED_CHARACTERS_PER_STEP: Final = 10
@@ -98,7 +98,11 @@ def placeholder_values(
     task_name: str,
     slot_id: SlotId,
 ) -> dict[str, str]:
-    """Return a task's value for each placeholder in `NAMES`. A hook gets the name of its service, and its volumes."""
+    """Return a task's value for each placeholder in `NAMES`.
+
+    The job of a before-update command gets the name of the service that it belongs to, so that volume names with
+    placeholders expand to that service's volumes.
+    """
     service = (service_id, owner_name(service_name))
     node = (node_id, hostname, platform.os, platform.arch)
     return dict(zip(NAMES, (*service, *node, task_id, task_name, str(slot_id)), strict=True))

@@ -80,7 +80,10 @@ def format_quota(quota: Quota) -> str:
 
 
 def quota_on(grants: Iterable[Grant], stack: str) -> Quota:
-    """Return the highest amount of each resource that a grant on the stack sets. A grant without one lifts nothing."""
+    """Return the quota on a stack: for each resource, the highest limit that any grant on the stack sets.
+
+    A grant that sets no limit does not remove the limits of other grants.
+    """
     quotas = [grant.quota for grant in grants if grant.covers(stack)]
     return Quota(
         **{

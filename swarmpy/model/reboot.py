@@ -6,7 +6,10 @@ from typing import Final
 from swarmpy.model.base import Model
 
 REBOOT_REQUIRED: Final = "reboot-required"
-"""Listed with a node's capabilities while its system asks for a reboot. Managers of every release store those."""
+"""Listed among a node's capabilities while its system asks for a reboot.
+
+It is reported as a capability because managers of every release store capabilities.
+"""
 MAX_NODES: Final = 100
 """How many nodes one request may queue, so that it fits in a transaction."""
 
@@ -31,7 +34,8 @@ class NodeReboot(Model, frozen=True):
         message: what the step waits for, or why the reboot has failed.
         replicas: by service id, the number of ready replicas before the drain.
         is_forced: members are stopped even while others are missing.
-        is_canceled: no order is sent any more. The reboot stays only so that replicas keep waiting for their data.
+        is_canceled: the node is no longer told to reboot. This record stays only so that replicas with data on the node
+            keep waiting for it.
     """
 
     step: RebootStep = RebootStep.QUEUED

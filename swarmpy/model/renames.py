@@ -91,7 +91,7 @@ def stack_volumes(spec: ServiceSpec) -> list[Mount]:
 
 
 def kept_volumes(spec: ServiceSpec) -> list[Mount]:
-    """Return the exclusive mounts of local volumes that the service must not lose without the user's consent."""
+    """Return the service's mounts of local volumes whose data must not be left behind without the user's consent."""
     if spec.task.placement.volume_affinity is VolumeAffinity.PREFER:
         return []
     exclusive = exclusive_mounts(spec)

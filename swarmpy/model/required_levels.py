@@ -108,7 +108,7 @@ def _field_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
 
 
 def _value_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
-    """Yield the levels of the fields that are marked `BY_VALUE`."""
+    """Yield the feature levels that depend on a field's value. `spec_fields.py` marks such fields `BY_VALUE`."""
     if any(map(_is_new_port, spec.endpoint.ports)):
         yield "services with these port options", features.PORTS
     on_host = Counter((port.target, port.transport) for port in target_ports(spec) if port.mode is PublishMode.HOST)

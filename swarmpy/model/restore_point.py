@@ -35,7 +35,8 @@ class BackupRequest(Model, frozen=True):
     """A backup that a deploy waits for. It has ended once `served` in the volume's backup status reaches `number`.
 
     Attributes:
-        has_writers: at the time of the request, other services could write to the volume's service.
+        has_writers: the backup may miss later writes. It is false only for the dump of an updated database that no
+            other service could write to when the backup was requested.
     """
 
     volume: str

@@ -51,7 +51,7 @@ class RolloutPolicy(Model, frozen=True):
 
     @property
     def has_limits(self) -> bool:
-        """Whether the new version is judged by its requests."""
+        """Whether the policy limits the new version's error rate or latency."""
         return bool(self.max_error_ratio or self.max_latency_s)
 
 

@@ -39,7 +39,10 @@ def is_update_open(service: Service) -> bool:
 
 
 def is_rolling_out(service: Service) -> bool:
-    """Return whether an update is open, and is neither paused nor complete except for tasks without a node."""
+    """Return whether an update or a rollback is in progress and not paused.
+
+    An update does not count if all that remains are tasks that have no node.
+    """
     status = service.update_status
     return is_update_open(service) and not status.state.is_paused and not status.completed_at
 
@@ -69,7 +72,7 @@ def awaits_promotion(service: Service) -> bool:
 
 
 def awaits_verdict(service: Service) -> bool:
-    """Return whether the new version gets traffic that is being judged, and there is no verdict yet."""
+    """Return whether the new version's error rate and latency are being measured, and there is no verdict yet."""
     policy = service.spec.release
     has_traffic = not policy.is_blue_green or bool(policy.canary_weight)
     return policy.has_limits and has_traffic and service.analysis_verdict is AnalysisVerdict.PENDING
@@ -130,7 +133,7 @@ def promotion_time(service: Service) -> float | None:
 
 
 def is_held_for_verdict(service: Service) -> bool:
-    """Return whether the rollout is in a stage that it leaves on its own only with a verdict."""
+    """Return whether the rollout needs a verdict on error rate and latency to advance to its next stage by itself."""
     stage = rollout_stage(service)
     return service.spec.release.has_limits and (stage.has_canaries or stage is RolloutStage.FIRST_BATCH)
 

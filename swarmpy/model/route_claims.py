@@ -15,8 +15,8 @@ from swarmpy.model.spec import ServiceSpec
 class RouteClaims:
     """The host names and paths that routes have claimed.
 
-    A host and path has one owner, a host has one TLS setting, and a redirected host has no other use. The hosts of
-    an exclusive owner have no other service's routes.
+    A host and path has one owner, a host has one TLS setting, and a redirected host has no other use. If an owner is
+    exclusive, no other service may have a route on any of its hosts.
     """
 
     def __init__(self) -> None:

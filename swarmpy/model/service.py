@@ -91,7 +91,10 @@ class MemberOverride(Model, frozen=True):
 
 
 class SourceRevision(Model, frozen=True):
-    """The Git commit that a version was deployed from, as its client reports it. `is_dirty`: there were changes."""
+    """The Git commit that a version was deployed from, as its client reports it.
+
+    `is_dirty` means that the work tree had uncommitted changes.
+    """
 
     commit: str
     is_dirty: bool = False
@@ -194,7 +197,7 @@ class Service(Model, frozen=True):
 
     @property
     def pauses_for_new_image(self) -> bool:
-        """Whether a failed update pauses by default, instead of rolling back, once a new image has run on the data."""
+        """Whether a failed update to a new image pauses by default, because the image may have migrated the data."""
         return self.has_safe_defaults and pauses_for_new_image(with_image_volumes(self.spec, self.image_volumes))
 
     @property

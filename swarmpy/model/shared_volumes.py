@@ -25,7 +25,7 @@ GROUP_LABEL: Final = "swarmpy.shared-volumes"
 A deploy creates services one after another, so without it the managers would place the first as if it were alone.
 """
 START_NODES_LABEL: Final = "swarmpy.shared-volumes.nodes"
-"""Lists the ids of the nodes on which the whole group can run. It is omitted if all nodes qualify.
+"""A label with the ids of the nodes that can run all services of a group that shares volumes; omitted if all can.
 
 The label matters only until the group has data or tasks.
 
@@ -54,7 +54,7 @@ def shareable_mounts(task: TaskSpec) -> dict[str, Mount]:
         for mount in task.container.mounts
         if is_on_one_node(mount) and "{{" not in mount.source and not is_image_volume(mount)
     )
-    by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # of two mounts, the writable one counts
+    by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # if a volume has two, the writable one wins
     return {mount.source: mount for mount in by_writability}
 
 

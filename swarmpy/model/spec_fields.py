@@ -72,15 +72,16 @@ FREE, CHECKED, REFUSED = Deployer
 PUBLIC, PRIVATE, SECRET, PROGRAM, PROBE, ENVIRONMENT, UNCLASSIFIED = Sensitivity
 VERSION, LIVE = Undo
 BY_VALUE: Final = -1
-"""The level of a field of which only some values need one. `required_levels.py` has the conditions."""
+"""The `level` of a field whose required feature level depends on its value. `required_levels.py` has the conditions."""
 
 
 class Field(NamedTuple):
     """A row of the table. `flag`, `key` and `json` are empty if the field has no such name.
 
     Attributes:
-        flag: the flag of `service create` or `update`, then the option within it, if any. A struct that is used twice
-            writes `--*-delay`, which is `--update-delay` below the row with `--update-*`.
+        flag: the flag of `service create` or `update`, then the option within it, if any. In a struct that is used
+            twice, `*` stands for the parent's prefix: `--*-delay` becomes `--update-delay` under the parent
+            `--update-*`.
         key: the key in a stack file's service. `.delay` is below the parent's key, and `.` is the parent's key itself.
         json: the names below the parent's object in Docker's JSON, separated by spaces.
         undo: also applies to the fields below this one, which leave it out.

@@ -29,7 +29,7 @@ class SsoRule(Model, frozen=True):
 
     @property
     def condition(self) -> str:
-        """The group and the claims as one text, by which a session remembers that it met them."""
+        """The rule's group and claims as one string, which a session stores to record that it matched this rule."""
         return "\n".join((self.group, *self.claims))
 
 

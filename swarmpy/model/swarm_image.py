@@ -74,7 +74,11 @@ class SwarmImage(Model, frozen=True):
 
     @property
     def is_verified(self) -> bool:
-        """Whether a node has checked the diff IDs. A complete image always is; a part is checked while it is copied."""
+        """Whether a node has checked the layers against their diff IDs.
+
+        A whole image is verified as soon as it is complete. A partial upload (`is_part`) can already be copied to other
+        nodes while it is being checked.
+        """
         return self.is_complete and not (self.is_part and self.upload_node)
 
     @property
@@ -145,7 +149,11 @@ def belongs_to(reference: str, stack: str) -> bool:
 
 
 def _namespace(stack: str) -> str:
-    """Stack names that references cannot contain, such as `Shop`, get two components, which no other stack has."""
+    """Return the prefix of a stack's image references.
+
+    A stack name that is not valid in a reference, such as `Shop`, is converted and put under `stack/`. The extra path
+    component keeps it from colliding with a stack whose name is valid.
+    """
     if not stack:
         return DOMAIN
     return f"{DOMAIN}/{stack}" if _is_component(stack) else f"{DOMAIN}/stack/{image_name(stack)}"

@@ -25,7 +25,9 @@ _ESCAPE_SEQUENCE: Final = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b]*
 
 
 class LocalRestarts(Model, frozen=True):
-    """The restarts in place that a task's node has made without managers. Times are Unix times of the node's clock.
+    """The restarts of a task that its node has made by itself, because it could not reach the managers.
+
+    Times are Unix times of the node's clock.
 
     `count` is the number of restarts. The next five fields are like those of `Task`, but list only the times of these
     exits. The remaining fields describe the last exit, like a final `TaskStatus`. See `swarmpy.model.local_restart`.

@@ -42,7 +42,10 @@ def task_template(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
 
 
 def lasting_template(spec: ServiceSpec) -> Template:
-    """Return the task template without what restarts and rotations change, since those carry an update forward."""
+    """Return the task template without the fields that a forced restart or a new secret or config version changes.
+
+    Such a change continues an update that is in progress, and does not count as a different update.
+    """
     replace, container = msgspec.structs.replace, spec.task.container
     secrets, configs = (
         tuple(replace(reference, payload="") for reference in ones) for ones in (container.secrets, container.configs)
@@ -62,7 +65,10 @@ def _as_read_only(reference: FileReference) -> FileReference:
 
 
 def without_owner(mount: Mount) -> Mount:
-    """Return a mount without `OWNER_LABEL`, which comes and goes as deployers and admins deploy the same file."""
+    """Return a mount without `OWNER_LABEL`.
+
+    The label is added when a deployer deploys a file, but not when an admin does, so it must not count as a change.
+    """
     if OWNER_LABEL not in mount.labels:
         return mount
     return msgspec.structs.replace(

@@ -141,7 +141,7 @@ class Upgrade(Model, frozen=True):
 
     @property
     def waiting(self) -> list[NodeUpgrade]:
-        """The node whose turn it is, if it cannot restart yet."""
+        """A list with the node that is next to be switched, if something keeps it from restarting; otherwise empty."""
         stopped = (UpgradeStep.SKIPPED, UpgradeStep.FAILED)
         return [node for node in self.nodes if node.message and node.step not in stopped]
 

@@ -1,4 +1,7 @@
-"""The leader's verdicts on service versions and on nodes, and the baseline that a version is judged against."""
+"""The leader's verdicts on whether a service version works, and on whether a node can take a task.
+
+A `Baseline` records what worked before an update, such as open ports, so that the new version can be compared with it.
+"""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ class VersionCounts(Model, frozen=True, array_like=True):
     Attributes:
         requests: the requests that ended. One that is retried on another task counts for both.
         errors: those among them that got a 5xx status, a gRPC status that blames the server, or no complete response.
-        timed: the requests that were compared with the latency limit, which a hanging one is before it ends.
+        timed: the requests that were compared with the latency limit. A hanging request is counted before it ends.
         slow: those among them whose response did not start within the limit.
         unknown: the gRPC calls among `requests` whose status could not be seen.
     """

@@ -7,7 +7,10 @@ from swarmpy.model.base import Model
 from swarmpy.model.volume_copy import VolumeCopy
 
 ANY_SLOT: Final = 0
-"""The slot of a claim without a service, on a volume that a transfer has filled before any replica used it."""
+"""The slot number in a claim that belongs to no service yet.
+
+Such a claim is for a volume that a move, import or restore has filled before any replica used it.
+"""
 
 
 class DataState(Enum):

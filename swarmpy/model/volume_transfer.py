@@ -51,7 +51,8 @@ class VolumeTransfer(Model, frozen=True):
         stopped: the slots whose tasks were stopped, as `Task.slot_key`.
         kept: the volumes on the node that have the data which the transfer has replaced there.
         backups: for a restore, the backup that each volume gets.
-        deploy_id: the rollback with data that it is part of, which decides when it swaps.
+        deploy_id: set if the transfer is part of a stack rollback that restores data. That rollback decides when the
+            new data is swapped in.
         is_staged: it is part of such a rollback, and its staging volumes are complete.
     """
 
@@ -101,7 +102,7 @@ class VolumeTransfer(Model, frozen=True):
 
     @property
     def is_in_place(self) -> bool:
-        """Whether the swap replaces the very copy that the replicas would return to."""
+        """Whether the new data replaces the volumes on the node where they already are, so the replicas do not move."""
         return self.old_node_id in ("", self.node_id)
 
     @property

@@ -49,6 +49,6 @@ def weighted_cycle(backends: Iterable[tuple[T, float]]) -> list[T]:
 
 
 def _interleave(stable: Sequence[T], canaries: Sequence[T], length: int, canary_turns: int) -> list[T]:
-    """Return `length` turns, among which the canaries' are evenly spaced."""
+    """Return a round-robin order of `length` backends, of which `canary_turns` are canaries, evenly spaced."""
     groups = (itertools.cycle(stable), itertools.cycle(canaries))
     return [next(groups[(turn + 1) * canary_turns // length - turn * canary_turns // length]) for turn in range(length)]

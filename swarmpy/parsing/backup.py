@@ -53,7 +53,10 @@ COMMANDS: Final = {"dump": "dump_command", "restore": "restore_command"}
 
 
 def with_settings(policy: BackupPolicy, fields: PolicyFields) -> BackupPolicy:
-    """Return a policy with some fields changed. A dump command implies its mode, and another mode drops both."""
+    """Return a policy with some fields changed.
+
+    Setting a dump command selects the dump mode. Selecting another mode removes the dump and restore commands.
+    """
     if fields.get("dump_command"):
         fields = {"mode": BackupMode.DUMP} | fields
     elif fields.get("mode", BackupMode.DUMP) is not BackupMode.DUMP:

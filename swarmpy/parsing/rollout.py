@@ -29,7 +29,10 @@ def _parse_canary(text: str) -> RolloutFields:
 
 
 def _parse_share(text: str, unset: str) -> float:
-    """Parse a percentage, or the word `unset` as 0. `0%` is refused: it would be stored as unset, and mean that."""
+    """Parse a percentage, or the word `unset` as 0.
+
+    `0%` is refused, because a stored 0 means that the setting is off, which is not what the user asked for.
+    """
     if text == unset:
         return 0.0
     ratio = units.parse_percentage(text)
@@ -39,7 +42,7 @@ def _parse_share(text: str, unset: str) -> float:
 
 
 def _parse_time_s(text: str, unset: str) -> float:
-    """Parse a duration, or the word `unset` as 0. `0s` is refused for the same reason as `0%`."""
+    """Parse a duration, or the word `unset` as 0. `0s` is refused, because a stored 0 means unset."""
     if text == unset:
         return 0.0
     try:

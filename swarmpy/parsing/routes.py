@@ -139,7 +139,7 @@ def merge_routes(current: Sequence[RouteSpec], added: Sequence[RouteFields]) -> 
     }
     routes = [replace(route, **tls[route.host]) for route in current]
     for fields in added:
-        # `pop` leaves a route that is given twice for validation to reject.
+        # Because of `pop`, a route that is given twice is appended the second time, and validation rejects it.
         if (index := positions.pop((fields["host"], fields["path"]), None)) is not None:
             routes[index] = replace(routes[index], **fields)
         else:

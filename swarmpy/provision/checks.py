@@ -99,8 +99,9 @@ def parse_facts(lines: Mapping[str, str]) -> HostFacts:
 def node_address(facts: HostFacts, *, has_peer: bool) -> str:
     """Return the address for other nodes to use; empty if the host has none.
 
-    On a host with several, that is the one on its route to the manager, or to the address that it is to advertise.
-    Failing such a peer, it is the IPv4 address that the user has logged in to, or else that of the default route.
+    With `has_peer`, it is the source address of the host's route to its peer, which is the manager or the address that
+    the host will advertise. Otherwise it is the IPv4 address that the user has logged in to, or else the source address
+    of the default route.
     """
     is_ipv4_login = "." in facts.login_address and not has_peer
     choices = (facts.login_address if is_ipv4_login else "", facts.route_address, facts.login_address)
@@ -109,7 +110,7 @@ def node_address(facts: HostFacts, *, has_peer: bool) -> str:
 
 
 def own_address(facts: HostFacts, name: str) -> str:
-    """Return the host's address that `name` is, or the IPv4 address of the interface `name`; empty if there is none."""
+    """Return `name` if it is one of the host's IP addresses, or the IPv4 address of the interface `name`, or ""."""
     wanted = str(ipaddress.ip_address(name)) if is_ip_address(name) else ""
     for interface, _, address in (pair.partition("=") for pair in facts.addresses.split()):
         if is_ip_address(address) and (address == wanted or (interface == name and "." in address)):
@@ -138,7 +139,7 @@ def nat_address(facts: HostFacts, address: str, login_addresses: Sequence[str]) 
 
 
 def address_problems(facts: HostFacts, options: FirstAddresses, login_name: str) -> Iterator[str]:
-    """Check the address options against the host, whose peer in `facts` must be the advertised one.
+    """Check the address options against the host. `facts` must be gathered with the advertised address as the peer.
 
     Behind NAT, the advertised address is not the host's own. It is accepted if the user has logged in to it, or has
     also named a listen address.
@@ -160,7 +161,7 @@ def address_problems(facts: HostFacts, options: FirstAddresses, login_name: str)
 
 
 def login_problems(facts: HostFacts) -> Iterator[str]:
-    """Check that a context will reach the node through this login."""
+    """Check that the CLI will be able to reach the node through this SSH login, as a context does."""
     if facts.startup_output:
         text = "".join(filter(str.isprintable, " ".join(facts.startup_output.split())))[:MAX_QUOTE_LENGTH]
         yield (
@@ -265,7 +266,7 @@ def _wireguard_problems(facts: HostFacts, port: int, port_fix: str) -> Iterator[
 
 
 def unknown_membership(facts: HostFacts) -> str:
-    """Return a problem if the host is in a swarm, but cannot tell in which."""
+    """Return a problem if the host is in a swarm, but cannot report which one."""
     if facts.node_state == "locked":
         return "it is a locked manager: run `swarmpy swarm unlock` there"
     if facts.has_identity and not facts.node_id:

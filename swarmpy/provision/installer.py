@@ -289,7 +289,11 @@ class Installer:
             host.problems += [result.message] if isinstance(result, SwarmError) else result
 
         def identity(host: ExaminedHost) -> tuple[str, ...]:
-            """A mesh can connect sites that use the same private addresses. The link-local ones still differ."""
+            """Return a key that reveals a host that the user has named twice.
+
+            With a mesh, hosts at different sites may have the same private address, so compare all their addresses. The
+            link-local addresses always differ.
+            """
             return (host.facts.addresses, host.facts.hostname) if spec.mesh else (host.address,)
 
         identities = Counter(identity(host) for host in hosts if host.address)

@@ -56,7 +56,10 @@ _AS_ROOT: Final = (
 )
 _READ_PASSWORD: Final = "import getpass, os, sys; os.write(1, os.fsencode(getpass.getpass(sys.argv[1])))"
 _OPTIONS: Final = ("ConnectTimeout=15", "ControlMaster=auto", "ControlPersist=60")
-"""Calls share one login, since firewalls limit their rate. If this process is killed, the login ends a minute later."""
+"""SSH options that make all calls to a host share one connection, since firewalls limit the rate of SSH logins.
+
+If this process is killed, the connection closes a minute later.
+"""
 
 
 def script(function: str, *arguments: str) -> str:
@@ -147,7 +150,8 @@ class HostShell:
     async def _run(
         self, host: SshHost, command: Sequence[str], stdin: IO[bytes], timeout_s: float, *, is_batch: bool = True
     ) -> str:
-        # With a typed password or passphrase, only the installation would work, and not the later login to the node.
+        # Never prompt for an SSH password or passphrase: the installation would work, but the later login to the node,
+        # which cannot prompt, would fail.
         options = (*_OPTIONS, "BatchMode=yes" if is_batch else "NumberOfPasswordPrompts=0")
         path = self._sockets.setdefault(host, self._directory / str(len(self._sockets)))
         arguments = ssh_arguments(host, path, options, ("sh", "-c", _AS_ROOT, "sh", *command))

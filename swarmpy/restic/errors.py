@@ -81,7 +81,7 @@ class ErrorOutput:
             is_about_file = '"message_type":"error"' in line
             if is_about_file and _VANISHED.search(cause):
                 self._has_vanished = True
-            else:  # only then, since a file's name can match any pattern
+            else:  # skip vanished files, whose names could match any of these patterns
                 if is_about_file:
                     self._file_error = cause[:_MAX_CAUSE_LENGTH]
                 self.is_fatal |= bool(_FATAL.search(cause) or (retry and _MINUTES.match(retry["delay"])))
@@ -93,11 +93,14 @@ class ErrorOutput:
                 del self._causes[_MAX_CAUSES // 2]
 
     def has_succeeded(self, exit_code: int) -> bool:
-        """A backup has also succeeded if it lacks only files that were deleted or replaced while it ran."""
+        """Return whether restic succeeded. A backup may lack files that were deleted or replaced while it ran."""
         return exit_code == 0 or (exit_code == _FILES_MISSING and self._has_vanished and not self._file_error)
 
     def to_error(self, location: str, exit_code: int | None) -> SwarmError:
-        """Return the error for a run on the repository at `location`. Its code is NOT_FOUND only if there is none."""
+        """Return the error for a run on the repository at `location`.
+
+        The code is NOT_FOUND only if the repository does not exist.
+        """
         code = Code.NOT_FOUND if exit_code == _NO_REPOSITORY else Code.FAILED_PRECONDITION
         pattern, explanation = self._explain(exit_code)
         reason = self._reason

@@ -84,7 +84,7 @@ def descriptor_path(descriptor: int) -> Path:
 
 @dataclass(frozen=True, slots=True, repr=False)
 class ResticCommand:
-    """restic with its options and environment for one repository. `location` names that in errors."""
+    """restic with its options and environment for one repository. `location` names the repository in errors."""
 
     location: str
     arguments: tuple[str, ...]

@@ -132,7 +132,7 @@ class Repository:
         await self._run("prune", max_retries=_QUERY_RETRIES)
 
     async def bundles(self) -> list[Bundle]:
-        """Return the bundles, oldest first."""
+        """Return the bundles, which are the snapshots that hold blobs of swarm images, oldest first."""
         return [
             Bundle(name, snapshot.point, frozenset(tag for tag in snapshot.tags if tag.startswith(DIGEST_TAG_PREFIX)))
             for snapshot in tagged(await self._snapshots(), Tag.BUNDLE)
@@ -165,7 +165,7 @@ class Repository:
     async def save_stream(
         self, produce: Callable[[Write], Awaitable[None]], bundles: Collection[Bundle] = (), *, hostname: str = ""
     ) -> str:
-        """Save what `produce` writes, and return the snapshot's id. There is none unless `produce` returns.
+        """Save what `produce` writes, and return the snapshot's id. If `produce` raises, no snapshot is saved.
 
         The `bundles` are kept for as long as this backup.
         """
@@ -173,7 +173,10 @@ class Repository:
         return await self._save_stream(produce, tags, sorted(bundle.name for bundle in bundles))
 
     async def save_bundle(self, digests: Sequence[str], produce: Callable[[Write], Awaitable[None]]) -> Bundle:
-        """Save what `produce` writes as the bundle of some blobs. It expires unless the next backup needs it."""
+        """Save what `produce` writes as a bundle: a snapshot that holds the image blobs with these digests.
+
+        The bundle expires unless the next backup needs it.
+        """
         name = BUNDLE_TAG_PREFIX + new_id(os.urandom)
         snapshot_id = await self._save_stream(produce, (Tag.BUNDLE, name), digests)
         return Bundle(name, BackupPoint(id=snapshot_id), frozenset(digests))
@@ -181,7 +184,10 @@ class Repository:
     async def _save_stream(
         self, produce: Callable[[Write], Awaitable[None]], tags: Sequence[str], references: Sequence[str]
     ) -> str:
-        """`references` are further tags, of which there may be too many for one argument."""
+        """Save what `produce` writes as a snapshot, and return its id.
+
+        `references` are more tags. They are separate from `tags` because they may not fit in one command argument.
+        """
         read_end, write_end = os.pipe()
         os.set_blocking(write_end, False)
         with os.fdopen(read_end, "rb"), os.fdopen(write_end, "wb") as writer, memory_file() as confirmation:

@@ -171,6 +171,9 @@ def expired(
 
 
 def abandoned(snapshots: Sequence[Snapshot], run: str) -> list[str]:
-    """Return the ids of the snapshots to delete after a run has failed. The newest warm-up speeds up the next run."""
+    """Return the ids of the snapshots to delete after a backup run has failed.
+
+    The newest warm-up snapshot, which is taken before tasks are paused, is kept because it speeds up the next run.
+    """
     unfinished = (snapshot for snapshot in snapshots if snapshot.run == run and Tag.WARM_UP not in snapshot.tags)
     return [snapshot.id for snapshot in (*unfinished, *tagged(snapshots, Tag.WARM_UP)[:-1])]

@@ -50,7 +50,7 @@ class Nodes(enum.Enum):
     """The nodes that may make a call on a manager's network port. It runs with the local admin's rights."""
 
     NONE = enum.auto()
-    MANAGERS = enum.auto()  # by both their certificate and their row; needed to relay a call to the leader
+    MANAGERS = enum.auto()  # per their certificate and the store; needed to relay a call to the leader
     RAFT_PEERS = enum.auto()  # managers by certificate alone, since one that has just joined has no rows yet
     READERS = enum.auto()  # managers, and workers if `cluster-reads` is set, who get a redacted response; must be unary
     ALL = enum.auto()
@@ -311,7 +311,7 @@ _UNCLASSIFIED: Final = _between_nodes(Runs.HERE, Nodes.NONE)
 
 
 def policy_of(method: str) -> Policy:
-    """Return the policy of `/package.Service/Method`. That of a method without a row admits no user and no node."""
+    """Return the policy of `/package.Service/Method`. An unlisted method gets one that admits no user and no node."""
     return POLICIES.get(method, _UNCLASSIFIED)
 
 

@@ -117,7 +117,8 @@ class UnavailableServiceHandler(grpc.GenericRpcHandler):
         return grpc.stream_stream_rpc_method_handler(self._reject)
 
     async def _reject(self, requests: AsyncIterator[bytes], context: Any) -> None:
-        await anext(requests, None)  # a caller whose write fails because the call has ended does not get the status
+        # Read the request first: if the call ends before the caller has written it, the caller does not get the status.
+        await anext(requests, None)
         raise precondition(self._reason)
 
 

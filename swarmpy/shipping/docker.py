@@ -38,7 +38,7 @@ class DockerBuilder:
 
     async def build(self, request: BuildRequest) -> StoredImage:
         build = request.build
-        # Another build may take over the lasting tag at any time.
+        # Use a unique tag, because a concurrent build may move `request.tag` to its own image at any time.
         own_tag = f"{request.tag}-{secrets.token_hex(8)}"
         allowed = dict.fromkeys((*build.entitlements, *(("network.host",) if build.network == "host" else ())))
         await self._docker.run(
@@ -71,7 +71,7 @@ class DockerBuilder:
         found: dict[Platform, StoredImage] = {}
         for options in (*([f"--platform={platform}"] for platform in platforms), []):
             if options or not found:
-                # It fails for a missing image or platform, and before Docker 28.1 for the option itself.
+                # Inspecting fails if the image or platform is missing. Before Docker 28.1, `--platform` always fails.
                 with contextlib.suppress(SwarmError):
                     image, tags = await self._inspect(name, *options)
                     # Docker 29 describes a platform that was never pulled as an image without an architecture.
@@ -117,7 +117,7 @@ class DockerBuilder:
     async def _export_by_push(
         self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing
     ) -> dict[str, PackedLayer]:
-        """Get single layers from the daemon, which only a push can do. Return none if that does not work.
+        """Get only the requested layers, by making the daemon push to a local receiver. Return nothing if that fails.
 
         The first push reveals the layers' digests, and delivers those that the daemon has never compressed. If some
         are still missing, a second push delivers them.

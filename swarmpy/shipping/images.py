@@ -66,8 +66,9 @@ class PackedImage:
 class ImageDocuments:
     """The manifest or index of an image, followed by the documents that it refers to.
 
-    Two images have the same `fingerprint` if they differ only in timestamps and build history.
-    `content_digests` covers all layers by digest, also those that are not sent: later fingerprints are made from it.
+    Two images have the same `fingerprint` if they differ only in timestamps and build history. `content_digests` maps
+    each layer's digest to a digest that ignores timestamps. It includes the layers that are not sent, because later
+    fingerprints are computed from it.
     """
 
     documents: tuple[bytes, ...]

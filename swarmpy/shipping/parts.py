@@ -27,11 +27,17 @@ if TYPE_CHECKING:
     from swarmpy.shipping.layers import PackedLayer
 
 MIN_PART_BYTES: Final = 8 << 20
-"""The minimum size of a part's new compressed layers. Less is not worth the round trips, and goes with the manifest."""
+"""The minimum compressed size of the new layers that are uploaded early, as one part of an image.
+
+A smaller amount is not worth the extra round trips, so it is sent at the end, with the manifest.
+"""
 
 
 def split_parts(layers: Sequence[ImageBlob], known: Mapping[str, ImageBlob]) -> list[tuple[ImageBlob, ...]]:
-    """Return the parts of an image that starts with these layers. Further layers never change earlier parts."""
+    """Return the prefixes of `layers` to upload early, each with at least `MIN_PART_BYTES` more new data.
+
+    `layers` may be incomplete: appending layers never changes the earlier prefixes.
+    """
     parts, new_bytes = [], 0
     for count, layer in enumerate(layers, 1):
         new_bytes += 0 if layer.diff_id in known else layer.size_bytes

@@ -139,7 +139,7 @@ async def receive_pushes(directory: Path, packing: Packing = GZIP) -> AsyncItera
     receiver = PushReceiver(directory, packing)
     application = web.Application(client_max_size=MAX_MANIFEST_BYTES)
     application.add_routes(receiver.routes())
-    # The daemon always tries TLS first, which aiohttp would log. A request that fails makes the push fail.
+    # Silence aiohttp's log, because the daemon always tries TLS first. Real errors still show as a failed push.
     runner = web.AppRunner(application, access_log=None, logger=logging.Logger(__name__, logging.CRITICAL))
     await runner.setup()
     try:

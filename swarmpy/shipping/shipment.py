@@ -61,7 +61,10 @@ class Shipment:
         return reuse_layers(image, self.known) if reuse else image
 
     async def _pack_lost_image(self, read: ImageReader) -> PackedImage:
-        """Pack an image again with gzip for the layers that the swarm has lost, so that it gets its original digest."""
+        """Pack an image whose gzip layers the swarm has lost.
+
+        Those layers are compressed with gzip again, so that the image gets its original digest. The others use zstd.
+        """
         image = await read(GZIP)
         layers = dict(image.layers)
         for diff_id in layers.keys() - self._lost_gzip_layers:

@@ -43,7 +43,10 @@ def compose_key(field: str, spec: ServiceSpec, source_keys: Mapping[str, str]) -
 
 
 def with_compose_keys(error: InvalidSpecError, spec: ServiceSpec) -> InvalidSpecError:
-    """Replace field paths with Compose keys in a manager's validation error. An older manager may reject more."""
+    """Replace field paths with Compose keys in a manager's validation error.
+
+    Such errors occur although the client has validated the spec, because an older manager may reject more.
+    """
     return InvalidSpecError(
         Problem(compose_key(path, spec, {}) if _NESTED_FIELD.match(path) else path, message)
         for path, message in error.problems

@@ -100,7 +100,7 @@ def _masked(values: tuple[str, ...], field: str, spec: ServiceSpec) -> tuple[str
         }
         return tuple(_format_item(masked[value], {}) for value in values)
     row = fields_by_path().get(_BACKUP_COMMANDS.get(field) or field.partition("[")[0])
-    # A field without a row is a policy that has been formatted as one text.
+    # A field that is not in the table of spec fields is a whole policy, formatted as one string.
     if row is None or row.sensitivity in (Sensitivity.PUBLIC, Sensitivity.PRIVATE):
         return values
     return tuple(value and HIDDEN for value in values)

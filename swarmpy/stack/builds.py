@@ -46,7 +46,7 @@ class BuildSecret:
 
 @dataclass(frozen=True)
 class ComposeBuild:
-    """A `build` section, with the names of its keys. Equal ones give the same image.
+    """A Compose `build` section, with a field for each key. Equal sections produce the same image.
 
     `context` is an absolute path or a URL, and `dockerfile` is relative to it. Without `platforms`, the image is built
     for the nodes.
@@ -182,7 +182,7 @@ def _base_images(images: Sequence[StackImage]) -> dict[int, list[int]]:
     tagged = {tag: number for number, image in enumerate(images) for tag in image.build.tags}
     for number, image in enumerate(images):
         for base in (tagged[name] for name in _named_images(image.build) if name in tagged):
-            # In a cycle, the name can only mean an image that exists already.
+            # Skip a base that would form a cycle: its name must then refer to an image that already exists.
             if not find_cycle({**bases, number: [*bases[number], base]}):
                 bases[number].append(base)
     return bases

@@ -185,7 +185,10 @@ def _check_whole_stack(
 def _parse_builds(
     document: YamlNode, directory: Path, environ: Mapping[str, str], diagnostics: StackDiagnostics, *, build: bool
 ) -> dict[str, ComposeBuild]:
-    """Parse the `build` sections. Without `build` they only show who shares an image, and their errors do not count."""
+    """Parse the `build` sections.
+
+    If `build` is false, they are used only to find the services that share an image, and their errors are ignored.
+    """
     if build:
         return parse_builds(document, directory, environ, diagnostics)
     for name, node in child_mapping(document.mapping, "services").items():
@@ -195,7 +198,7 @@ def _parse_builds(
 
 
 class _DiscardedDiagnostics(StackDiagnostics):
-    """Records no errors, so that not even their number can stop a deploy."""
+    """Diagnostics that discard all errors, so that even the limit on the number of errors cannot stop a deploy."""
 
     def extend(self, found: Iterable[StackDiagnostic]) -> None:
         pass

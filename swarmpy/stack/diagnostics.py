@@ -53,7 +53,7 @@ def attribute_errors_to(node: YamlNode) -> Iterator[None]:
     """Attribute errors raised in the block to `node`, so that they report its line.
 
     Raises:
-        NodeError: INVALID_ARGUMENT.
+        YamlNodeError: INVALID_ARGUMENT.
     """
     try:
         yield

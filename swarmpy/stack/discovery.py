@@ -55,7 +55,7 @@ def is_marked_for_a_proxy(spec: ServiceSpec) -> bool:
 
 
 def discovering_proxies(specs: Sequence[ServiceSpec]) -> Iterator[DiscoveringProxy]:
-    """Yield the discovering proxies among these services, each with the services that are its backends."""
+    """Yield the reverse proxies that discover containers through Docker's socket, each with its backend services."""
     with_socket = [spec for spec in specs if mounts_docker_socket(spec)]
     for spec in specs if with_socket else ():
         observer = (

@@ -29,7 +29,8 @@ def discovery_problem(
     Args:
         nodes: the nodes that accept tasks.
         placed: by service name, the ids of the nodes that have its tasks.
-        together: the names of the services that the managers keep on the observer's node.
+        together: the names of the services that the managers keep on the same node as the service that mounts Docker's
+            socket (`proxy.observer`).
     """
     observer = proxy.observer
     backends = tuple(
@@ -79,7 +80,10 @@ def _is_found_by_chance(
 
 
 def _pin_fix(proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]) -> Iterator[str]:
-    """Yield advice to pin the proxy and its backends to one node: a node with their data, or else the observer's."""
+    """Yield advice to pin the proxy and its backends to one node.
+
+    Prefer a node that has their data, and then one that already runs the service that mounts Docker's socket.
+    """
     specs = [proxy.observer, *(backend.spec for backend in proxy.backends)]
     suitable = colocation.common_nodes(specs, nodes)
     own = [node for node in suitable if node.id in placed.get(proxy.observer.name, ())]

@@ -19,10 +19,12 @@ _RANGE: Final = re.compile(r"(?<![\w.])\d{1,3}(?:\.\d{1,3}){3}(?:/\d{1,2})?(?!\w
 def stale_address_warnings(
     stack: ConvertedStack, files: Mapping[str, str], addresses: Sequence[str], cluster: ClusterSpec
 ) -> Iterator[str]:
-    """Yield a warning for each service or file that names Docker's `addresses`, unless it covers the swarm's too.
+    """Yield a warning for each service or file that names an IP address or range on Docker's networks.
+
+    There is no warning if it also names a range that covers the addresses that tasks get in the swarm.
 
     Args:
-        addresses: those that the containers have now, if they are known.
+        addresses: the addresses that Docker's containers have now, if they are known.
         files: the texts of the stack's configuration files, by name.
     """
     texts = dict(files)

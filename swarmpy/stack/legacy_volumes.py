@@ -28,7 +28,9 @@ from swarmpy.model.swarm_image import is_swarm_image
 
 
 def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decide: bool) -> ServiceSpec:
-    """Return the spec with the deployed service's legacy volumes. A new image drops the volumes that hold no data.
+    """Return the spec with the volumes that release 0.5.0 added to the deployed service for its `VOLUME` paths.
+
+    If the image changes, those legacy volumes that hold no data are dropped.
 
     No legacy volume is kept if the service has several replicas, which would share it. Nor is one kept if the service
     is backed up by a dump, which allows only one named volume, and the nodes support image volumes. The managers then

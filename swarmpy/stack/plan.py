@@ -52,9 +52,9 @@ class DeployAction(enum.Enum):
 class DeployStep:
     """One deploy step. `service` is the current state, and `spec` the desired state.
 
-    `reason` explains a retry, why a port or route is given up, or why an unchanged service is down. A step that
-    `frees_routes` is best left to the managers, who can apply it together with the next service's step. A removal that
-    `frees_data` must have stopped the service's tasks before the next step starts.
+    `reason` explains a retry, why a port or route is given up, or why an unchanged service is down. `frees_routes`
+    marks a step that gives up routes. The managers can apply such a step together with the next service's step.
+    `frees_data` marks a removal whose tasks must have stopped before the next step starts.
     """
 
     action: DeployAction
@@ -134,7 +134,7 @@ def _takes_route(spec: ServiceSpec, holder: Service) -> bool:
 
 
 def _after_route_takers(desired: Sequence[StackService], existing: Mapping[str, Service]) -> list[StackService]:
-    """Make each service depend on those that take one of its routes, unless that would close a cycle."""
+    """Make each service depend on the services that take over one of its routes, unless that would form a cycle."""
     after = {service.short: service.after for service in desired}
     routed = [service for service in desired if service.spec.routes]
     for service in desired:

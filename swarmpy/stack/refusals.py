@@ -24,7 +24,7 @@ Declaration: TypeAlias = StackService | StackNetwork | StackConfigOrSecret
 
 
 def locate(origin: Declaration, problems: Iterable[Problem]) -> Iterator[StackDiagnostic]:
-    """Yield a diagnostic at the Compose key of each problem, whose path is a field of the spec made from `origin`."""
+    """Yield a diagnostic for each problem in the spec made from `origin`, located at the field's Compose key."""
     for problem in problems:
         node = origin.node
         assert node is not None, "everything in a converted stack has its node"

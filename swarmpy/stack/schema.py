@@ -42,7 +42,10 @@ Keys = Mapping[str, "Keys | CollectionItemSchema | IgnoredKey | RejectedKey | No
 
 
 def _field_keys(parent: str = "") -> Keys:
-    """Return the keys of spec fields directly below `parent` in a service, such as `deploy.`. Parsers check them."""
+    """Return the schema of the Compose keys directly below `parent`, such as `deploy.`, from the table of spec fields.
+
+    The keys have no rules here, because their parsers check their values.
+    """
     paths = (field.key.removeprefix(parent) for field in fields_by_path().values() if field.key.startswith(parent))
     return dict.fromkeys(name for path in paths if (name := path.partition(".")[0]))
 

@@ -50,7 +50,7 @@ async def events(call: ApiCall) -> web.StreamResponse:
         producers = [group.create_task(forward_prunes()), group.create_task(forward_events())]
         while (document := await queue.get()) is not None:
             if call.profile in (SocketAccessProfile.READ, SocketAccessProfile.SERVICES):
-                document = EVENT_VIEW(document)  # first, or filters would reveal what is masked
+                document = EVENT_VIEW(document)  # redact before filtering, or a filter could reveal masked values
             if matches_filters(document, filters) and call.is_visible(document["Actor"]["Attributes"]):
                 await response.write(json_line(document))
         for producer in producers:

@@ -39,7 +39,7 @@ async def create(call: ApiCall) -> web.Response:
     command = body.get_strings("Cmd")
     if not command:
         raise ApiError(400, "No exec command specified")
-    parse_detach_keys(body.get_str("DetachKeys"))  # now, as the start can no longer respond with an error
+    parse_detach_keys(body.get_str("DetachKeys"))  # validate now: the start request cannot return an error
     if (workdir := body.get_str("WorkingDir")) and not workdir.startswith("/"):
         raise ApiError(400, f"the working directory {workdir!r} is invalid: it must be an absolute path")
     privileged = body.get_bool("Privileged")
@@ -56,7 +56,8 @@ async def create(call: ApiCall) -> web.Response:
         stdout=body.get_bool("AttachStdout"),
         stderr=body.get_bool("AttachStderr"),
         privileged=privileged,
-        container_labels={} if task else container.config.task.container.labels,  # no project owns a remote one
+        # A container on another node belongs to no project.
+        container_labels={} if task else container.config.task.container.labels,
         detach_keys=body.get_str("DetachKeys"),
         size=parse_console_size(body),
         task=task,
@@ -92,8 +93,9 @@ def _containers(call: ApiCall, instance: ExecInstance) -> Containers:
 
 
 async def _open_session(call: ApiCall, instance: ExecInstance) -> ContainerSession:
-    """Start an exec's command. On this node it outlives its client, as in Docker; on another node
-    it then gets SIGHUP.
+    """Start an exec's command.
+
+    On this node the command keeps running after its client disconnects, as in Docker. On another node it gets SIGHUP.
     """
     options: dict[str, Any] = {
         "env": instance.env,

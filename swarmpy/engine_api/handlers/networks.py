@@ -74,8 +74,9 @@ async def list_networks(call: ApiCall) -> web.Response:
 
 
 def _document(view: NetworkView) -> dict[str, Any]:
-    """Return a network's document. As in Docker, a local network with an explicit subnet shows only an explicit
-    gateway.
+    """Return a network's JSON document.
+
+    As in Docker, a local network with a user-defined subnet shows its gateway only if the user has set that too.
     """
     document = with_ignored_settings(network_document(view), view.spec)
     if view.is_own and view.spec.subnet and not view.spec.gateway:
@@ -179,7 +180,7 @@ async def connect(call: ApiCall) -> web.Response:
     for warning in attachment_warnings(view.name, endpoint):  # the response has no field for warnings
         _log.warning("endpoint_setting_ignored", container=body.get_str("Container"), reason=warning)
     requested = parse_endpoint_settings(view.id, endpoint, is_old=call.version < ENDPOINT_MAC_API_VERSION)
-    if view.id == BRIDGE and requested.address:  # container updaters retry without the address on this message
+    if view.id == BRIDGE and requested.address:  # on this message, update tools retry without the address
         raise ApiError(400, "user specified IP address is supported on user defined networks only")
     container = await call.resolve_container(body.get_str("Container"))
     if await _is_none_network_noop(call, container, view):

@@ -167,10 +167,10 @@ async def update(call: ApiCall) -> web.Response:
 
 
 async def _refuse_reference_texts(call: ApiCall, spec: ServiceSpec, before: ServiceSpec) -> None:
-    """Refuse a new `secret://NAME` variable in a stack service if that secret exists. The task would get the raw text.
+    """Refuse a new environment variable with the value `secret://NAME` in a stack's service, if that secret exists.
 
-    Only the stack file shows whether the value is meant as a reference. A warning would not help, because `docker stack
-    deploy` prints no warnings for new services.
+    The task would get that text, not the secret. Only the stack file shows whether the value is meant as a reference. A
+    warning would not help, because `docker stack deploy` prints no warnings for new services.
     """
     stack, earlier = spec.labels.get(STACK_LABEL), before.task.container
     texts = reference_texts(entry for entry in spec.task.container.env if entry not in earlier.env)
@@ -186,7 +186,7 @@ async def _refuse_reference_texts(call: ApiCall, spec: ServiceSpec, before: Serv
 
 
 async def _pin_image(call: ApiCall, spec: ServiceSpec, auth: RegistryAuth | None) -> tuple[ServiceSpec, list[str]]:
-    """Return the spec with its image's digest if the client leaves that to the engine, and a warning if that fails."""
+    """Pin the spec's image to a digest, if the client is too old to do so. Also return a warning if that fails."""
     image = spec.task.container.image
     if call.version >= _CLIENT_PINNING_API_VERSION or not image or "@" in image:
         return spec, []

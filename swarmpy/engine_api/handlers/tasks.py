@@ -101,7 +101,7 @@ def _matches_filters(task: Task, service: Service, filters: queries.Filters) -> 
 
 
 def _is_up_to_date(task: Task, service: Service) -> bool:
-    """Return whether a task has the current version, or an earlier one that a finished update kept."""
+    """Return whether a task runs the service's current version, or a finished update has left it running."""
     is_finished = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     return task.spec_version == service.spec_version or (is_finished and task.is_wanted and not task.iteration)
 

@@ -15,7 +15,7 @@ from swarmpy.model.volume import LOCAL, LocalVolume
 
 async def list_volumes(call: ApiCall) -> web.Response:
     filters = call.filters(VOLUME_FILTERS)
-    queries.parse_bool_filter("dangling", filters["dangling"])  # for Docker's error, even if there is no volume
+    queries.parse_bool_filter("dangling", filters["dangling"])  # reject a bad value even if no volume exists
     volumes = await call.client.volumes.list()
     found = [
         volume_document(volume)

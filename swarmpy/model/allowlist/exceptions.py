@@ -69,11 +69,11 @@ class NeededException(NamedTuple):
 
     @property
     def is_grantable(self) -> bool:
-        """Whether an exception can allow it. None matches a path with `..`, for example."""
+        """Whether an admin can grant an exception for this need. For example, no exception matches a path with `..`."""
         return self.kind is not None and Exceptions([self.exception]).allow(self.kind, self.value)
 
     def under(self, parent: str) -> NeededException:
-        """Return the need with its path made relative to the struct that has `parent` as a field."""
+        """Return a copy whose field path is prefixed with `parent`."""
         return self._replace(path=f"{parent}.{self.path}".strip("."))
 
 
@@ -98,7 +98,10 @@ def _parse_path(value: str) -> str:
 
 
 def _matches_path(pattern: str, path: str) -> bool:
-    """`/a/*` matches only direct children: whoever mounts one can replace any deeper path with a symlink."""
+    """Return whether a path equals the pattern or, for a pattern such as `/a/*`, is a direct child of `/a`.
+
+    Deeper paths do not match, because a task that mounts a child can replace any path below it with a symlink.
+    """
     parent, name = posixpath.split(path)
     return is_clean_path(path) and (path == pattern or (bool(name) and posixpath.join(parent, "*") == pattern))
 
@@ -134,7 +137,7 @@ def _matches_name(pattern: str, name: str) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class _Syntax:
-    """The values of one kind. `parse` returns the normalized value, or "" if it is invalid."""
+    """The value syntax of one kind of exception. `parse` returns the normalized value, or "" if it is invalid."""
 
     hint: str
     parse: Callable[[str], str]

@@ -35,7 +35,10 @@ def task_needs(task: TaskSpec) -> Iterator[NeededException]:
 
 
 def container_needs(container: ContainerSpec) -> Iterator[NeededException]:
-    """Capabilities of the default set are free, so that hardened specs can drop all and add some back."""
+    """Yield the exceptions that a container needs for its capabilities, ulimits, OOM score and sysctls.
+
+    Docker's default capabilities need no exception, so that a hardened spec can drop all and add some back.
+    """
     for number, text in enumerate(container.cap_add):
         if (capability := capability_name(text)) not in DEFAULT_CAPABILITIES:
             name = capability.removeprefix(CAPABILITY_PREFIX)
@@ -74,7 +77,10 @@ def isolation_needs(isolation: Isolation) -> Iterator[NeededException]:
 
 
 def mount_needs(mount: Mount) -> Iterator[NeededException]:
-    """The options of the `local` driver can mount any directory or device of the node."""
+    """Yield the exceptions that a mount needs.
+
+    Even the `local` driver needs one if it has options, because they can mount any directory or device of the node.
+    """
     if mount.driver not in ("", LOCAL) or mount.driver_options:
         what, options = "a volume with a custom driver or driver options", str(sorted(mount.driver_options.items()))
         yield NeededException("", what, ExceptionKind.VOLUME_DRIVER, mount.driver or LOCAL, detail=options)
@@ -101,7 +107,10 @@ def resource_needs(resources: Resources) -> Iterator[NeededException]:
 
 
 def attachment_needs(attachment: NetworkAttachment) -> Iterator[NeededException]:
-    """`network=*` must not include the host network, on which a task can use any port and reach local services."""
+    """Yield a need for the `privileged` exception if a task joins the host network.
+
+    The exception `network=*` is not enough, because such a task can use any port and reach the node's local services.
+    """
     if attachment.target == HOST:
         yield NeededException("", "the host network", ExceptionKind.PRIVILEGED)
 

@@ -124,7 +124,7 @@ class StackAccess:
         if not _has_constraint(spec, _OFF_MANAGERS):
             yield NeededException(CONSTRAINTS_PATH, "running on managers", ExceptionKind.MANAGERS)
         for constraint in map(constraints.parse, spec.task.placement.constraints):
-            # Where such a task is placed shows where the other service runs.
+            # A constraint on another stack's service would reveal which nodes that service runs on.
             if constraint.key == constraints.SERVICE and self.stack:
                 for name in constraint.value.split("|"):
                     if not self._owns_name(name):
@@ -158,7 +158,11 @@ class StackAccess:
     def _dns_name_needs(
         self, path: str, spec: ServiceSpec, text: str, *, is_private: bool
     ) -> Iterator[NeededException]:
-        """Another stack's service may join a private network too, so qualified names are restricted there as well."""
+        """Yield the exception that a service needs to use `text` as a DNS name, if any.
+
+        A name that could belong to another stack is restricted even on a private network, because another stack's
+        service may join that network too.
+        """
         name = _sample(text, spec).lower()
         if "{{" in name:
             yield NeededException(path, f"the DNS name {text}", hint=_TEMPLATE_HINT)
@@ -175,7 +179,10 @@ class StackAccess:
         return attachment.target in PREDEFINED or not self._foreign_name(ExceptionKind.NETWORK, attachment.target)
 
     def _foreign_name(self, kind: ExceptionKind, ref: str) -> str:
-        """Return the name of an object outside the stack, or "". A missing one is treated like an existing one."""
+        """Return the name of the object `ref` if it is outside the stack, and otherwise "".
+
+        If the object does not exist, its name decides, so that the result does not reveal whether it exists.
+        """
         found = self.neighbors.find(kind, ref)
         if found is None:
             return "" if not self.stack or self._owns_name(ref) else ref
@@ -195,7 +202,7 @@ class StackAccess:
 
 
 def keep_off_managers(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
-    """Return an earlier spec, constrained to workers if the current one is."""
+    """Return `earlier`, with a constraint to worker nodes added if `current` has such a constraint."""
     return _on_workers(earlier) if _has_constraint(current, _OFF_MANAGERS) else earlier
 
 

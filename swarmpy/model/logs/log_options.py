@@ -103,7 +103,7 @@ def one_of(*choices: str) -> Callable[[str], str]:
 
 _IGNORED_OPTIONS: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
     "compress": (lambda text: True, "log files are not compressed"),
-    # Defaults, which nodes of earlier releases reject when they are spelled out.
+    # These values are the defaults. They are dropped because nodes of earlier releases reject them.
     "mode": (lambda text: text == "blocking", ""),
     "fluentd-async": (lambda text: text.lower() in ("false", "f", "0"), ""),
     "fluentd-async-connect": (lambda text: text.lower() in ("false", "f", "0"), ""),

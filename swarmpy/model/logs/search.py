@@ -16,7 +16,7 @@ PAGE_BYTES: Final = 128 * 1024
 _LINE_OVERHEAD_BYTES: Final = 48
 _TASK_BYTES: Final = 256
 MIN_ID_PREFIX: Final = 8
-"""A shorter prefix of a removed object's id could be the name of another one."""
+"""The shortest id prefix that selects a removed object's logs. A shorter one could be another object's name."""
 
 
 class LoggedTask(Model, frozen=True):

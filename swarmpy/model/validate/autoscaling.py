@@ -13,7 +13,7 @@ from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.model.validate.checks import check_duration
 
 MIN_IDLE_AFTER_S: Final = 10.0
-"""Nodes report their traffic every five seconds."""
+"""The shortest idle period before a service scales to zero. Nodes report their traffic only every five seconds."""
 MIN_TARGET: Final = 0.01
 MAX_TARGET: Final = 10**9
 

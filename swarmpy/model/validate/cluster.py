@@ -118,7 +118,8 @@ def check_user_port(spec: ClusterSpec) -> Iterator[Problem]:
         yield Problem("access.names", f"{len(names)} names are too many: use at most {MAX_USER_PORT_NAMES}")
         return
     for name in names:
-        if name.rpartition(".")[2] == "swarmpy":  # the gateway's certificate would pass for a node's
+        # With such a name, the user port's certificate could be mistaken for a node's certificate.
+        if name.rpartition(".")[2] == "swarmpy":
             yield Problem("access.names", f"{name[:80]!r} is in the domain of node certificates: use another name")
         elif not is_ip_address(name) and not (len(name) <= 253 and _DNS_NAME.fullmatch(name)):
             yield Problem("access.names", f"{name[:80]!r} is invalid: use a lowercase DNS name or an IP address")

@@ -97,7 +97,7 @@ def _check_canary(spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def _check_requests_are_counted(spec: ServiceSpec) -> Iterator[Problem]:
-    """Reject limits for a service without routes, unless its HTTP requests pass through the load balancer."""
+    """Reject error and latency limits for a service without routes, unless the load balancer sees its HTTP requests."""
     path = "release.max_error_ratio" if spec.release.max_error_ratio else "release.max_latency_s"
     remedy = "add a route, or publish a port with protocol http, such as 8080:80/http"
     ports = [p for p in spec.endpoint.ports if p.app_protocol is AppProtocol.HTTP and p.mode is PublishMode.INGRESS]

@@ -27,7 +27,7 @@ from swarmpy.template import TemplateStepBudget, TooManyStepsError
 MAX_REPLICAS: Final = 1_000_000
 
 SPEC_STEPS: Final = 50_000
-"""The budget that all templates of a spec share, so that many small ones cost no more than a large one."""
+"""The limit on evaluation steps for all templates of a spec together, so that many small ones cannot evade it."""
 
 
 def validate_service(spec: ServiceSpec) -> list[Problem]:

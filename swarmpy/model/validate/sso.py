@@ -30,7 +30,7 @@ _OWNER_CLAIMS: Final = re.compile(
     r"|(workspace|repository)Uuid"  # Bitbucket Pipelines
     r"|terraform_(organization_(id|name)|(project|workspace)_id)"
 )
-"""Claims that name the owner of a CI job. Any other is assumed to be one that every customer of the service can meet.
+"""JWT claims that name the owner of a CI job. Any customer of the CI service is assumed able to match other claims.
 
 Anyone can call a public workflow or push a public commit, and a person becomes the actor just by leaving a comment.
 """
@@ -105,7 +105,7 @@ def _check_condition(condition: str) -> None:
 
 def _names_an_owner(condition: str) -> bool:
     name, _, value = condition.partition("=")
-    is_open = value.endswith("*") and "/" not in value and value.count(":") < 2  # such as sub=repo:*
+    is_open = value.endswith("*") and "/" not in value and value.count(":") < 2  # matches any owner, as in sub=repo:*
     return not is_open and bool(_OWNER_CLAIMS.fullmatch(name))
 
 

@@ -39,9 +39,9 @@ _NOT_PORTABLE: Final = (".*", "__pycache__", "*.pyc", "*.so", "*.pyd")
 # Both a shell script and a Python program. It resolves symlinks first, so that every process that the program starts
 # runs the same release even if the `current` link changes.
 #
-# Installations and upgrades, also those of older releases, start swarmpyd once before they use a release, and that
-# compiles it. An upgrade waits only 120 s, so a slow machine leaves the rest to be compiled when it is imported.
-# Unchecked bytecode stays valid when copying changes the times of its sources.
+# Every installation and upgrade, even one run by an older release, starts swarmpyd once before it uses the new release.
+# That start compiles the bytecode. An upgrade waits only 120 s, so on a slow machine the remaining modules are compiled
+# when they are imported. Unchecked bytecode stays valid when copying changes the times of its sources.
 _LAUNCHER: Final = """\
 #!/bin/sh
 ''':'

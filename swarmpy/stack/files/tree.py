@@ -426,7 +426,7 @@ def map_text(
     path: str = "",
     on_error: DiagnosticCallback = raise_diagnostic,
 ) -> YamlNode:
-    """Return the tree with every string replaced by `change(text, place)`.
+    """Return the tree with every string replaced by `change(text, location)`.
 
     Args:
         on_error: called with the error if `change` rejects a string, which is then left unchanged.

@@ -39,7 +39,7 @@ def parse_rollout_policy(
             diagnostics.read(update, name, f"{path}.x-swarmpy.update", partial(_parse_rollout_setting, parse)) or {}
         )
     if diagnostics.has_error_at(f"{path}.x-swarmpy.update"):
-        fields = {}  # or the valid settings would be reported for lacking the invalid one
+        fields = {}  # otherwise settings that depend on the invalid one would cause further errors
     return RolloutPolicy(**fields, before_update=_parse_hook(keys, path, source_keys, diagnostics))
 
 
