@@ -31,7 +31,7 @@ def _replace_program(program: str, command: str) -> str:
 
 
 class Renderer:
-    """Renders the page at a URL from a session's state, of which it keeps nothing.
+    """Renders the page at a URL from a session's state. It keeps no session data between calls.
 
     Args:
         name: identifies the cluster in the page's header.

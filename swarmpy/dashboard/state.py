@@ -62,7 +62,7 @@ class ClusterState:
         self._changed = asyncio.Event()
 
     async def identify(self) -> None:
-        """Read the roles of the client's token, if it has one. After a change, forget what the old ones showed."""
+        """Read the roles of the client's token, if it has one. If they have changed, drop the cached data."""
         if self.client.has_node:
             return
         identity = await self.client.users.whoami()
@@ -139,7 +139,10 @@ class ClusterState:
             await self.clock.sleep(RETRY_PAUSE_S)
 
     async def _have_roles_changed(self) -> bool:
-        """Check now and then. A change also ends the watch, unless it happens while that is reconnecting."""
+        """Return whether the token's roles have changed, checking at most once per `IDENTITY_INTERVAL_S`.
+
+        A role change normally ends the watch. This check catches a change made while the watch is reconnecting.
+        """
         now_s = self.clock.monotonic()
         if self.identity.token is None or self._probe_error or now_s < self._identified_s + IDENTITY_INTERVAL_S:
             return False

@@ -184,7 +184,10 @@ def _missing_external(
 async def _check_quota(
     client: Client, quota: Quota, services: Sequence[StackService], existing: Sequence[Service], prune: bool
 ) -> list[StackDiagnostic]:
-    """Return where the deploy would exceed the user's quota. The managers see only one step at a time."""
+    """Return an error for each setting with which the deploy would exceed the user's quota.
+
+    The client checks the deploy as a whole, because the managers see only one step at a time.
+    """
     if quota == NO_QUOTA:
         return []
     by_name = {service.spec.name: service for service in services}

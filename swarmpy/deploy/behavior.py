@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 
 def report_behaviors(listener: DeployListener, stack: str, behaviors: Sequence[ServiceBehavior]) -> None:
-    """Report the table, unless it has no rows."""
+    """Report a table of the services' behaviors, unless it would have no rows."""
     rows = sorted((name.removeprefix(f"{stack}_"), *cells) for name, *cells in behaviors)
     if rows:
         listener.table([HEADINGS, *rows])
@@ -116,8 +116,8 @@ class StackBehavior:
     def _has_data(self, service: Service) -> bool:
         spec = service.effective_spec
         declared = self._declared.get(service.name)
-        # If the image's volumes are unknown and the service gets no image volumes, assume that it has data. No node
-        # reports its volumes later, so a wrong guess would never be corrected.
+        # If the image's `VOLUME` paths are unknown, and the swarm would not create volumes for them, assume that the
+        # service has data. No node reports those paths later, so a wrong guess would never be corrected.
         may_lose_data = declared is None and not spec.mode.kind.is_job and not can_keep_volumes(service.spec)
         unkept = may_lose_data or unnamed_data_paths(service.spec.task, declared or ())
         is_written = writable_mounts(spec.task) or writable_archives(spec.task.container)

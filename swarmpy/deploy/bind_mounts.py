@@ -106,7 +106,7 @@ async def _fetch_deployed(
 class _MountPlanner:
     """Decides whether to keep or upload each bind mount.
 
-    It queries the nodes only if the deployed spec leaves that open.
+    It queries the nodes only for mounts that cannot be decided from the deployed spec.
     """
 
     def __init__(

@@ -75,8 +75,8 @@ async def check_stack(
 
 def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> None:
     """Raise a single error that lists the problems in `review` and in `found`, if there are any."""
-    # Drop a refusal at a place that already has an error. Such a bind mount was not replaced by an upload, and needs no
-    # permission once it is fixed.
+    # Drop a permission error at a file location that already has another error. This happens for a bind mount that
+    # could not be replaced by an upload. Once that is fixed, the mount needs no permission.
     locations = {error.location for error in found.errors}
     refusals = [refusal for refusal in review.refusals if refusal.location not in locations]
     if refusals or review.errors:

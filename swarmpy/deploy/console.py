@@ -1,4 +1,4 @@
-"""The services of the process that runs a deploy: its terminal, its signals and its clocks."""
+"""A deploy's access to the process that runs it: the terminal, signals and clocks."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Console:
         return nullcontext()
 
     def if_interrupted(self, note: str) -> AbstractContextManager[None]:
-        """Return the context for a block after which the user needs `note` if Ctrl-C interrupts it."""
+        """Return a context manager that shows `note` to the user if Ctrl-C interrupts the block."""
         return nullcontext()
 
     def add_interruption_note(self, note: str) -> None:

@@ -75,7 +75,7 @@ def _new_volume_paths(cluster: Cluster, step: DeployStep) -> list[str]:
 
 
 class UnsavedDatabases:
-    """The databases that one deploy leaves behind, as far as the nodes have reported them.
+    """The databases outside any volume that a deploy's new tasks will start without, as reported by the nodes.
 
     They never block a deploy, even with `--strict`: the fix is itself a deploy, and the node keeps the old task's
     files.

@@ -126,7 +126,7 @@ class ServiceImageResolver:
     async def has_vanished(self, image: str) -> bool:
         """Return whether the registry confirms that a pinned digest is gone.
 
-        Always False through a node of release 0.6.0.
+        The result is always False if the query goes through a node of release 0.6.0.
         """
         found = await self._cached_query(image)
         return isinstance(found, SwarmError) and found.reason is Reason.IMAGE_VANISHED
@@ -316,7 +316,10 @@ class ServiceImageResolver:
             return SwarmError(Code.DEADLINE_EXCEEDED, f"no response within {LOOKUP_TIMEOUT_S:g} s")
 
     async def _query_registry(self, tag: str, auth: RegistryAuth | None) -> str:
-        """Have the node resolve a tag or, since users may not make it connect to a host, do so from this machine."""
+        """Resolve a tag to a digest through the node.
+
+        On the user port, query the registry from this machine instead: users may not make a node connect to a host.
+        """
         if self._client.has_node:
             return await self._client.images.resolve(tag, auth=auth)
         from swarmpy.registry.reference import parse_reference

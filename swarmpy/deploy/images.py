@@ -101,7 +101,7 @@ class StackImages:
         from swarmpy.deploy.build import StackBuild  # its imports would slow down every other deploy
 
         images, services = desired.images, {service.short: service for service in desired.services}
-        # Before the build, so that a dirty tree is not blamed on what happens meanwhile.
+        # Read the Git state before the build, so that files changed during the build do not mark the image as dirty.
         sources = [await self._source(image) for image in images]
         specs = {service.short: service.spec for service in (*self.whole, *desired.services)}
         secrets = [item.file for item in desired.data if item.kind is SECRET and item.file is not None]
@@ -120,7 +120,10 @@ class StackImages:
         return None if is_remote_context(context) else await read_revision(Path(context), self.environ)
 
     async def _keep(self, client: Client, cluster: Cluster, desired: ConvertedStack) -> dict[str, StackService]:
-        """Return the services that keep a built image. They get no commit, so the managers keep that of the build."""
+        """Return the services that keep an image from an earlier build.
+
+        No Git commit is set for them, so the managers keep the commit of that build.
+        """
         services, deployed = (
             {service.short: service for service in desired.services},
             await self._deployed(client, desired),
@@ -153,7 +156,10 @@ def has_placeholder(service: StackService) -> bool:
 
 
 def _keeps(service: StackService, deployed: ServiceSpec) -> bool:
-    """Return whether a service keeps a deployed image: unless the file names one, only if it was built as that one."""
+    """Return whether a service keeps the deployed image.
+
+    It does if the file has no `image`, or if the deployed image was built under the name that `image` gives.
+    """
     named = service.spec.task.container.image
     return not named or (is_swarm_image(deployed.task.container.image) and deployed.labels.get(IMAGE_LABEL) == named)
 

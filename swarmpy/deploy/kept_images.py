@@ -62,7 +62,7 @@ class KeptImages:
         return replace(stack, services=services)
 
     async def pin_new_tasks(self, steps: Iterable[DeployStep]) -> list[DeployStep]:
-        """Pin each kept tag that has no digest to the digest on the nodes, if the service's tasks are replaced anyway.
+        """Pin a service's image tag to the digest that the nodes have, if the deploy replaces its tasks anyway.
 
         Without a digest, a node would pull the tag's current image for the new tasks. Pinning the tag any earlier would
         restart the service.

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 async def create_networks(listener: MessageListener, client: Client, desired: ConvertedStack) -> list[StackService]:
-    """Create missing networks and set their IPv6. Return the services with network IDs for names, as in stored specs.
+    """Create missing networks and apply IPv6 settings. Return the services with network names replaced by IDs.
 
     Raises:
         SwarmError: NOT_FOUND if an external network does not exist. Nothing is created in that case.
@@ -64,7 +64,8 @@ async def _update_network(listener: MessageListener, client: Client, spec: Netwo
 def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:
     """Return whether a deploy changes the IPv6 setting of an existing network, which must be the stack's own.
 
-    A file without the setting leaves IPv6 on. The tasks that run until the deploy succeeds may need it, and so may the
+    If IPv6 is on and the file omits the setting, it stays on. The tasks that run until the deploy succeeds may need it,
+    and so may the
     version that a rollback restores.
     """
     is_own = existing.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)

@@ -1,4 +1,4 @@
-"""The messages about a scheduled job: its next run, and that `TZ` does not move it. Pure."""
+"""The messages about a scheduled job: when it runs next, and that `TZ` does not affect its schedule. No I/O."""
 
 from __future__ import annotations
 

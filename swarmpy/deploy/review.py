@@ -42,7 +42,10 @@ async def review_request(
     existing: Sequence[Service],
     resolver: ServiceImageResolver,
 ) -> StackReview:
-    """Return the problems of a deploy, and report its warnings. `--strict` ignores these: nodes may still join."""
+    """Return the problems of a deploy, and report its warnings.
+
+    `--strict` does not turn these warnings into errors, because suitable nodes may still join.
+    """
     expected = await request.images.expect(client, cluster, request.desired)
     _check_renames(listener, cluster, request, expected.services, existing)
     _mention_leftovers(listener, request, existing)

@@ -47,7 +47,10 @@ class UrlResult(NamedTuple):
 
 
 class Probes(NamedTuple):
-    """The host's addresses or its DNS error, and the connection error (empty: none) of each node address and port."""
+    """The results of probing a route: the host's addresses or its DNS error, and connection errors.
+
+    `port_errors` is keyed by node address and port. An empty error means that the connection succeeded.
+    """
 
     addresses: tuple[str, ...]
     dns_error: str

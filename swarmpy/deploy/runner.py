@@ -139,7 +139,7 @@ class DeployRunner:
         completed = await apply_compose_defaults(
             client, self._cluster, resolver, await kept.apply(built, existing), existing
         )
-        if request.take_over is None:  # skipped for an adoption, whose server already ran with these mounts
+        if request.take_over is None:  # skipped for an adoption: the database already ran with these mounts
             await check_data_directories(resolver, request.name, completed.services, existing)
         completed = keep_deployed_protection(listener, completed, existing)
         completed = drop_unsupported_ipv6(listener, completed, self._cluster.feature_level)

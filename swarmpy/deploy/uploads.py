@@ -38,7 +38,7 @@ _PROBE_TIMEOUT_S: Final = 30.0
 
 
 async def check_may_upload(client: Client, stack: str) -> None:
-    """Raise what would refuse an upload for a stack, before a build or an export takes its time."""
+    """Raise an error now if an image upload for the stack would be refused, before a slow build or export starts."""
     if (await client.cluster.get()).cluster.feature_level < features.SWARM_IMAGES:
         raise precondition(
             "the swarm cannot keep images while a manager runs an older release or an upgrade is not finalized: see "

@@ -73,7 +73,7 @@ _IGNORED_FIELDS: Final[Mapping[str, str]] = {
 class ContainerCreateRequest(NamedTuple):
     """A parsed container create request.
 
-    `make` lists the bind mount sources to create if they are missing, and `there` those that must already exist.
+    `make` lists the bind mount sources to create if they are missing. `there` lists the sources that must exist.
     """
 
     config: ContainerConfig

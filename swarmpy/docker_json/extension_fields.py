@@ -143,7 +143,8 @@ def preserve_extension_fields(requested: ServiceSpec, before: ServiceSpec, body:
         container = replace(container, isolation=merge_privileges(previous.isolation, container_fields))
     container = replace(
         container,
-        # Docker's clients respell the image in every update, even to scale, which would otherwise replace all tasks.
+        # Docker's clients rewrite the image reference in every update, even when scaling. Keep the old spelling of the
+        # same image, or all tasks would be replaced.
         image=previous.image if is_same_reference(container.image, previous.image) else container.image,
         secrets=_with_versions(container.secrets, previous.secrets),
         configs=_with_versions(container.configs, previous.configs),

@@ -159,7 +159,7 @@ def shared_bytes(images: Iterable[ImageDetail]) -> tuple[int, dict[str, int]]:
 
 
 def manifest_summaries(image: LocalImage) -> list[Document]:
-    """Return the `Manifests` of a listed image, from which Docker CLI 29 takes its sizes: the one for its platform."""
+    """Return `Manifests` with one entry, for the image's platform. Docker CLI 29 reads image sizes from there."""
     platform = dict(zip(("os", "architecture", "variant"), image.platform.split("/"), strict=False))
     return [
         {

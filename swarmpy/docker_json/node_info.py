@@ -26,7 +26,7 @@ MIN_API_VERSION: Final = "1.24"
 ENGINE_VERSION: Final = "28.5.2"
 """The Docker Engine version reported to clients: a recent release, without a suffix."""
 _GO_VERSION: Final = "go1.24"
-"""Clients print it; nothing here is written in Go."""
+"""A placeholder for clients that print the Go version. swarmpy is not written in Go."""
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 _STATIC_INFO: Final[Mapping[str, object]] = MappingProxyType(
     {

@@ -193,7 +193,7 @@ def _document(struct: msgspec.Struct, always: Container[str] = (), **converted: 
     An empty field is omitted, unless it is in `always` or a parser would then assume a default that is not empty.
 
     Args:
-        converted: the values that are not plain, by JSON name.
+        converted: values that the caller has already converted to JSON, by JSON name.
     """
     required, optional = dict[str, Any](), dict[str, Any]()
     for field in fields_of(type(struct)):

@@ -15,7 +15,7 @@ FRONTEND: Final = "dockerfile.v0"
 
 _CONTEXT: Final = "context"
 _DOCKERFILE: Final = "dockerfile"
-_BUILDKIT_ARG_PREFIX: Final = "BUILDKIT_"  # they are for BuildKit itself
+_BUILDKIT_ARG_PREFIX: Final = "BUILDKIT_"  # build arguments with this prefix configure BuildKit itself
 _LOCAL: Final = "local:"
 _INPUT: Final = "input:"
 _UPLOAD: Final = "http://buildkit-session/"

@@ -78,7 +78,7 @@ def _usage_stats(stats: ContainerFigures, disks: Document) -> Document:
         document["memory_stats"] = {
             "usage": stats.memory_bytes + stats.memory_cache_bytes,
             "limit": stats.memory_limit_bytes,
-            # clients subtract one of these
+            # Clients subtract one of these two values from `usage` to exclude the page cache.
             "stats": dict.fromkeys(("inactive_file", "cache"), stats.memory_cache_bytes),
         }
     return document

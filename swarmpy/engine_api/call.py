@@ -95,7 +95,7 @@ class EngineState:
                 async for _ in work:
                     if not started.done():
                         started.set_result(None)
-            except Exception as error:  # noqa: BLE001  # told to who waits, or to the log
+            except Exception as error:  # noqa: BLE001  # passed to the waiting caller, or else logged
                 if started.done():
                     log.warning("background_work_failed", reason=str(error))
                 else:

@@ -1,6 +1,7 @@
 """Serving of clients that close their sending side after a request, as `nc -N` and `socat` do.
 
-aiohttp takes the end of input for a disconnect, and cancels the handler. On a UNIX socket, POLLHUP tells the two apart.
+aiohttp mistakes the end of input for a disconnect, and cancels the handler. On a UNIX socket, POLLHUP tells the two
+apart.
 """
 
 from __future__ import annotations

@@ -48,7 +48,10 @@ class TimelineEntry(NamedTuple):
     hook_task_id: str = ""
 
     def logs_url(self, service: str) -> str:
-        """Return the log page at this moment. A task's logs are short or end here, so they get no start."""
+        """Return the URL of the log page at this entry's time.
+
+        The URL for a single task has no start time, because such a log is short or ends at this entry.
+        """
         since = 0 if self.task_id else math.floor(self.at) - LOGS_BEFORE_S
         until = math.ceil(self.at) + LOGS_AFTER_S
         return logs_link(service=service, task=self.task_id, since=since, until=until, at=f"{self.at:.3f}")
@@ -62,7 +65,10 @@ def service_versions(view: PageContext, service: Service) -> CachedQueryResult[t
 
 
 def timeline_values(view: PageContext, service: Service) -> dict[str, Any]:
-    """Merge the sources. Events are lost when a manager restarts, so what the store has is read from there too."""
+    """Return the template values for a service's timeline.
+
+    Events are lost when a manager restarts, so versions and failures are also read from the store.
+    """
     history, versions = recent_events(view), service_versions(view, service)
     all_events, gap = history.value or ([], None)
     events = [event for event in all_events if event.attributes.get("service.id", event.id) == service.id]
@@ -150,7 +156,10 @@ def _event_entry(row: EventRow) -> TimelineEntry | None:
 
 
 def _stored_failures(view: PageContext, service: Service, events: Sequence[NodeEvent]) -> Iterator[TimelineEntry]:
-    """Yield the failures that no event reports: those of kept tasks, and those of which only the time is left."""
+    """Yield the failures that no event reports.
+
+    These are the failed tasks that are still stored, and earlier failures of which only the time was recorded.
+    """
     tasks = view.mirror.tasks_of(service.id)
     reported = {(event.id, event.at) for event in events if event.action in _CRASH_ACTIONS}
     reported_ids, known_times = {task_id for task_id, _ in reported}, [at for _, at in reported]

@@ -107,7 +107,7 @@ def serve(session: Session, url: str, root_digest: str, user_port: int, managers
     hosts = ",".join(str(Address(host, user_port)) for host in dict.fromkeys((node, *managers)))
 
     def connect(token: str) -> Client:
-        # The client trusts the root that its token names, which a visitor must not choose.
+        # A token names the root CA that the client will trust. A visitor must not be able to choose another CA.
         if parse_user_token(token).root_digest != root_digest:
             raise SwarmError(
                 Code.UNAUTHENTICATED,
@@ -156,7 +156,10 @@ def _serve_command(program: Sequence[str], cluster: Cluster, origin: URL, manage
 
 
 def _service_spec(route: RouteSpec, command: tuple[str, ...], user: str) -> ServiceSpec:
-    """Return a spec with one replica, since sessions are in memory, on a manager, away from deployers' tasks."""
+    """Return the spec of the dashboard's service.
+
+    It has one replica, because sessions are kept in memory. It runs on a manager, away from deployers' tasks.
+    """
     from swarmpy.model.spec import ContainerSpec, Placement, ServiceSpec, TaskSpec, UpdateConfig
     from swarmpy.model.states import FailureAction, Runtime
 

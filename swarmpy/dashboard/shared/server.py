@@ -136,7 +136,7 @@ class SharedDashboard:
         return response
 
     def _count_login(self, request: web.Request) -> None:
-        """Limit each visitor, since the gateway sees all of them as one address."""
+        """Rate-limit logins by visitor address. The gateway cannot do that: it sees only the dashboard's address."""
         if not self._login_limit.allows(_visitor(request)):
             raise SwarmError(Code.RESOURCE_EXHAUSTED, "too many attempts from your address: wait a minute")
 

@@ -96,9 +96,9 @@ class SessionStore:
 
     async def _serve(self, key: str, entry: _Entry) -> None:
         state = entry.session.state
-        if not entry.owns_token:  # a single sign-on already has its record
+        if not entry.owns_token:  # audit this sign-in; a single sign-on has been audited already
             await state.client.users.whoami(is_sign_in=True)
-        await state.identify()  # before taking a slot, so that wrong tokens cannot fill them
+        await state.identify()  # check the token first, so that invalid tokens cannot use up the session limit
         self._enforce_session_limits(state.identity.user)
         self._entries[key] = entry
         self._unloaded.discard(entry)

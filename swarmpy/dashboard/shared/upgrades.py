@@ -1,7 +1,7 @@
-"""The dashboard's way through an upgrade, which tasks outlive.
+"""Restarting the shared dashboard after an upgrade of swarmpy, which would otherwise leave its task running.
 
-After one with pip, old code would load the new release's templates and modules. After one with an archive, it would
-keep running without the new release's fixes.
+After an upgrade with pip, the old process would load the new release's templates and modules. After an upgrade with a
+release archive, it would keep running without the new release's fixes.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ CHECK_INTERVAL_S: Final = 10.0
 
 
 def own_program(executable: str) -> list[str]:
-    """Return the command that runs an interpreter's swarmpy, also after an upgrade has removed its release."""
+    """Return a command that runs swarmpy, and that still works after an upgrade has removed `executable`."""
     installation = find_installation(executable)
     return [f"{installation.top}/current/bin/swarmpy"] if installation else [executable, "-m", "swarmpy"]
 

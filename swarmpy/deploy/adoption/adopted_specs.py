@@ -96,7 +96,8 @@ def _as_volume(bind: BindMount, paths: Sequence[AdoptedPath], directory: Path) -
 def with_container_names(stack: ConvertedStack, adoption: Adoption, existing: Sequence[Service]) -> ConvertedStack:
     """Return the stack with aliases such as `blog-web-1`, by which a proxy's configuration may name a container.
 
-    A deployed service gets no name that it lacks, since that would replace the tasks of an earlier release's adoption.
+    A service that is already deployed keeps only the aliases that it has. It may have been adopted by a release of
+    swarmpy that added none, and adding one now would replace its tasks.
     """
     deployed = {service.name: service.spec.task.networks for service in existing}
 

@@ -74,7 +74,7 @@ def new_data(services: Sequence[StackService], existing: Sequence[Service]) -> I
 def _anonymous_data(
     request: DeployRequest, services: Sequence[StackService], survey: Survey
 ) -> Iterator[tuple[NewData, str, DockerObject]]:
-    """Yield each image volume whose data Docker has in an anonymous volume, with the id of that node."""
+    """Yield each `VOLUME` path of a service's image whose data is in an anonymous Docker volume, with the node's id."""
     for node_id, node_survey in survey.nodes.items():
         projects = [name for name in request.migration.projects if name in node_survey.projects]
         for project, service in itertools.product(projects, services):

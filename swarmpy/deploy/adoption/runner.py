@@ -232,8 +232,8 @@ class AdoptionRunner:
     async def _take_over(self, client: Client) -> None:
         """Stop the project and copy its data. The deploy calls this after its checks, and before its first change."""
         if self._start is FirstStep.DEPLOY:
-            # The deploy already has its ticket. So if the managers abandon the copied data after this check, they also
-            # refuse the deploy.
+            # The deploy already has its ticket, which records when it started. So if the managers abandon the copied
+            # data after this check, they also refuse the deploy.
             if await client.adoptions.get(self._record.id) != self._record:
                 raise SwarmError(Code.OUT_OF_SEQUENCE, model.GIVEN_UP_MESSAGE)
             return

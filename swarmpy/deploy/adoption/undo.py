@@ -64,7 +64,8 @@ class AdoptionUndo:
         if stored is not None and stored.version != record.version:
             if stored.copied_at or await list_stack_services(client, record.id):
                 return f"The adoption has changed meanwhile, so nothing was undone. To finish it, run: {self._repeat}"
-            # The managers have given this attempt up, but it may have stopped the project again since.
+            # The managers have abandoned this adoption, but this command may have stopped the Compose project again
+            # since then.
             record = await client.adoptions.store(stored)
         elif may_be_copied or start is FirstStep.DEPLOY:
             latest = max(await client.deploys.list(record.id), key=lambda deploy: deploy.number, default=None)

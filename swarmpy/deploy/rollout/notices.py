@@ -24,7 +24,7 @@ from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
 BLOCKED_AFTER_S: Final = 3.0
-"""How long a problem must last before it is shown, if a healthy start has that problem briefly at most."""
+"""How long a problem must last before it is shown. A healthy task may have such a problem briefly as it starts."""
 SLOW_AFTER_S: Final = 10.0
 """How long a running task must be not ready before the service's row shows the reason."""
 UNDECIDED_AFTER_S: Final = 90.0

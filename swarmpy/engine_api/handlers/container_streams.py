@@ -185,7 +185,7 @@ async def logs(call: ApiCall) -> web.StreamResponse:
     ref = await call.path_container()
     container = await call.client.containers.get(ref)
     if not has_local_copy(container.config.task.log_driver):
-        # log collectors stop retrying on this
+        # Log collectors stop retrying when they get this error.
         raise ApiError(501, "configured logging driver does not support reading")
     tty = container.config.task.container.tty
     details = f"{_details(container)} ".encode() if query.details else b""
