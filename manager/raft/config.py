@@ -20,8 +20,8 @@ class RaftCoreConfig:
 
     Args:
         uncommitted_bytes: max data of uncommitted proposals; one proposal is always accepted.
-        apply_entries: max entries in one `Ready.committed`.
-        apply_bytes: max data in one `Ready.committed`, which always holds at least one entry.
+        apply_entries: max entries in one `RaftWorkBatch.committed`.
+        apply_bytes: max data in one `RaftWorkBatch.committed`, which always holds at least one entry.
         election_ticks: a follower starts an election after a random 1 to 2 times this many ticks without a leader. A
             leader steps down after this long without a quorum.
         heartbeat_ticks: the heartbeat interval.

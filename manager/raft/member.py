@@ -44,7 +44,7 @@ class RaftMemberState:
         elapsed: ticks since the last leader contact, granted vote or election start.
         outbox: messages to send, in order.
         reads: results of read index requests.
-        restored: a snapshot from the leader that replaces the log and state, until its `Ready` is processed.
+        restored: a snapshot from the leader that replaces the log and state, until its work batch is processed.
         snapshot: the latest stored snapshot.
         ignored: counts of ignored messages by reason.
     """

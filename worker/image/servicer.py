@@ -75,7 +75,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
             retry_policy=QUERY_RETRY_POLICY,
         )
 
-    async def Pull(self, request: pb.PullImageRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its answers is as good
+    async def Pull(self, request: pb.PullImageRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its responses
         api = self._api
         platform = _optional_platform(request.platform)
 

@@ -22,7 +22,7 @@ TIMEOUT_S = 5.0
 class ExitStatusResolver:
     """Gets exit statuses from the kernel (on newer Linux) or from the supervisor, which reaps orphaned tasks.
 
-    `found(task, wait_status, wall_time_s)` is called once per task, within 5 s. Unknown values are None.
+    `on_resolved(task, wait_status, wall_time_s)` is called once per task, within 5 s. Unknown values are None.
     """
 
     def __init__(self, loop: Loop, path: str, on_resolved: Callable[[Task, int | None, float | None], None]) -> None:

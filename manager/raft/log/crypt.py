@@ -76,7 +76,7 @@ class StorageCipher(Protocol):
         """Decrypt data that was sealed with one of `CODECS`.
 
         Raises:
-            SealError: the key is missing, or the data or `aad` fails authentication.
+            DecryptionError: the key is missing, or the data or `aad` fails authentication.
         """
 
 
