@@ -325,7 +325,7 @@ class ContainerManager:
             return
         await self._release_volumes(record)
         if self._runner.local_run(container_id):
-            self._runner.apply(AssignmentChanges(removed=(container_id,)))  # the runner reports when it has released the container
+            self._runner.apply(AssignmentChanges(removed=(container_id,)))  # calls `on_task_released` when done
             await self.wait_until(container_id, lambda: container_id not in self._records_by_id)
         else:
             await self._delete(container_id)
