@@ -1,7 +1,7 @@
 """A context manager that ignores the errors with certain codes.
 
-It is not part of `swarmpy.errors`, because a process of release 0.6.0 has its own version of that module in memory,
-and may import users of this one after an upgrade.
+It is not part of `swarmpy.errors`, because a process of release 0.6.0 keeps its old `swarmpy.errors` in memory. After
+an upgrade, that process may import new modules that need `suppress_code`.
 """
 
 from __future__ import annotations

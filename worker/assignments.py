@@ -56,10 +56,6 @@ class Assignment(Model, frozen=True):
 
     `restart` is None unless the node may restart the task in place while it has no managers; a leader of an earlier
     release never allows that.
-
-    `first_start_s` is how long a first start on new data may take, or 0 if it is a start like any other.
-    `accepts_data` means that a user has accepted the task's half initialized volumes. `restart` is None unless
-    the node may restart the task in place while it has no managers; a leader of an earlier release never allows that.
     """
 
     id: str
@@ -256,8 +252,9 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         return new
     if new.desired_state < old.desired_state:
         return None
-    # The only possible change to a task's spec is added image volumes, and the worker now owns the task's observed
-    # state. Keep the `withdrawn_at` from when the desired state changed, because later batches carry later revisions.
+    # Most fields keep their old values: a task's spec changes only by gaining image volumes, and the worker owns the
+    # observed state. `withdrawn_at` keeps the revision at which the task was told to stop, because later batches carry
+    # later revisions.
     withdrawn_at = old.withdrawn_at if old.must_stop and old.withdrawn_at else new.withdrawn_at
     # Keep the old port history if the new one is empty, which may just mean that the task's predecessor was deleted.
     history = old.port_history if new.port_history in (None, PortHistory()) else new.port_history

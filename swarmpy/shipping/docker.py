@@ -167,6 +167,9 @@ class DockerBuilder:
 
 
 def _is_saving_faster(image: StoredImage, diff_ids: Collection[str], directory: Path) -> bool:
-    """Return whether `docker save` beats a push: all layers are needed, and the disk can hold them twice."""
+    """Return whether `docker save` exports an image faster than `docker push` to a local registry would.
+
+    That is so if all of the image's layers are in `diff_ids`, and the disk has room for twice the image's size.
+    """
     is_whole = set(diff_ids) >= set(image.config.diff_ids)
     return is_whole and 0 < 2 * image.uncompressed_bytes < shutil.disk_usage(directory).free

@@ -1,4 +1,4 @@
-"""The Git commit of a directory, for the history of the services that are deployed from it."""
+"""Reads a directory's Git commit, which is recorded in the history of the services deployed from there."""
 
 from __future__ import annotations
 

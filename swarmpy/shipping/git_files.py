@@ -24,7 +24,9 @@ def find_work_tree(path: Path) -> Path | None:
 
 
 class TrackedFiles:
-    """The relative paths in the index below a directory, with their parents and the contents of submodules.
+    """The paths that Git tracks below a directory, relative to that directory.
+
+    The set includes the parent directories of tracked files, and the contents of submodules.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if Git is missing or fails.

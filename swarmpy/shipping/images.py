@@ -92,9 +92,9 @@ def parse_config(raw: bytes) -> ImageConfig:
 
 
 def reuse_layers(image: PackedImage, known: Mapping[str, ImageBlob]) -> PackedImage:
-    """Return a built image in which a known layer replaces each new one that differs from it only in timestamps.
+    """Return the image with new layers replaced by `known` layers that differ from them only in timestamps.
 
-    So a build without a cache uploads no more than one with a cache would.
+    A build without a cache then uploads no more than a build with a cache would.
     """
     by_content = {blob.content_digest: diff_id for diff_id, blob in known.items()}
     same = {
@@ -114,7 +114,10 @@ def reuse_layers(image: PackedImage, known: Mapping[str, ImageBlob]) -> PackedIm
 
 
 def assemble(configs: Sequence[ImageConfig], blobs: Mapping[str, ImageBlob]) -> ImageDocuments:
-    """Return the documents of an image, given all its layers by diff ID. Several platforms get an index."""
+    """Return an image's manifests and configs, plus an index if it has several platforms.
+
+    `blobs` must have all of the image's layers, by diff ID.
+    """
     documents: list[bytes] = []
     entries, contents = [], []
     for config in sorted(configs, key=lambda config: str(config.platform)):

@@ -54,8 +54,8 @@ class Packing:
     Attributes:
         on_packed: called from any thread with a layer that is ready, and the diff IDs of all the image's layers. It
             may be called twice for a layer.
-        needs_content_digests: a build may later be compared with the layers. Without this, a layer's diff ID may
-            stand in for its content digest.
+        needs_content_digests: whether to compute digests that ignore timestamps, so that a later build can be compared
+            with these layers. If false, a layer's diff ID may be used as its content digest.
     """
 
     uses_zstd: bool = False
@@ -94,9 +94,9 @@ def describe_layer(path: Path, packing: Packing = GZIP) -> PackedLayer:
 
 
 def receive_layer(source: IO[bytes], path: Path, packing: Packing = GZIP) -> PackedLayer | None:
-    """Append a stream to a file, and pack it while it arrives.
+    """Append a stream to the file at `path`, and pack the stream as a layer while it arrives.
 
-    Return None unless the file then holds just that stream, and it is a whole gzipped layer.
+    Return None if the file was not empty before, or if the stream is not a complete gzipped layer.
     """
     packed, digests = None, None
     with path.open("ab") as file:

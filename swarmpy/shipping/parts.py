@@ -66,8 +66,8 @@ class _PartSender:
             self._queued_count += 1
 
     async def run(self) -> None:
-        # Parts only save time. The upload of the whole image continues after a part has failed: it retries what may
-        # succeed, and raises any lasting error.
+        # Ignore errors, because sending parts early is only an optimization. The upload of the whole image follows. It
+        # sends again what has failed here, and raises the error if it fails too.
         with contextlib.suppress(SwarmError), unwrap_exception_group():
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._commit())
@@ -84,7 +84,10 @@ class _PartSender:
 async def send_parts(
     upload: ImageUpload, name: str, known: Mapping[str, ImageBlob], *, reuse: bool = False
 ) -> AsyncIterator[Callable[[PackedLayer, Sequence[str]], None]]:
-    """Yield a function for `Packing.on_packed`, and send the parts that it completes. The exit waits for them.
+    """Upload an image's layers in parts while its later layers are still being packed.
+
+    The caller reports each packed layer to the yielded function (see `Packing.on_packed`). Leaving the context waits
+    for the uploads of the parts.
 
     Args:
         known: the layers that the swarm has, by diff ID.

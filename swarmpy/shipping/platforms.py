@@ -30,7 +30,7 @@ def needed_platforms(spec: ServiceSpec, nodes: Sequence[Node]) -> list[Platform]
 
 
 def check_runnable(spec: ServiceSpec, offered: Collection[Platform], nodes: Sequence[Node]) -> None:
-    """Raise FAILED_PRECONDITION if no node of a service can run an image for the platforms that its file names."""
+    """Raise FAILED_PRECONDITION if no node that may run the service supports any of the `offered` platforms."""
     needed = needed_platforms(spec, nodes)
     if needed and all(best_platform_index(platform, offered) is None for platform in needed):
         raise precondition(
@@ -40,7 +40,10 @@ def check_runnable(spec: ServiceSpec, offered: Collection[Platform], nodes: Sequ
 
 
 def placement_platforms(offered: Collection[Platform], nodes: Iterable[Node]) -> tuple[str, ...]:
-    """Return the `Placement.platforms` that keep tasks off the nodes that cannot run an image, also future nodes."""
+    """Return the `Placement.platforms` that restrict tasks to nodes that can run the `offered` platforms.
+
+    The restriction also applies to nodes that join later.
+    """
     own = {_NODE_ARCHITECTURES.get(platform.architecture, platform.architecture) for platform in offered}
     able = (node for node in nodes if best_platform_index(_platform(node), offered) is not None)
     return tuple(f"linux/{name}" for name in sorted(own | {node.description.platform.arch for node in able}))

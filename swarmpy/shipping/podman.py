@@ -18,7 +18,7 @@ from swarmpy.stack.builds import ComposeBuild
 
 
 class PodmanBuilder:
-    """A `Builder`."""
+    """An image `Builder` that runs Podman."""
 
     name = "podman"
 

@@ -19,7 +19,10 @@ from swarmpy.units import human_bytes
 
 
 class MutableDataError(SwarmError):
-    """A writable mount that may be meant for data, which an upload would not keep. The message says why."""
+    """A writable bind mount may be meant to store data, which an uploaded copy would not keep.
+
+    The message says why the mount looks like data.
+    """
 
     def __init__(self, cause: str) -> None:
         super().__init__(Code.INVALID_ARGUMENT, cause)
@@ -39,8 +42,8 @@ class SourceFiles:
 
     Attributes:
         is_tracked: only the files that Git tracks were read.
-        untracked: the paths that were therefore left out, unless Git ignores them.
-        remarks: other ways in which the mount will not work as the user may expect.
+        untracked: the paths that were left out because Git does not track them. Paths that Git ignores are not listed.
+        remarks: warnings about other ways in which the mount will not work as the user may expect.
     """
 
     entries: Sequence[TreeEntry]
@@ -128,7 +131,7 @@ class Project:
         return SourceFiles(entries, is_tracked=True, untracked=untracked, remarks=remarks)
 
     def _tracked_files(self, source: MountSource) -> TrackedFiles | None:
-        """Return the files to which a directory is limited, or None to read all of them.
+        """Return the Git-tracked files of a directory if only those are to be uploaded, or None to upload all files.
 
         A read-only directory is sent whole, since it may hold certificates or build output. The project's own directory
         is limited to tracked files, because the ignored files there are a developer's tools and settings.
@@ -160,7 +163,7 @@ class Project:
         return any(resolved.is_relative_to(root.resolve()) for root in (*self._roots, *others))
 
     def _checked(self, found: _Found, source: MountSource) -> tuple[_Found, str]:
-        """Return an entry that may be uploaded, and its target if it is a link."""
+        """Check that a directory entry may be uploaded. Return the entry and, if it is a symlink, its target."""
         mode = found.status.st_mode
         if stat.S_ISLNK(mode):
             target = str(found.path.readlink())
@@ -213,7 +216,10 @@ def _walk(source: MountSource, tracked: TrackedFiles | None) -> Iterator[_Found]
 
 
 def _read_entry(found: _Found, link_target: str) -> TreeEntry:
-    """Read an entry. Its mode is reduced to whether it is executable and whether it is private, to ignore the umask."""
+    """Read a directory entry for an upload.
+
+    The mode keeps only whether the entry is executable and whether it is private, so that the umask has no effect.
+    """
     name, mode = os.fsencode(found.relative), found.status.st_mode
     if link_target:
         return TreeEntry(name, stat.S_IFLNK | 0o777, os.fsencode(link_target))

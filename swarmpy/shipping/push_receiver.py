@@ -26,7 +26,7 @@ _DIGEST_HEADER: Final = "Docker-Content-Digest"
 
 
 class PushReceiver:
-    """The state of the registry.
+    """A minimal registry that receives the wanted layers of an image from `docker push`.
 
     Attributes:
         reference: the name to push.
@@ -46,7 +46,7 @@ class PushReceiver:
         self._write_errors = asyncio.Queue[OSError](1)
 
     async def raise_write_error(self) -> NoReturn:
-        """Wait until a layer cannot be stored, and raise that error. The daemon would retry it for a minute."""
+        """Wait until storing a layer fails, and raise that error. Otherwise dockerd would retry for a minute."""
         raise await self._write_errors.get()
 
     async def layer(self, digest: str) -> PackedLayer:

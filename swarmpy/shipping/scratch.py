@@ -22,7 +22,7 @@ def scratch_directory(prefix: str) -> Iterator[Path]:
         if _is_abandoned(directory):
             shutil.rmtree(directory, ignore_errors=True)  # another command may be removing it too
     with tempfile.TemporaryDirectory(prefix=prefix) as name, Path(name, f"{_LOCK_FILE}.new").open("w") as lock:
-        # The file gets its name only once it is locked, so a new directory never looks abandoned.
+        # The lock file gets its name only once it is locked, so a new directory never looks abandoned.
         with contextlib.suppress(OSError):  # on a file system without locks, the directory is never removed by others
             if try_lock(lock.fileno()):
                 Path(lock.name).rename(Path(name, _LOCK_FILE))

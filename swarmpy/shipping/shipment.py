@@ -27,8 +27,8 @@ class Shipment:
     """Packs one image, and uploads it. `start_shipment` creates it.
 
     Attributes:
-        available: the stack's images that have a holder that is up, the latest push first.
-        known: their layers, by diff ID.
+        available: the stack's images that are stored on a node that is up, the most recently pushed first.
+        known: the layers of the available images, by diff ID.
     """
 
     def __init__(

@@ -28,7 +28,7 @@ _ADOPT: Final = "If Compose has this data on a node, change nothing, and add --a
 
 @dataclass(frozen=True)
 class Upload:
-    """The files of a mount, and the secrets that hold them. Mounts of the same files share one."""
+    """The files of a bind mount, and the secrets that hold them. Mounts of the same files share one `Upload`."""
 
     name: str
     files: SourceFiles
@@ -46,7 +46,7 @@ class UploadBuilder:
         self._data_volumes: dict[str, str] = {}  # the suggested volume for each source that may be meant for data
 
     def build(self, binds: Iterable[BindMount]) -> list[tuple[BindMount, Upload]]:
-        """Return the upload of each mount that can have one."""
+        """Return each bind mount with its upload, leaving out the mounts that cannot be uploaded."""
         built = []
         # Handle writable mounts first: if their source turns out to be data, that also affects read-only mounts of it.
         for bind in sorted(binds, key=lambda bind: bind.mount.read_only):
@@ -133,7 +133,10 @@ def _summarize(relative: str, files: SourceFiles) -> str:
 
 
 def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool, may_write: bool) -> list[str]:
-    """Return how an upload differs from the bind mount that Compose would make. See `with_uploads` for `may_write`."""
+    """Return warnings about how an upload differs from the bind mount that Compose would make.
+
+    `may_write` is whether the swarm gives tasks writable copies of uploads.
+    """
     warnings = list(files.remarks)
     if is_new and files.is_directory and not bind.mount.read_only and not may_write:
         warnings.append(

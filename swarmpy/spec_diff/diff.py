@@ -70,7 +70,8 @@ def diff_specs(
 
     Args:
         networks: network names by ID.
-        hide_values: mask the values that may hold passwords, which are those that viewers do not get.
+        hide_values: mask the values that may hold passwords. These are the values that users with the viewer role
+            cannot see.
     """
     before, after = (dict(_flatten(spec, "", networks)) for spec in (old, new))
     plain_before, plain_after = (dict(_flatten(normalize_spec(spec), "", networks)) for spec in (old, new))
@@ -92,7 +93,7 @@ def diff_specs(
 
 
 def _masked(values: tuple[str, ...], field: str, spec: ServiceSpec) -> tuple[str, ...]:
-    """Return formatted values of a spec's field without the parts that may hold passwords. Empty ones stay empty."""
+    """Mask the parts of a spec field's formatted values that may hold passwords. Empty values stay empty."""
     if field == _MOUNTS:
         masked = {
             _format_item(mount, {}): replace(mount, driver_options=dict.fromkeys(mount.driver_options, HIDDEN))
@@ -154,7 +155,7 @@ def _without_implicit_alias(spec: ServiceSpec) -> ServiceSpec:
 
 
 def _format_upload(target: str, parts: Sequence[FileReference]) -> str:
-    """Describe uploaded files. The sum of the parts' versions changes with every edit."""
+    """Describe uploaded files. The text includes the sum of the parts' versions, so that every edit changes it."""
     numbers = [int(split_payload_id(part.payload)[1] or 1) for part in parts]
     size = f" in {len(parts)} parts" if len(parts) > 1 else ""
     access = "writable " if parts[0].mode == WRITABLE_ARCHIVE else ""

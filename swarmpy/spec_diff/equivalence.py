@@ -34,7 +34,8 @@ _HINT_LABELS: Final = (IMAGE_LABEL, DATABASE_LABEL, GROUP_LABEL, START_NODES_LAB
 def are_equivalent(spec: ServiceSpec, other: ServiceSpec) -> bool:
     """Return whether two specs are equal after normalization.
 
-    A spec without `omitted` comes from an older client or swarm, and that alone is no reason to update it.
+    The `omitted` field is ignored if either spec lacks it. Such a spec comes from an older client or swarm, which is no
+    reason to update the service.
     """
     if spec.omitted is None or other.omitted is None:
         spec, other = replace(spec, omitted=None), replace(other, omitted=None)

@@ -29,7 +29,7 @@ _ON_FAILURE: Final = {FailureAction.PAUSE: "pauses on a failure", FailureAction.
 
 
 class ServiceBehavior(NamedTuple):
-    """The cells of a service's row."""
+    """A table row that describes a service: the data it keeps, its failover, and how it is updated."""
 
     name: str
     data: str
@@ -73,7 +73,7 @@ def _data(service: Service, declared: Collection[str] | None) -> Iterator[str]:
 
 
 def _lasting_mounts(spec: ServiceSpec) -> list[Mount]:
-    """Return the writable mounts whose files a task's successor gets."""
+    """Return the writable mounts whose files are kept when a task is replaced."""
     mounts = (mount for mount in writable_mounts(spec.task) if not is_per_task(mount))
     return [mount for mount in mounts if mount.driver_options.get("type") != "tmpfs"]
 

@@ -87,7 +87,10 @@ class ComposeBuild:
 
 @dataclass(frozen=True)
 class StackImage:
-    """An image that a stack builds. `services` are the short names of those that run it; the first has the build."""
+    """An image that a stack builds.
+
+    `services` are the short names of the services that run the image. The first service has the `build` section.
+    """
 
     build: ComposeBuild
     services: tuple[str, ...]
@@ -131,9 +134,10 @@ def has_build(service: YamlNode) -> bool:
 def group_builds(
     stack: str, builds: Mapping[str, ComposeBuild], services: Sequence[StackService]
 ) -> tuple[StackImage, ...]:
-    """Return the distinct images.
+    """Return the distinct images that a stack builds, each with the services that run it.
 
-    As in Compose, a service without a build may name the image of one with a build: its `image`, or else STACK-SERVICE.
+    As in Compose, a service without `build` may use an image that another service builds. It names that image by the
+    other service's `image` or, if there is none, as STACK-SERVICE.
     """
     names = {
         service.short: service.spec.task.container.image
@@ -174,7 +178,10 @@ def with_base_images(images: Sequence[StackImage], wanted: Sequence[StackImage])
 
 
 def _base_images(images: Sequence[StackImage]) -> dict[int, list[int]]:
-    """Return, by index, the images that each one uses: as additional contexts, or by name in its Dockerfile."""
+    """Map the index of each image to the indexes of its base images.
+
+    A base image is an additional build context, or is named in the Dockerfile.
+    """
     numbers = {short: number for number, image in enumerate(images) for short in image.services}
     bases = {
         n: [numbers[k] for k in image.build.base_services.values() if k in numbers] for n, image in enumerate(images)

@@ -1,4 +1,4 @@
-"""Where a swarm with safe defaults follows `docker compose up` rather than Docker Swarm. No I/O.
+"""Rules that follow `docker compose up` rather than Docker Swarm, in a swarm with `--defaults safe`. No I/O.
 
 A service that is already deployed keeps its behavior, so that switching the swarm's defaults breaks no stack.
 """
@@ -37,7 +37,10 @@ def with_restart_default(service: StackService, deployed: ServiceSpec | None, fe
 
 
 def _may_run_once(service: StackService) -> bool:
-    """Return whether a service has no restart policy, no sign of a server, and no setting that is meant for a swarm."""
+    """Return whether a service may be a one-off command, such as a migration.
+
+    Such a service has no restart policy, ports or health check, and no setting that is meant for a swarm.
+    """
     keys = _keys(service)  # `restart` has been moved below `deploy`
     return (
         service.spec.task.runtime is Runtime.CONTAINER
@@ -50,7 +53,7 @@ def _may_run_once(service: StackService) -> bool:
 def reject_essential_keys(
     services: Collection[StackService], deployed: Collection[str], found: StackDiagnostics
 ) -> None:
-    """Record an error for each key of a new service that a swarm ignores, although the stack depends on it.
+    """Record an error for each key of a new service that the stack relies on, but that a swarm would ignore.
 
     Args:
         deployed: the names of the services that exist.

@@ -33,7 +33,10 @@ Keys = dict[str, YamlNode]
 _SOURCES: Final = ("file", "content", "environment")
 _SHELL_OPERATORS: Final = frozenset({"|", "||", "&&", ";", "<", ">", "2>&1", "2>/dev/null"})
 _DECIMAL: Final = re.compile(r"(?!500)[4-7][04-7]{2}", re.ASCII)
-"""Matches an octal mode missing its leading zero. Others are decimal: `docker stack config` writes 256 for 0400."""
+"""Matches a file mode that was meant as octal but lacks the leading zero, such as 644.
+
+Other numbers are read as decimal, because `docker stack config` writes 256 for 0400.
+"""
 
 
 @dataclass(frozen=True)

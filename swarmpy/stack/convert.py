@@ -79,8 +79,9 @@ _STACK_NAME: Final = re.compile(r"[a-z0-9A-Z](?:[-_A-Za-z0-9]*[A-Za-z0-9])?")
 class ConvertedStack:
     """A converted stack: its services (which refer to networks by name), networks, secrets and configs.
 
-    `remarks` are warnings, with file and line, about keys that behave differently than in `docker compose up`.
-    The services of `images` have the image that the file names, or none, until a deploy sets it.
+    `remarks` are warnings, with file and line, about keys that behave differently than in `docker compose up`. `images`
+    are the images that the stack builds. Until a deploy fills in the built image, their services have the `image` from
+    the file, or none.
     """
 
     services: list[StackService]
@@ -114,7 +115,7 @@ def convert(
         compose_volumes: repeated volume declarations as Compose would merge them.
         shell: the caller's environment, if `environ` also holds the variables of `.env`.
         build: the images will be built, so errors in `build` sections count.
-        variable_warnings: by variable, the warning to report if its value is used.
+        variable_warnings: for each variable name, a warning to report if that variable is used.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.

@@ -1,4 +1,4 @@
-"""Reverse proxies that discover containers through Docker's socket, which shows them only those on their own node."""
+"""Detection of reverse proxies that use Docker's socket, and so see only the containers on their own node."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Backend:
 
 @dataclass(frozen=True)
 class DiscoveringProxy:
-    """A reverse proxy, and the services that it finds only as containers.
+    """A reverse proxy that discovers containers through Docker's socket, and the services that it must find.
 
     `observer` is the service that mounts the socket: the proxy itself, or a socket proxy that it connects to.
     """

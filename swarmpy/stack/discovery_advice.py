@@ -14,7 +14,10 @@ from swarmpy.stack.warning_format import join_words
 
 
 class DiscoveryProblem(NamedTuple):
-    """The backends that a proxy may not find. If `may_work`, it finds them for now, or on some of its nodes."""
+    """The backends that a reverse proxy may fail to discover, and advice for the user.
+
+    `may_work` is set if the proxy finds the backends with the current placement, or on some of the nodes where it runs.
+    """
 
     backends: tuple[Backend, ...]
     may_work: bool
@@ -70,7 +73,10 @@ def _is_found(observer: ServiceSpec, backend: ServiceSpec, nodes: Sequence[Node]
 def _is_found_by_chance(
     observer: ServiceSpec, backend: ServiceSpec, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]
 ) -> bool:
-    """Return whether the backend runs next to the observer now, or has enough replicas to be spread over every node."""
+    """Return whether the backend shares a node with `observer` now, or has enough replicas to cover every node.
+
+    `observer` is the service that discovers containers through Docker's socket.
+    """
     if not set(placed.get(observer.name, ())).isdisjoint(placed.get(backend.name, ())):
         return True
     eligible = [node for node in nodes if can_run_on(backend, node)]

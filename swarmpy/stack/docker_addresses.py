@@ -1,4 +1,7 @@
-"""Settings that name addresses of Docker's networks, such as a trusted proxy's, which no task will have. Pure."""
+"""Warnings about settings that name an address on Docker's networks, which no swarm task will have. Pure.
+
+An example is the address of a trusted proxy.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,7 @@ from swarmpy.model.cluster import DEFAULT_ADDR_POOL, ClusterSpec
 from swarmpy.stack.convert import ConvertedStack
 
 _DEFAULT_ADDRESSES: Final = ("172.17.0.1", "172.18.0.2")
-"""Addresses on the first two networks that Docker creates by default. Any container reaches its host at the first."""
+"""Addresses on the first two networks that Docker creates by default. Containers reach their host at 172.17.0.1."""
 _RANGE: Final = re.compile(r"(?<![\w.])\d{1,3}(?:\.\d{1,3}){3}(?:/\d{1,2})?(?!\w|\.\d)")
 
 
@@ -50,5 +53,5 @@ def stale_address_warnings(
 
 def _ranges(text: str) -> Iterator[IPv4Network]:
     for word in _RANGE.findall(text):
-        with contextlib.suppress(ValueError):  # it is no address, but a version or the like
+        with contextlib.suppress(ValueError):  # the word is not an address; it may be a version number
             yield IPv4Network(word, strict=False)

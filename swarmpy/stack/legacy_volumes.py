@@ -1,8 +1,10 @@
-"""Legacy volumes: the named volumes that release 0.5.0 added to specs, where a swarm now uses image volumes. No I/O.
+"""Legacy volumes: the named volumes that release 0.5.0 added to a spec for its image's `VOLUME` paths. No I/O.
+
+Later releases have the managers provide these volumes, as "image volumes". A legacy volume has the same name as the
+corresponding image volume, and thus the same data.
 
 A deployed service keeps its legacy volumes, so that an upgrade restarts nothing. A swarm with nodes of 0.5.0 still gets
-new legacy volumes, since those nodes do not report an image's `VOLUME`. A legacy volume has the same name as the
-corresponding image volume, and thus the same data.
+new legacy volumes, since those nodes do not report an image's `VOLUME`.
 """
 
 from __future__ import annotations
@@ -48,9 +50,10 @@ def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decid
 
 
 def needs_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec | None) -> bool:
-    """Return whether to add legacy volumes to a service now. A deployed service gets them only when its image changes.
+    """Return whether to add named volumes for the image's `VOLUME` paths to a spec, as release 0.5.0 did.
 
-    Built images get no legacy volumes, because an older node would never copy a later build's files into them.
+    A deployed service gets these legacy volumes only when its image changes. Built images get none, because an older
+    node would never copy a later build's files into the volumes.
     """
     image = spec.task.container.image
     is_single = (

@@ -55,7 +55,7 @@ def find_cycle(after: Mapping[T, Iterable[T]]) -> tuple[T, ...]:
 
 
 def all_dependencies(services: Sequence[StackService]) -> dict[str, tuple[str, ...]]:
-    """Return, by short name, the services that each one depends on, even indirectly."""
+    """Map each service's short name to its direct and indirect dependencies."""
     found: dict[str, tuple[str, ...]] = {}
     for service in sort_by_dependencies(services):
         found[service.short] = tuple(
@@ -65,7 +65,7 @@ def all_dependencies(services: Sequence[StackService]) -> dict[str, tuple[str, .
 
 
 def hook_dependencies(services: Sequence[StackService]) -> dict[str, tuple[str, ...]]:
-    """Return, by short name, the services with a before-update command that each one depends on, even indirectly."""
+    """Map each service's short name to its direct and indirect dependencies that have a before-update command."""
     with_hook = {service.short for service in services if service.spec.release.before_update is not None}
     found: dict[str, tuple[str, ...]] = {}
     for service in sort_by_dependencies(services):

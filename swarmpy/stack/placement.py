@@ -37,7 +37,7 @@ def impossible_constraints(spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def unmet_placement(spec: ServiceSpec, nodes: Sequence[Node]) -> Problem | None:
-    """Return why some tasks would wait with the present nodes, even if all were up and empty."""
+    """Return why some tasks could not be scheduled, even if all current nodes were up and ran nothing else."""
     nodes = [node for node in nodes if node.description.hostname]
     if not nodes or spec.mode.kind.is_global or (spec.mode.kind is ModeKind.REPLICATED and not spec.mode.replicas):
         return None

@@ -69,10 +69,10 @@ class DeployStep:
 def plan_deploy(
     desired: Sequence[StackService], existing: Sequence[Service], *, prune: bool, tasks: Iterable[Task] = ()
 ) -> list[DeployStep]:
-    """Return the steps that turn the present services into the desired ones: removals first, then in dependency order.
+    """Return the steps that turn the existing services into the desired ones: removals first, then by dependency.
 
-    A service that gives a route to another one is updated or removed after that one, so that the route is never gone.
-    The exception is a service that also hands over its data, which must not have two writers.
+    If a route moves between services, its old service is updated or removed after its new service, so that the route is
+    always served. The exception is an old service that also hands over its data, which must not have two writers.
 
     Args:
         tasks: the tasks of present services that have fewer running tasks than desired.
@@ -100,7 +100,10 @@ def plan_deploy(
 
 
 def deploy_digest(services: Sequence[StackService]) -> str:
-    """Return a digest of the specs, so that a deploy that is repeated after a failure is rolled back as one."""
+    """Return a digest of the specs, which identifies a deploy.
+
+    A failed deploy and its retry have the same digest, so a rollback undoes them together.
+    """
     return sha256(msgspec.msgpack.encode([service.spec for service in services], order="deterministic")).hexdigest()
 
 
@@ -110,9 +113,10 @@ def deploy_order(desired: Sequence[StackService], existing: Mapping[str, Service
 
 
 def must_not_overlap(pruned: Service, spec: ServiceSpec, *, is_new: bool) -> bool:
-    """Return whether a pruned service must stop before a spec runs.
+    """Return whether a pruned service must stop before the service with `spec` starts.
 
-    That holds if the spec takes its data, or looks like a new name for a service whose own versions never overlap.
+    It must if `spec` takes over its data. It must also if `spec` looks like the same service under a new name, and two
+    copies of that service must not run at once.
     """
     if is_new and may_be_second_copy(pruned.spec, spec):
         return True
@@ -189,9 +193,10 @@ def _retry_reason(service: Service, tasks: Collection[Task]) -> str:
 
 
 def _with_freed_ports(steps: Sequence[DeployStep]) -> Iterator[DeployStep]:
-    """Yield the deploy steps.
+    """Yield the deploy steps, with extra steps that free ports and routes.
 
-    Before one that takes a port or route from a service that is updated or removed later, insert a step that frees it.
+    A step may need a port or route of a service that is only updated or removed later. A step that frees the port or
+    route is then inserted before it.
     """
     later = (DeployAction.UPDATE, DeployAction.REMOVE)
     holders = {step.name: step.service for step in steps if step.service is not None and step.action in later}

@@ -19,7 +19,9 @@ from swarmpy.stack.service.container import child_mapping
 
 
 def keep_protection(stack: ConvertedStack, existing: Iterable[Service]) -> tuple[ConvertedStack, list[str]]:
-    """Return the stack with the protection that its file does not mention, and a note on each setting that is kept.
+    """Keep the deployed services' backup and volume affinity settings where the stack file does not mention them.
+
+    Return the resulting stack, and a note for each setting that was kept.
 
     Raises:
         SwarmError: FAILED_PRECONDITION if a service still has volumes, but its backup settings no longer fit them.

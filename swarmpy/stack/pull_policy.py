@@ -1,4 +1,4 @@
-"""Whether a deploy gives a service the image that its tag has moved to. Pure.
+"""The pull policy: whether a deploy updates a service when its image tag points to a new image. Pure.
 
 Pipelines push to `app:latest` and expect the next deploy to run it. But `postgres:17` moves whenever its publisher
 rebuilds it, and a deploy of the application would then restart or upgrade the database.
@@ -40,7 +40,7 @@ def parse_pull_policy(word: str) -> PullPolicy:
 
 
 def keeps_digest(image: str, policy: PullPolicy, *, has_data: bool, has_safe_defaults: bool) -> bool:
-    """Return whether a service stays on its digest while the file names the same image."""
+    """Return whether a deploy keeps a service's current image digest if the file still names the same image."""
     if policy is PullPolicy.DEFAULT:
         return has_safe_defaults and has_data and is_official(image)
     return policy is PullPolicy.MISSING
@@ -55,16 +55,17 @@ def is_official(image: str) -> bool:
 
 
 def have_same_manifests(old: Mapping[str, str], new: Mapping[str, str], platforms: Collection[Platform]) -> bool:
-    """Return whether two indexes, as platforms by digest, give the nodes the same images. False if that is unknown.
+    """Return whether two image indexes select the same manifests for the nodes' `platforms`; False if unknown.
 
-    Nodes do not report their CPU's variant, so all variants of their architectures count.
+    `old` and `new` map manifest digests to platforms. Nodes do not report their CPU's variant, so all variants of their
+    architectures are compared.
     """
     before, after = ([_runnable_manifests(index, platform) for platform in platforms] for index in (old, new))
     return any(before) and before == after
 
 
 def _runnable_manifests(index: Mapping[str, str], node: Platform) -> dict[str, str]:
-    """Return an index's entries for a node's own architecture or, if there are none, for one that it also runs."""
+    """Return an image index's entries for a node's architecture or, if there are none, for a compatible one."""
 
     def architecture(text: str) -> tuple[str, str]:
         os, _, rest = text.partition("/")

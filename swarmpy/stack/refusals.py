@@ -1,4 +1,4 @@
-"""What the managers would refuse in a deploy: the quota check of its steps, and the line of each refusal."""
+"""Client-side reports of what the managers would reject in a deploy: quota checks, and errors by file and line."""
 
 from __future__ import annotations
 
@@ -46,7 +46,10 @@ def _service_key(service: StackService, node: YamlNode, field: str) -> str:
 def deploy_error(
     user: str, stack: str, refusals: Sequence[StackDiagnostic], errors: Sequence[StackDiagnostic]
 ) -> SwarmError:
-    """Return the error that lists all problems by file and line. With `refusals`, it is PERMISSION_DENIED."""
+    """Return one error that lists all problems by file and line.
+
+    Its code is PERMISSION_DENIED if `refusals`, the problems with the user's permissions, is not empty.
+    """
     lines = list(format_diagnostics((*refusals, *errors)))
     if len(lines) > MAX_ERRORS:
         lines[MAX_ERRORS:] = [f"and {len(lines) - MAX_ERRORS} more"]
@@ -60,7 +63,7 @@ def deploy_error(
 def check_steps(
     quota: Quota, steps: Sequence[DeployStep], existing: Sequence[Service], nodes: Sequence[Node]
 ) -> Iterator[QuotaViolation]:
-    """Yield the violations of each step, as if those before it had been accepted."""
+    """Yield the quota violations of each deploy step, assuming that all earlier steps were applied."""
     services = {service.name: counted(service) for service in existing}
     for step in steps:
         after = dict(services)

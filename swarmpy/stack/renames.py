@@ -1,6 +1,6 @@
-"""The checks of a deploy in which a service of the files takes the place of a deployed one with another name. No I/O.
+"""Checks for a deploy that renames a service, so that a new service replaces a deployed one. No I/O.
 
-The managers check what shows in a single spec: see `manager/api/rename_checks.py`.
+The managers check the problems that a single spec reveals: see `manager/api/rename_checks.py`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def check_renames(
     prune: bool,
     has_safe_defaults: bool,
 ) -> Iterator[StackDiagnostic]:
-    """Yield an error or a warning for each new service that would run beside its predecessor, or lack its data.
+    """Yield an error or a warning for each renamed service that would run beside the old service, or lack its data.
 
     Args:
         chosen: the services to deploy.

@@ -243,7 +243,7 @@ def check_schema(document: YamlNode) -> Iterator[StackDiagnostic]:
 
 
 def check_build_schema(node: YamlNode, path: str) -> Iterator[StackDiagnostic]:
-    """Check a `build` section. It is apart from `check_schema`, because only a deploy that builds may fail on it."""
+    """Check a `build` section. This is not part of `check_schema`, because its errors matter only with `--build`."""
     return _check(node, _BUILD, path)
 
 
@@ -257,7 +257,7 @@ def _check(node: YamlNode, keys: Keys, path: str) -> Iterator[StackDiagnostic]:
     for name, child in node.value.items():
         child_path = f"{path}.{name}".lstrip(".")
         if keys is _SERVICE and name == "platform" and "build" in node.value:
-            continue  # it is the platform to build for
+            continue  # with `build`, this key selects the platform to build for
         if name in keys:
             yield from _check_value(child, keys[name], child_path)
         elif not name.startswith("x-") and (path or "services" in node.value or not is_bare_service(name, child)):

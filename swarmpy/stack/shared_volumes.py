@@ -1,4 +1,4 @@
-"""The warnings of a deploy about services that share local volumes, and its hint for their first placement."""
+"""Deploy warnings about services that share local volumes, and labels that guide their first placement."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class GroupReview:
     reserved: Mapping[str, Resources]
 
     def warnings(self) -> Iterator[tuple[str, str]]:
-        """Yield a service's name and a warning for each reason why the safe defaults cannot keep the group together."""
+        """Yield (service name, warning) for each reason why the managers cannot keep the group on one node."""
         for name, problem, fix in colocation.obstacles(self.group.specs, self.nodes, self.placed):
             yield (
                 name,
@@ -51,7 +51,10 @@ class GroupReview:
             )
 
     def warnings_without_safe_defaults(self) -> Iterator[tuple[str, str]]:
-        """Yield a warning, with the name of the first service, unless constraints keep the group together."""
+        """Yield (first service's name, warning) unless placement constraints keep the group on one node.
+
+        This is for swarms with Docker's defaults, whose managers do not keep such a group together.
+        """
         specs = self.group.specs
         if colocation.are_kept_together(specs, colocation.available_nodes(self.nodes)):
             return
@@ -85,7 +88,10 @@ class GroupReview:
         return labels
 
     def _suitable_nodes(self) -> list[Node]:
-        """Return the nodes on which all services may run, narrowed to those with their data, tasks and capacity."""
+        """Return the nodes on which all of the group's services may run.
+
+        Prefer the nodes that already have the group's data or tasks, and otherwise those with enough free capacity.
+        """
         specs = self.group.specs
         found = colocation.common_nodes(specs, colocation.available_nodes(self.nodes))
         with_data = colocation.data_nodes(specs, found, self.placed)
@@ -105,7 +111,7 @@ class GroupReview:
 
 
 def global_readers(specs: Sequence[ServiceSpec]) -> Iterator[tuple[ServiceSpec, ServiceSpec, str]]:
-    """Yield each global service that mounts a volume to which a replicated one writes, that writer, and a warning."""
+    """Yield (global service, writer, warning) if a global service mounts a volume that a replicated service writes."""
     for spec in specs:
         if not spec.mode.kind.is_global or spec.task.placement.volume_affinity is VolumeAffinity.NONE:
             continue

@@ -72,7 +72,7 @@ def routes(labels: Mapping[str, str], default_port: str) -> Iterator[str]:
 
 
 def _addresses(rule: str) -> list[str]:
-    """Return the `HOST[/PATH]` of each alternative; none if the rule has matchers that a route cannot express."""
+    """Return the `HOST[/PATH]` of each alternative in a Traefik rule; none if routes cannot express the rule."""
     matches = [_MATCHERS.fullmatch(part) for part in "".join(rule.replace('"', "`").split()).split("||")]
     if not all(matches):
         return []

@@ -1,4 +1,4 @@
-"""The advice for a service whose digest its registry has deleted. The leader and the CLI both give it. Pure."""
+"""Advice for a service whose image digest was deleted from its registry. The leader and the CLI use it. Pure."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def can_vanish(image: str) -> bool:
 
 
 def find_holder(service: Service, tasks: Iterable[Task], nodes: Iterable[Node]) -> str:
-    """Return the name of the node that most likely has a service's image; empty if no task shows one."""
+    """Return the name of the node that most likely has a service's image; empty if no task has run the image."""
     current = (task for task in tasks if task.spec_version == service.spec_version)
     started = [task for task in current if task.state in (TaskState.RUNNING, TaskState.COMPLETE)]
     latest = max(started, key=lambda task: (task.is_wanted, task.status_at), default=None)
@@ -35,12 +35,12 @@ def vanished_cause(spec: ServiceSpec) -> str:
 def vanished_fix(spec: ServiceSpec, holder: str, upgrade_command: str = "") -> str:
     """Return advice with two options: keep exactly this image, or move to the tag's current image.
 
-    A node has only its own platform of an index, so pushing to the registry could not bring the digest back. Managers
-    may not export a node's images, so the first command runs on the node.
+    A node stores only its own platform of a multi-platform image, so pushing that to the registry could not restore the
+    digest. Managers may not export a node's images, so the advice has the user run `image save` on the node.
 
     Args:
-        holder: see `find_holder`.
-        upgrade_command: the deploy that follows the tag, if the caller knows the stack's files.
+        holder: the name of a node that has the image; empty if unknown.
+        upgrade_command: the command that deploys the tag's current image, if the caller knows the stack's files.
     """
     image, stack = spec.task.container.image, spec.labels.get(STACK_LABEL, "")
     archive = f"{spec.name}.tar"

@@ -26,7 +26,7 @@ class OmitEmptyDocument(dict[str, Any]):
     """A document that omits its empty optional fields and keeps them in `empty` for templates.
 
     `nulls` gives the zero values of fields that may be null or absent, as Docker's Go clients would decode them. These
-    go into `empty` too.
+    zero values are stored in `empty` too.
     """
 
     def __init__(

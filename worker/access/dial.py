@@ -85,7 +85,7 @@ async def _connect_any(task_name: str, port: int, addresses: Sequence[TaskAddres
         except OSError as error:
             errors.append(error)
         except SwarmError as error:
-            if error.code is not Code.NOT_FOUND:  # its namespace is gone
+            if error.code is not Code.NOT_FOUND:  # NOT_FOUND means that the task's network namespace is gone
                 raise
             raise precondition(f"task {task_name} is no longer running", Reason.NO_RUNNING_TASK) from error
     message = f"cannot connect to port {port} of task {task_name}: {_describe(errors[0])}"

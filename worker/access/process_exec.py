@@ -34,7 +34,8 @@ class CommandStreams:
     def __init__(self, params: ExecParams, owner: int | None, cleanup: ExitStack) -> None:
         """
         Args:
-            owner: the command's user, who must own the streams to reopen `/dev/stdout`; None for this process's.
+            owner: the command's user ID, or None for this process's user. That user must own the streams to reopen
+                `/dev/stdout`.
             cleanup: closes the descriptors.
         """
         self._terminal: int | None = None

@@ -66,7 +66,7 @@ class TaskAccessServicer(task_access_pb2_grpc.TaskAccessServicer):
             result = await execute_in_process_task(self._processes, task, status, params, call)
         await call.finish(result, self._clock)
 
-    async def Dial(  # type: ignore[override]  # the same
+    async def Dial(  # type: ignore[override]  # a coroutine that writes its responses
         self, requests: AsyncIterator[pb.DialMessage], context: Any
     ) -> None:
         from swarmpy.worker.access.dial import serve_connection, task_addresses

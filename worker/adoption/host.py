@@ -103,7 +103,8 @@ def is_near(mounted: PurePosixPath, path: PurePosixPath) -> bool:
 def find_writers(paths: Collection[str], is_data: Callable[[str], object] = find_databases) -> dict[str, list[str]]:
     """Return, by path, the ids of the containers of any engine that write to it.
 
-    A container counts if it has a file there open for writing, or has a writable mount of something that `is_data`.
+    A container counts if it has a file under the path open for writing. It also counts if it mounts the path, or an
+    entry directly in it, for writing, and `is_data` is true for that mount's source.
     """
     own = _read_mounts(os.getpid())
     locations = {path: _locate(Path(os.path.realpath(path)), own) for path in paths if Path(path).exists()}
@@ -132,7 +133,7 @@ def _read_mounts(pid: int) -> list[_Mount]:
 
 
 def _locate(path: Path, mounts: list[_Mount]) -> tuple[str, PurePosixPath]:
-    """Return the device that a path is on, and the path within that file system. A later mount hides an earlier."""
+    """Return the device that a path is on, and the path within that file system. Later mounts hide earlier mounts."""
     covering = [mount for mount in reversed(mounts) if path.is_relative_to(mount.point)]
     top = max(covering, key=lambda mount: len(mount.point.parts))
     return top.device, top.root / path.relative_to(top.point)

@@ -43,7 +43,7 @@ _SCAN_TIMEOUT_S: Final = 30.0
 
 
 class NodeAdoptionsServicer(adoptions_pb2_grpc.NodeAdoptionsServicer):
-    """A node's part in adoptions.
+    """The gRPC service with which a node inspects Docker's Compose projects, takes them over, and hands them back.
 
     Args:
         pull_image: pulls a missing image as a task would, given its reference, the credentials and the stack.
@@ -73,7 +73,7 @@ class NodeAdoptionsServicer(adoptions_pb2_grpc.NodeAdoptionsServicer):
         docker: DockerState | None,
         mounting: Mapping[str, Mapping[str, model.DockerObject]],
     ) -> model.NodeSurvey:
-        """Return this node's survey. This blocks."""
+        """Report the writers of the queried paths, and this node's volumes and Compose projects. This blocks."""
         writers = _find_writers(query, mounting)
         docker_volumes = _find_docker_volumes(query.volumes, docker)
         own = list(filter(None, map(self._catalog.local.find, query.volumes)))
@@ -119,7 +119,7 @@ class NodeAdoptionsServicer(adoptions_pb2_grpc.NodeAdoptionsServicer):
             yield ProjectTakeover(engine, self._catalog, self._transfers, self._clock, adoption)
 
     def _lock(self, project: str) -> asyncio.Lock:
-        """Return the lock that makes a repeated command wait until the node has undone the interrupted command."""
+        """Return a project's lock. If a command is interrupted and run again, it waits for the first run's rollback."""
         return self._locks.setdefault(project, asyncio.Lock())
 
 

@@ -1,4 +1,7 @@
-"""The switch from a Compose project's containers to copies of their data, and back. Docker's data is only read."""
+"""Takeover of a Compose project: stops its containers and copies their data, or undoes that.
+
+Docker's own data is never modified.
+"""
 
 from __future__ import annotations
 
@@ -59,7 +62,7 @@ class ProjectTakeover:
         self._checkpoints: dict[str, float] = {}
 
     async def run(self, takeover: Takeover, report: Callable[[TakeoverProgress], Awaitable[object]]) -> None:
-        """Copy the data, stop the project, copy what has changed, and give the copies their names.
+        """Copy the data, stop the project, copy what has changed, and turn the copies into named volumes.
 
         After a failure or a cancellation, the project runs as before, and the copies are gone.
         """
@@ -83,7 +86,8 @@ class ProjectTakeover:
             await self._check_containers()
             await report(TakeoverProgress(f"Stopping the Compose project {project}"))
             has_stopped = True
-            # Finish the stop even if cancelled. Otherwise Docker would complete it after the start that should undo it.
+            # Finish the stop even if cancelled. Otherwise Docker could stop a container after the rollback has started
+            # it.
             await run_to_completion(self._stop())
             for container in await self._killed():
                 killed = f"{container.name} was killed after {container.stop_timeout_s} s"
@@ -120,7 +124,7 @@ class ProjectTakeover:
         return kept
 
     async def _withdraw_copies(self) -> list[str]:
-        """Delete the copies that no replica has used, and rename the others."""
+        """Delete the copied volumes that no swarm task has used. Rename the others, and return their new names."""
         kept = []
         for name in self._adoption.volumes:
             volume = await asyncio.to_thread(self._catalog.local.find, name)

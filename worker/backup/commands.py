@@ -85,8 +85,8 @@ async def _run(
     if result.error:
         raise precondition(f"the {what} command could not start: {result.error}")
     if result.exit_code != 0:
-        # If the output was truncated, drop its first word. That could be the end of a password, which the managers
-        # would not recognize and mask.
+        # If the start of the output was cut off, drop the first word. It could be the tail of a password, which the
+        # managers would fail to recognize and so would not mask.
         output = " ".join(errors.decode(errors="replace").split()[len(errors) == _MAX_ERROR_BYTES :])
         message = f"the {what} command exited with code {result.exit_code}{output and ': '}{output}"
         raise precondition(message, Reason.COMMAND_FAILED)

@@ -37,7 +37,10 @@ async def restore_files(repository: Repository, point: BackupPoint, data: Path, 
 
 
 async def raise_when_full(directory: Path, point: BackupPoint, clock: Clock) -> NoReturn:
-    """Watch the free space. It cannot be checked beforehand: a backup's size includes the holes of sparse files."""
+    """Raise once the disk is nearly full during a restore.
+
+    The space cannot be checked beforehand, because a backup's size includes the holes of sparse files.
+    """
     at_start = free = (await asyncio.to_thread(shutil.disk_usage, directory)).free
     while free >= MIN_FREE_BYTES:
         await clock.sleep(_SPACE_CHECK_INTERVAL_S)

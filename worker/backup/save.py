@@ -23,7 +23,10 @@ from swarmpy.worker.standalone.commit import paused
 from swarmpy.worker.volume.api import VolumeApi
 
 MANY_INDEX_FILES: Final = 1000
-"""More restic index files than this slow a backup down. Hourly backups add half as many between weekly prunes."""
+"""A restic repository with more index files than this makes backups slow.
+
+Hourly backups add about 500 index files between weekly prunes.
+"""
 _SHORTER_PAUSE: Final = (
     "use --backup-dump for a database, --backup-mode live for files that are written once, or a longer "
     "--backup-max-pause"

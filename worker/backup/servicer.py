@@ -37,7 +37,11 @@ if TYPE_CHECKING:
 
 
 class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
-    """`containers` is None on a node that cannot run containers, which can still fetch the swarm's state."""
+    """The gRPC service with which a node saves and restores backups.
+
+    `containers` is None on a node that cannot run containers. Such a node can still fetch a backup of the swarm's
+    state.
+    """
 
     def __init__(self, node_env: NodeEnvironment, containers: ContainerApi | None, clock: Clock) -> None:
         self._node_env, self._containers, self._clock = node_env, containers, clock
@@ -110,7 +114,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
     async def _open(
         self, message: pb.RepositoryAccess, run_id: str = "", clock_error_s: float = 0.0
     ) -> AsyncIterator[Repository]:
-        """Open a backup repository, for one call at a time. A former leader's call may still be running."""
+        """Open a backup repository under a lock, because a call from a former leader may still be using it."""
         from swarmpy.restic.repository import open_repository
 
         access, env = from_proto(message, RepositoryAccess), self._node_env

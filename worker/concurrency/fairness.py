@@ -51,5 +51,5 @@ class ExpiringSemaphore:
 
 
 async def run_tree_operation(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
-    """Run `work`, which removes, copies or scans a directory tree, in the pool and return its result."""
+    """Run `work`, which removes, copies or scans a directory tree, in a dedicated thread pool. Return its result."""
     return await asyncio.get_running_loop().run_in_executor(_threads, partial(work, *args, **kwargs))

@@ -31,4 +31,5 @@ async def flushing(clock: Clock, flush: Callable[[], Awaitable[None]]) -> AsyncI
         async with asyncio.TaskGroup() as group:
             group.create_task(flush_until_done())
             yield
-            is_done.set()  # a cancelled flush could hide a write error, which the kernel reports only once
+            # Let a running flush finish. Cancelling it could hide a write error, which the kernel reports only once.
+            is_done.set()

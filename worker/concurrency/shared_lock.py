@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 
 
 class SharedLock:
-    """Has any number of shared holders, or one exclusive holder. Requests are granted in order of arrival."""
+    """A lock with any number of shared holders, or one exclusive holder. Requests are granted in order of arrival."""
 
     def __init__(self) -> None:
         self._entry = asyncio.Lock()

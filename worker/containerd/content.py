@@ -226,7 +226,7 @@ class ContentWriter:
         return await self._receive(deadline_s)
 
     async def _send(self, request: pb.WriteContentRequest, deadline_s: float) -> None:
-        # the call has ended; the next read raises the cause
+        # InvalidStateError means that the call has ended. The next read raises the cause.
         with contextlib.suppress(asyncio.InvalidStateError):
             await self._within(deadline_s, self._call.write(request))
 

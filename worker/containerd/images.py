@@ -35,7 +35,7 @@ class Images:
         for attempt in (self.create, self._update) * 2:
             with suppress_code(Code.ALREADY_EXISTS, Code.NOT_FOUND):
                 return await attempt(image)
-        # Both attempts raced with a concurrent delete of this name.
+        # Every attempt raced with a concurrent create or delete of this name.
         raise SwarmError(
             Code.UNAVAILABLE, f"cannot tag image {image.name}: the tag is being modified concurrently; try again"
         )

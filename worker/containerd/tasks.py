@@ -45,7 +45,10 @@ _PAUSE_ATTEMPTS: Final = 5
 _PAUSED_POLL_S: Final = 0.25
 
 _NO_LIMIT: Final = 1 << 62
-"""Limits of at least this mean unlimited: cgroup v1 reports the largest multiple of a page, v2 the largest integer."""
+"""Limits from this value up mean unlimited.
+
+For no limit, cgroup v1 reports the largest multiple of the page size, and cgroup v2 the largest integer.
+"""
 
 
 class Tasks:
@@ -210,7 +213,7 @@ class Tasks:
         )
 
     async def pause(self, container_id: str) -> None:
-        """Freeze all processes of a task, once no process is starting in it and no `unpaused` block is running."""
+        """Freeze all processes of a task. Wait first for any process start and any `unpaused()` block to finish."""
         request = pb.PauseTaskRequest(container_id=container_id)
         async with self._pause_lock(container_id).exclusive():
             for attempt in range(1, _PAUSE_ATTEMPTS + 1):

@@ -115,12 +115,12 @@ def translate_errors(operation: str) -> Iterator[None]:
 
 
 def to_error(status: grpc.StatusCode, details: str, operation: str) -> SwarmError:
-    """Build the SwarmError for a gRPC failure during operation `operation`."""
+    """Build the SwarmError for a gRPC call that failed during `operation`."""
     code = _CODES.get(status, Code.INTERNAL)
     if status is grpc.StatusCode.UNKNOWN:
         code = next((shim_code for pattern, shim_code in _SHIM_ERROR_PATTERNS if pattern.search(details)), code)
     message = details.strip() or status.name.lower().replace("_", " ")
-    # A locked ingest ref is also reported as UNAVAILABLE; keep its message.
+    # containerd also reports UNAVAILABLE if another writer has locked a blob write. Keep the message in that case.
     if status is grpc.StatusCode.UNAVAILABLE and "locked" not in message:
         message = f"containerd is not responding ({message})"
     elif status is grpc.StatusCode.DEADLINE_EXCEEDED:

@@ -216,7 +216,7 @@ class _ControlConnection(asyncio.Protocol):
         applied = self._handler.applied()
         if applied != self._last_applied and not self._paused:
             self._send_applied(applied)
-            # Rate-limit a draining service: the first report goes out at once, the next one waits.
+            # Rate-limit the reports while a service drains: this one was sent at once, and the next one must wait.
             self._timer = asyncio.get_running_loop().call_later(BUSY_INTERVAL_S, self._report_busy)
 
     def _report_applied(self) -> None:

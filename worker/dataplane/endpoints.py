@@ -48,8 +48,8 @@ class EndpointDiff:
 class EndpointTable:
     """Services by ID, their backends (ordered by slot, then task ID), and tasks' network attachments.
 
-    `unreachable_nodes` and the blocked overlays are this node's own observations. They are not part of the rows, the
-    revision or a snapshot.
+    The table also records which nodes this node cannot reach, either at all or over overlay networks. These local
+    observations do not change the revision, and are not part of a snapshot.
     """
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class EndpointTable:
         return _serving([backend for backend in backends if backend not in avoided])
 
     def members(self, service_id: str) -> tuple[Backend, ...]:
-        """Return the backends that a service would have if this node could reach all others."""
+        """Return the backends that a service would have if this node could reach every other node."""
         return _serving(self._by_service.get(service_id, ()))
 
     def avoided(self, service_id: str) -> Sequence[Backend]:

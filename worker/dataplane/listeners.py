@@ -26,7 +26,7 @@ from swarmpy.worker.machine.publish_addresses import EVERY_IPV6_ADDRESS
 MIN_RETRY_DELAY_S: Final = 0.5
 MAX_RETRY_DELAY_S: Final = 15.0
 MISSING_ADDRESS_RETRY_S: Final = 1.0
-"""Retry interval for an explicit bind address that this node lacks. It may move here on failover."""
+"""Retry interval for an explicit bind address that this node lacks. A failover may move the address here."""
 log = structlog.get_logger()
 
 LOOPBACK: Final = "127.0.0.1"

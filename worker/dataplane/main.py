@@ -206,7 +206,9 @@ async def serve(settings: DataPlaneSettings, *, clock: Clock) -> None:
         )
         plane.restore()
         startup.enable_gc()
-        await plane.listen()  # bind first, or the worker would see no port conflicts and DNAT ports we do not own
+        # Bind the ports before the worker can connect. Otherwise it would see no port conflicts, and would add DNAT
+        # rules for ports that another program holds.
+        await plane.listen()
         await control.start(settings.control_path, plane)
         stack.push_async_callback(control.close)
         async with run_in_background(run_balancer_processes(balancer, processes, settings, clock)):

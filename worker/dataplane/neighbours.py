@@ -23,7 +23,10 @@ NO_NEIGHBOUR_CHANGES: Final = NeighbourChanges()
 
 
 class NeighbourTable:
-    """`Neighbour` rows, by task ID, address, hostname and service. Rows that refer to unknown networks are kept."""
+    """The tasks' addresses on networks (`Neighbour` rows), indexed by task ID, address, hostname and service.
+
+    Rows that refer to unknown networks are kept.
+    """
 
     def __init__(self) -> None:
         self._rows: dict[str, Neighbour] = {}

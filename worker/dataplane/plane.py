@@ -75,7 +75,10 @@ class DataPlaneBalancer(ListenerRegistry, BackendRegistry, Protocol):
 
 
 class EventLoopLagMeter:
-    """Measures how late a periodic sleep wakes up, from the first scrape on. `total_s` is the cumulative lag."""
+    """Measures event loop lag: how late a periodic sleep wakes up.
+
+    Measuring starts with the first call of `pop_max_s`. `total_s` is the cumulative lag.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -157,10 +157,10 @@ class Hello(Message, frozen=True):
 
 
 class Applied(Message, frozen=True):
-    """Drain progress: updates up to `revision` are in effect, and the withdrawn tasks in `busy` still have connections.
+    """Reports that the endpoint updates up to `revision` are in effect.
 
-    If `opening` is set, ports for these updates are still being bound. Another `Applied` follows, after any
-    `PortProblem`s.
+    `busy` lists the tasks that were removed from load balancing but still have connections. If `opening` is set, ports
+    for these updates are still being bound. Another `Applied` then follows, after any `PortProblem`s.
     """
 
     revision: int
@@ -186,7 +186,10 @@ class PortCleared(Message, frozen=True):
 
 
 class ClientWaiting(Message, frozen=True):
-    """Reports that a client waits for a service that scales to zero. It is repeated, so it may be dropped."""
+    """Reports that a client is waiting for a service that scales to zero.
+
+    The report is repeated while the client waits, so losing one does no harm.
+    """
 
     service_id: str
 
@@ -194,7 +197,8 @@ class ClientWaiting(Message, frozen=True):
 class Counters(Message, frozen=True):
     """Totals since the process started.
 
-    Lag is measured from the first `Counters` on, and `loop_lag_max_s` is the maximum since the previous one.
+    Event loop lag is measured only after the first `Counters` message. `loop_lag_max_s` is the maximum lag since the
+    previous message.
     """
 
     dns: dict[str, int]

@@ -27,8 +27,8 @@ def avoided_backends(
     """Return those of one service's backends that are on unreachable nodes and can be replaced by others.
 
     Args:
-        unreachable_nodes: the IDs of the unreachable nodes. While this node has no managers, it also has the IDs of
-            this node's tasks that are down.
+        unreachable_nodes: the IDs of the unreachable nodes. While this node has no managers, the collection also
+            includes the IDs of this node's tasks that are down.
         neighbours: the tasks' addresses on networks, by task ID.
     """
     lost = [backend for backend in backends if is_named(backend, unreachable_nodes)]

@@ -179,7 +179,8 @@ class SupervisorSocketProvider:
 
     async def _sync_once(self) -> None:
         pid: int = (await self._client.status())["pid"]
-        if pid != self._supervisor_pid:  # also the first time: it may have restarted since the first bind
+        if pid != self._supervisor_pid:
+            # This is also true on the first sync, because the supervisor may have restarted since the first bind.
             await self._send_all_sockets()
         self._supervisor_pid = pid
 

@@ -16,7 +16,10 @@ from swarmpy.worker.dataplane.sockets import NODE_SOCKET_PREFIX, SocketProvider
 
 SECOND_OCTETS: Final = range(32, 64)
 ACCEPTED_OCTETS: Final = range(32, 128)
-"""Earlier releases chose from 64 upwards. Such nodes keep their prefix, because programs may rely on their VIPs."""
+"""The second octets that a node's saved prefix may have.
+
+Earlier releases chose octets from 64 upwards. Those nodes keep their prefix, because programs may rely on their VIPs.
+"""
 CLAIM_SOCKET_PREFIX: Final = f"{NODE_SOCKET_PREFIX}vips/"
 """Name prefix under which the socket provider holds the claim socket."""
 

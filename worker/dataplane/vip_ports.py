@@ -103,8 +103,8 @@ class VipPortManager:
     def needs_listeners(self, service_id: str) -> bool:
         """Return whether a service's VIP should have listeners.
 
-        Without nftables, a listener could block the service's own task from binding the port. Whether it would is known
-        only once a task is listening.
+        Without nftables, a listener could stop the service's own task from binding the same port. That conflict can be
+        ruled out only once a task is listening.
         """
         if service_id not in self.requested:
             return False

@@ -13,13 +13,13 @@ from swarmpy.worker.edge.state import EdgeState
 LocalSourceReader: TypeAlias = Callable[[], Iterable[IPv4Network | IPv6Network]]
 """Returns the networks of this machine and its containers."""
 ADMISSION_MAPS: Final = ("excluded", "sources")
-"""Entries are added in this order and removed in reverse, so that no change admits a node in between."""
+"""Entries are added in this order and removed in reverse, so that an excluded source is never briefly allowed."""
 
 
 def desired_admission(state: EdgeState, local: Iterable[IPv4Network | IPv6Network]) -> dict[str, set[str]]:
-    """Return the keys of each admission map.
+    """Return the keys of the HAProxy maps that allow (`sources`) and deny (`excluded`) PROXY protocol senders.
 
-    The leader's exclusions cover the other nodes. `local` adds the networks of this node's own containers.
+    The exclusions from the leader cover the other nodes. `local` adds the networks of this node's own containers.
     """
     sources = [ip_network(cidr) for cidr in state.settings.proxy_protocol.sources]
     listed = (network for network in local if any(map(network.overlaps, sources)))

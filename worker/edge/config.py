@@ -14,7 +14,7 @@ from swarmpy.model.endpoints import WAKE_CLIENTS_PER_S, WAKE_TIMEOUT_S
 from swarmpy.model.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB
 
 MAX_ROUTES: Final = 1024
-"""HAProxy cannot add backends at run time, so each possible route has two, at 10 kB each."""
+"""HAProxy cannot add backends at run time, so two backends of 10 kB each are preallocated per possible route."""
 MAX_CONNECTIONS: Final = 50_000
 WAIT_FOR_TASK_S: Final = 10
 CERTIFICATE_LIST: Final = "certificates.list"
@@ -37,7 +37,8 @@ _BUFFER_MARGIN_KIB: Final = 8  # for the headers that rules add, and for HAProxy
 _TLS_OPTIONS: Final = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn h2,http/1.1"
 _NODE_SETTING: Final = re.compile(r"^ *(?:bind|uid|gid|maxconn|tune\.bufsize|# source) .*", re.MULTILINE)
 
-# Read on import: an upgrade may replace the files under a running worker, and they only fit the code of their release.
+# Read the templates on import. An upgrade may replace the files under a running worker, and the new templates would not
+# match the worker's code.
 _CONFIG_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("haproxy.cfg").read_text())
 _RELAY_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("relay.cfg").read_text())
 _SCRIPT_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath(SCRIPT_FILE).read_text())
@@ -111,8 +112,9 @@ class CounterTables(NamedTuple):
 
 COUNTER_TABLES: Final = CounterTables()
 
-# A failed connection and a lost response use up the same retries. With more than one, a request that crashes its task
-# would crash all of them. gRPC calls are POSTs, which are never sent twice.
+# HAProxy has one retry count for both failed connects and lost responses. HTTP gets only one retry, or a request that
+# crashes its task would go on to crash all tasks. gRPC can have more, because its calls are POSTs, which HAProxy never
+# sends twice.
 _HTTP_SETTINGS: Final = ("retries 1", "http-reuse always")
 # Calls of different clients must not share an HTTP/2 connection, which a client that stops reading would block.
 _GRPC_SETTINGS: Final = ("retries 3", "http-reuse safe", f"timeout server {GRPC_TIMEOUT_S}s")

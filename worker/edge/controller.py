@@ -124,7 +124,7 @@ class EdgeController:
 
     @property
     def state(self) -> EdgeState | None:
-        """What the node should serve; None if it has no copy on disk, until the leader sends it."""
+        """The routes and certificates to serve. None if there is no copy on disk and the leader has not sent them."""
         return self._state
 
     def status_message(self) -> edge_pb2.EdgeStatus:
@@ -133,7 +133,7 @@ class EdgeController:
         message = edge_pb2.EdgeStatus(revision=revision, problems=problems, closed_ports=self._process.closed_ports)
         try:
             message.addresses.extend(self._process.outside_addresses())
-        except OSError as error:  # only `route explain` needs them
+        except OSError as error:  # not fatal: only `swarmpy route explain` needs the addresses
             log.warning("route_addresses_unknown", error=str(error))
         return message
 
@@ -154,7 +154,10 @@ class EdgeController:
         self._revision, self.status = 0, (0, self.status[1])
 
     def reset(self, on_applied: Callable[[], None]) -> None:
-        """Wait for complete endpoints. `on_applied` is called whenever `applied` or `busy` changes."""
+        """Mark the endpoints as unknown until the next complete update.
+
+        `on_applied` is called whenever `applied` or `busy` changes.
+        """
         self._on_applied, self._has_endpoints, self.applied = on_applied, False, 0
 
     def apply_update(self, update: EndpointsUpdate) -> None:
@@ -323,7 +326,7 @@ class EdgeController:
         return problems
 
     def _publishers(self, state: EdgeState) -> list[Publisher]:
-        """Return the services that publish a port for routes on this node."""
+        """Return the services that publish, on this node, a port that HAProxy needs for routes."""
         publishers, ports, own_address = [], state.settings.ports, self._source().data_addr
         for service in self._endpoints.services.values() if state.routes else ():
             for port in (port for port in service.ports if port.published in ports and port.transport is Transport.TCP):
@@ -414,7 +417,7 @@ class EdgeController:
                 self._certificates.remove(name)
 
     async def _drain(self, contents: HaproxyContents) -> frozenset[str]:
-        """Return the tasks that get no new requests but still have some, and delete servers that are long unused."""
+        """Return the tasks that get no new requests but have some in flight. Delete long-unused HAProxy servers."""
         now_s, waiting = self._clock.monotonic(), contents.maps["waiting"]
         retired = [server for server, on in contents.servers.items() if not on or server.route_id in waiting]
         self._idle_since_s = idle = {

@@ -1,4 +1,4 @@
-"""Decides the result of the health path: whether this node is cut off from all ready tasks of its routes.
+"""Decides the result of HAProxy's health endpoint, which fails if this node reaches no ready task of any route.
 
 The node probes the ports to which HAProxy connects, so the verdict needs neither requests nor a manager. A refused
 connection counts as reachable: it means that the program has ended, which affects every node alike.
@@ -34,7 +34,10 @@ def probe_order(ports: Collection[tuple[str, int]]) -> list[tuple[str, int]]:
 
 
 class RouteHealthCheck:
-    """Probes the tasks of the routes. `is_cut_off` is None until the first verdict; `on_change` reports its changes."""
+    """Probes the routes' tasks to find out whether this node is cut off from all of them.
+
+    `is_cut_off` is None until the first result. `on_change` is called when it changes.
+    """
 
     def __init__(self, source: Callable[[], Source], clock: Clock, on_change: Callable[[], None]) -> None:
         self._source, self._clock, self._on_change = source, clock, on_change

@@ -38,7 +38,7 @@ MAPS_BY_ROUTE_ID: Final = ("allow", "waiting", "latency", "sticky", "options", "
 """The maps with a route ID among the `/`-separated parts of each key."""
 MAPS_BY_PATH: Final = ("guards", "routes")
 MAP_NAMES: Final = ("trusted", *MAPS_BY_ROUTE_ID, *MAPS_BY_PATH, "hosts", "settings")
-"""Entries are added in this order and removed in reverse, so that a request never finds half a route."""
+"""Entries are added in this order and removed in reverse, so that a request never sees an incomplete route."""
 PRESENT: Final = "1"
 READY: Final = "ready"
 CUT_OFF: Final = "cut_off"

@@ -27,16 +27,20 @@ from swarmpy.worker.edge.state import short_digest
 
 Command = tuple[str, ...]
 
-# Without a pool, a server that is added at run time opens a connection for each request. HAProxy closes half of the
-# unneeded ones after each delay. They must be gone before the task closes them, which can take as little as a second:
-# a request that is sent at that moment is lost. All servers share one timer, so they need the same delay.
+# Without a connection pool, a server that is added at run time opens a connection for each request. HAProxy closes half
+# of the idle connections after each `pool-purge-delay`. It must close them before the task does, because a request that
+# is sent just as the task closes is lost. A task may close an idle connection after only a second. All servers share
+# one purge timer, so they need the same delay.
 _POOL_OPTIONS: Final = ("pool-max-conn", "-1", "pool-purge-delay", "100ms")
 _TLS_OPTIONS: Final = ("ssl", "verify", "none", "sni", "var(txn.host)")
 _TLS_MARK: Final = "s"
 
 
 class Server(NamedTuple):
-    """A task in one of a route's backends. Its name holds all other fields, so HAProxy is the only record of it."""
+    """An HAProxy server: a task in one of a route's backends.
+
+    All fields are encoded in the names of the backend and the server, so the worker can read them back from HAProxy.
+    """
 
     slot: int
     grpc: bool
@@ -112,7 +116,7 @@ class HaproxyContents:
         return CUT_OFF in self.maps["settings"]
 
     def with_health(self, *, is_cut_off: bool) -> HaproxyContents:
-        """Return a copy whose health path fails if `is_cut_off`, and otherwise passes. The routes must be loaded."""
+        """Return a copy whose health endpoint fails if `is_cut_off`, and else passes. The routes must be loaded."""
         settings = {key: value for key, value in self.maps["settings"].items() if key not in (READY, CUT_OFF)}
         settings[CUT_OFF if is_cut_off else READY] = PRESENT
         return replace(self, maps=self.maps | {"settings": settings})
@@ -159,8 +163,8 @@ def desired_contents(
                 latency[route_id] = str(math.ceil(backend.max_latency_s * 1000))
         if not targets:
             waiting[route_id] = route.service_id if route.service_id in expecting_task else PRESENT
-    # A request that is retrying a crashed task would fail at once in an empty backend. So a route's last servers stay
-    # enabled until it has new ones; new requests wait, and do not reach them.
+    # A request that HAProxy retries after a task has crashed would fail at once in a backend without servers. So a
+    # route's last servers stay enabled until the route has new servers. New requests wait instead of reaching them.
     last = (server for server, on in current.servers.items() if on and server.route_id in waiting)
     servers.update((server, True) for server in last if (server.address, server.port) not in unresponsive)
     slot_map = {route_id: str(slot) for route_id, slot in slots.items()}
@@ -260,6 +264,6 @@ def plan_commands(current: HaproxyContents, desired: HaproxyContents, source: So
 
 
 def _put_entries(name: str, current: Mapping[str, str], desired: Mapping[str, str]) -> Iterator[Command]:
-    # Longer paths first: otherwise `/` would briefly serve the requests of a restricted `/admin`.
+    # Add longer paths first. Otherwise the route `/` would briefly serve the requests for a restricted `/admin`.
     for key in sorted((key for key in desired if current.get(key) != desired[key]), key=len, reverse=True):
         yield ("set" if key in current else "add", "map", f"{name}.map", key, desired[key])

@@ -66,7 +66,9 @@ def choose_listeners(
     current: Sequence[Listener],
     probe: Callable[[Listener], int],
 ) -> tuple[list[Listener], dict[Listener, int]]:
-    """Return the listeners to use, and the error numbers of the others. If a new port is taken, the old one is kept.
+    """Return the listeners to use, and the errno of each listener that cannot be bound.
+
+    If a newly configured port is taken, HAProxy keeps listening on the old port.
 
     Args:
         current: the listeners that HAProxy has now.
@@ -122,7 +124,7 @@ class HaproxyProcess:
 
     Args:
         addresses: the addresses to listen on.
-        sync: has swarmpyd start, restart or stop HAProxy to match the file.
+        sync: asks swarmpyd to start, restart or stop HAProxy to match the configuration file.
         source: the node's address, from which HAProxy connects to tasks outside a mesh.
         find_program_error: returns why the installed HAProxy would not start, if it would not.
         proxy_protocol: this is the second HAProxy, which serves only the ports with the PROXY protocol.
@@ -274,7 +276,8 @@ class HaproxyProcess:
             large_headers=settings.large_headers,
             public_https_port=settings.public_https_port,
         )
-        # HAProxy's servers keep their source address. So a new address adds a line to the file, which restarts HAProxy.
+        # HAProxy cannot change the source address of its servers. So a new address adds a line to the configuration
+        # file, which makes swarmpyd restart HAProxy.
         first_source = self._directory / _FIRST_SOURCE_FILE
         has_moved = first_source.exists() and first_source.read_text() != self._source
         return f"{text}# source {self._source}\n" if has_moved else text

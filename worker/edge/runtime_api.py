@@ -80,7 +80,10 @@ def join_commands(commands: Iterable[Command]) -> Iterator[str]:
 
 
 class RuntimeApi:
-    """Methods raise `SwarmError`: UNAVAILABLE if HAProxy does not respond, INVALID_ARGUMENT if it rejects a change."""
+    """A client for HAProxy's runtime API.
+
+    Methods raise `SwarmError`: UNAVAILABLE if HAProxy does not respond, INVALID_ARGUMENT if it rejects a change.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -171,10 +174,11 @@ class RuntimeApi:
 
 
 def parse_retryable_connections(lines: Iterable[str]) -> set[ServerConnection]:
-    """Return the connections of the first attempts of idempotent requests without a response, from `show sess ID`.
+    """Parse the output of `show sess ID`, and return the server connections whose requests can be retried.
 
-    A request with a body is left out: HAProxy can retry it only if all of it had arrived when it was forwarded.
-    So is a stream that is not understood, because the output is meant for debugging and may change.
+    Such a request is idempotent, is on its first attempt, and has no response yet. A request with a body is left out,
+    because HAProxy can retry it only if the whole body had arrived before it was forwarded. A stream that cannot be
+    parsed is left out too, because the output is meant for debugging and may change.
     """
     streams: list[dict[str, dict[str, str]]] = []  # the `key=value` fields of each line, by the line's first key
     for line in lines:

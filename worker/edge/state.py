@@ -38,7 +38,8 @@ class Route(Model, frozen=True):
 class EdgeState(Model, frozen=True):
     """Everything that the leader has sent: routes by address, and PEM texts (chain, then key) by host.
 
-    `excluded_sources` are the addresses (CIDR) of nodes and containers within the sources for the PROXY protocol.
+    `excluded_sources` are the addresses (CIDR) of nodes and containers. They may not send PROXY protocol headers,
+    although they lie within the allowed source ranges.
     """
 
     settings: EdgeSpec = DEFAULT_EDGE

@@ -1,4 +1,4 @@
-"""Conversion of HAProxy's counters into request counts by version, for rollouts under analysis. Pure.
+"""Conversion of HAProxy's counters into request counts by version, to check a rollout's limits. Pure.
 
 HAProxy has no latency histogram. It only counts each server's responses that started within the latency limit. Any
 other request is slow once it has ended or is older than the limit. That includes requests that hang.
@@ -50,7 +50,8 @@ def _reading(server: Server, stats: ServerStats, counts: ResponseCounts, last: _
     incomplete = stats.requests - sum(stats.responses[1:]) + stats.broken_off
     failed = max(min(stats.failures + stats.retries, incomplete), last.failed)
     errors = stats.responses[-1] + failed + grpc_errors
-    # A response that broke off is also a failure, and a 1xx other than an upgrade is followed by a final response.
+    # Avoid counting a request twice. An interrupted response is counted both as a response and as a failure. A 1xx
+    # response other than an upgrade is followed by a final response.
     ended = min(sum(stats.responses) + max(0, failed - stats.broken_off), stats.requests)
     return _Reading(stats.requests, max(ended, last.ended), errors, fast, unknown, failed)
 

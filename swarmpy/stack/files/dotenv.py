@@ -48,7 +48,7 @@ def chain_variables(*layers: Mapping[str, str]) -> Mapping[str, str]:
 
 
 class WatchedVariables(Mapping[str, str]):
-    """A mapping of variables that records a variable's warning, if it has one, when that variable is first read."""
+    """A mapping of variables, some of which have a warning. The warning is recorded when its variable is first read."""
 
     def __init__(
         self, values: Mapping[str, str], warnings: Mapping[str, StackDiagnostic], found: StackDiagnostics
@@ -161,8 +161,8 @@ def read_variables(
 class ParsedEnvFile(NamedTuple):
     """A parsed `env_file`.
 
-    `others` names the variables that `docker stack deploy` reads differently, and `verbatim` has the values as it reads
-    them.
+    `others` names the variables that `docker stack deploy` would read differently. `verbatim` has the values that
+    `docker stack deploy` would read.
     """
 
     values: dict[str, str]

@@ -1,4 +1,4 @@
-"""Limits of size, depth and expansion of stack files and environment files, far above real use."""
+"""Limits on the size, depth and expansion of stack files and env files. Real files stay far below them."""
 
 from __future__ import annotations
 

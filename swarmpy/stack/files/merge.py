@@ -52,7 +52,10 @@ def merge(*documents: YamlNode) -> YamlNode:
 
 
 def merge_at(path: str, base: YamlNode, other: YamlNode) -> YamlNode:
-    """Merge `other` over `base`, both at `path` (`*` for a name). Tags are kept for later merges."""
+    """Merge `other` over `base`. Both are at the key path `path`, in which `*` stands for a user-defined name.
+
+    `!override` and `!reset` tags are kept for later merges.
+    """
     return _merge(base, other, path, path)
 
 

@@ -43,7 +43,7 @@ def merge_files(
 
     Args:
         variables: supplies environment variables that are listed without a value.
-        shell: the subset from the caller's environment, which also fills in empty values.
+        shell: the variables from the caller's environment. Unlike the others, they also fill in empty values.
     """
 
     def is_filled(name: str, node: YamlNode) -> bool:
@@ -80,7 +80,7 @@ def _mark_overrides(merged: MergedStackFiles, kind: str, later: Mapping[str, Yam
         node = later[name]
         before = by_key.pop(name, earlier[name])
         if _has_tags(node):
-            continue  # tags show that it was written for Compose's rules
+            continue  # `!override` or `!reset` shows that the declaration was written for Compose's rules
         found[name] = replace(node, tag=OVERRIDE)
         if (combined := _merge_by_key(kind, before, node)) is None:
             continue
@@ -95,7 +95,7 @@ def _mark_overrides(merged: MergedStackFiles, kind: str, later: Mapping[str, Yam
 
 
 def _merge_by_key(kind: str, earlier: YamlNode, later: YamlNode) -> YamlNode | None:
-    """Merge two declarations by key. Return None if Compose would reject that, so that there is no ambiguity."""
+    """Merge two declarations by key, as Compose does. Return None if Compose would reject the pair."""
     try:
         return merge_at(f"{kind}.*", earlier, later)
     except SwarmError:

@@ -252,10 +252,7 @@ DiagnosticCallback = Callable[[SourceLocation, str, str], None]
 
 
 def raise_diagnostic(location: SourceLocation, path: str, message: str) -> None:
-    """Raise the error immediately.
-
-    This is the default `DiagnosticCallback` callback, for callers that do not collect errors.
-    """
+    """Raise the error immediately. This is the default `DiagnosticCallback`, for callers that collect no errors."""
     raise invalid(f"{location}: {f'{path}: ' if path else ''}{message}")
 
 

@@ -1,4 +1,4 @@
-"""The keys under a Compose service's `x-swarmpy`: `update` and the hook, `autoscaling`, `backup` and `routes`."""
+"""The keys under a Compose service's `x-swarmpy`: `update`, `before_update`, `autoscaling`, `backup`, `routes`."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _USE_A_JOB: Final = "make the step a service, and depend on it with `condition: 
 def parse_rollout_policy(
     keys: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
 ) -> RolloutPolicy:
-    """Parse a service's rollout policy, recording the hook's key in `source_keys`."""
+    """Parse a service's rollout policy. Record the Compose key of its before-update hook in `source_keys`."""
     update = child_mapping(child_mapping(keys, "x-swarmpy"), "update")
     fields: RolloutFields = {}
     for name, parse in ROLLOUT_SETTINGS.items():

@@ -106,7 +106,7 @@ def _parse_port(node: YamlNode) -> tuple[PortSpec, ...]:
 def _parse_long_port(entry: dict[str, YamlNode]) -> tuple[PortSpec, ...]:
     values = {key: text(node) for key, node in entry.items() if node.value is not None}
     if any(name.isdecimal() for name in entry):
-        return ()  # `80: 8080`, already reported
+        return ()  # YAML read `80: 8080` as a mapping; the schema check has reported that
     if "target" not in values:
         raise invalid("a port needs a target")
     protocol = values.get("protocol", "tcp").lower()

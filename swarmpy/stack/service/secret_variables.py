@@ -68,7 +68,7 @@ def with_secret_variables(
 
 
 def _environment(keys: Keys) -> Keys:
-    """Return the values in `environment`, in either syntax. Malformed ones are reported where it is parsed."""
+    """Return the values in `environment`, in either syntax. The parser of that key reports malformed entries."""
     node = keys.get("environment")
     if node is not None and isinstance(node.value, list):
         node = as_pairs(YamlNode([item for item in node.value if isinstance(item.value, str)], node.location))

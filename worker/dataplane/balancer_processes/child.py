@@ -21,11 +21,13 @@ from swarmpy.worker.dataplane.proxy.reactor import Socket
 
 MAX_MISSED_HEARTBEATS: Final = 6
 _SEND_BUFFER_BYTES: Final = 16 * 1024
-"""Send buffer for about 40 connections. It is small so that further ones do not queue for a slow or hung child."""
+"""The send buffer holds about 40 client connections. It is small so that few queue for a slow or hung child."""
 
 
 class LoadBalancerSubprocess:
-    """Talks to a child process over `sock`, which it owns. `services` is a live view of the definitions, by ID.
+    """The data plane's handle on a load balancer child process, to which it talks over `sock`.
+
+    The handle owns `sock`. `services` is a live view of the service definitions, by ID.
 
     Attributes:
         rows: the counters that the child last reported.

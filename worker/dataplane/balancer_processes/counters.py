@@ -70,7 +70,10 @@ def _add(old: Traffic, new: Traffic) -> Traffic:
 
 
 class TrafficBuffer:
-    """Accumulates one process's reports: increments add up, and only the latest open connections count."""
+    """Accumulates one process's traffic reports.
+
+    Counter increments are summed. The number of open connections is taken from the latest report.
+    """
 
     def __init__(self) -> None:
         self._increments: list[Traffic] = []
@@ -79,7 +82,7 @@ class TrafficBuffer:
     def add(self, rows: Sequence[Traffic]) -> None:
         self._open = [Traffic(service_id=r.service_id, task_id=r.task_id, active=r.active) for r in rows if r.active]
         closed = (msgspec.structs.replace(row, active=0) for row in rows)
-        # Bounded, because nothing takes the rows while the node has no leader that wants them.
+        # Limit the number of rows, because `take` is called only while a leader requests traffic reports.
         self._increments = merge_traffic((*self._increments, *closed))[:MAX_ROWS]
 
     def take(self) -> list[Traffic]:

@@ -28,7 +28,7 @@ class Backends(Message, frozen=True):
 
 
 class ResendRequests(Message, frozen=True):
-    """Names withdrawn tasks that are unreachable; see `LoadBalancer.resend_requests`."""
+    """Tells a child to send elsewhere the requests that wait for these removed, unreachable backends."""
 
     task_ids: frozenset[str]
 

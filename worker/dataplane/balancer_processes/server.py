@@ -91,7 +91,7 @@ class _LoadBalancerSubprocessServer:
             return
         try:
             self._balancer.serve_accepted(Socket(client.family, socket.SOCK_STREAM, 0, descriptor), client.arrival)
-        except Exception:  # isolate failures per connection, as the reactor does
+        except Exception:  # a failure in one connection must not affect the others
             log.exception("connection_handler_failed")
 
     def _report_busy(self) -> None:

@@ -199,7 +199,7 @@ class Forwarder:
                     sent_s = self._clock.monotonic()
                     try:
                         verdict, response = await self._query_one(request, upstream, server)
-                    except (OSError, SwarmError) as error:  # a timeout, too
+                    except (OSError, SwarmError) as error:  # this includes TimeoutError
                         reasons[server] = str(error) or "no response"
                         self._order.record_timeout(server, self._clock.monotonic(), asked_s=sent_s)
                         continue

@@ -49,7 +49,8 @@ class LocalNetworkNameIndex:
         """Return the addresses of `name` or `<name>.<network>` on the given networks, or () if there are none.
 
         Args:
-            scope: network IDs. It may include a task ID, which enables that task's private aliases for others.
+            scope: network IDs. If it also has a task's ID, the aliases that only this task uses for other tasks resolve
+                too.
         """
         for task_id in sorted(scope):
             own = self._tasks.get(task_id)

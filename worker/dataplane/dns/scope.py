@@ -137,7 +137,7 @@ class NetworkScopedDnsView(DnsView):
         return ResolvedName(addresses_of(self._most_ready(own or found))) if found else None
 
     def _is_shadowed(self, endpoint: ServiceEndpoint) -> bool:
-        """Return whether a service of another stack has the same hostnames as one of the client's stack."""
+        """Return whether `endpoint` is in another stack, and a service in the client's stack has the same hostnames."""
         index, hostname = self.zone.service_index, endpoint.first_hostname
         ids = (key for network_id in self._scope for key in index.with_first_hostname(network_id, hostname))
         has_own = any(other is not None and self._is_in_own_stack(other) for other in map(self.zone.service, ids))
@@ -210,7 +210,7 @@ class NetworkScopedDnsView(DnsView):
         return self._as_reached((*backends, *others), endpoint, network_ids)
 
     def _most_ready(self, members: list[Backend]) -> list[Backend]:
-        """Return the ready members, or else the starting backends, or else all."""
+        """Return the ready tasks in `members`. If there are none, return the starting backends, or else all members."""
         backends = [member for member in members if self.zone.table.is_backend(member.task_id)]
         return [backend for backend in backends if not backend.starting] or backends or members
 

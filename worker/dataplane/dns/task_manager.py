@@ -204,8 +204,9 @@ class TaskDnsManager:
         self._failing = {t: problem for t, problem in self._failing.items() if t in self._registered}
 
     def _read_identities(self) -> dict[str, int | None]:
-        """Return each registered namespace's ID. Recheck all every `CHECK_INTERVAL_S`; in between, only new
-        or updated ones.
+        """Return the ID of each registered namespace.
+
+        All IDs are read again every `CHECK_INTERVAL_S`. In between, only those of new or updated namespaces are read.
         """
         known = {
             task_id: running.identity
@@ -287,7 +288,8 @@ class TaskDnsManager:
     def _scope(self, namespace: TaskNamespace) -> _TaskScope:
         row = self._zone.table.neighbours.rows.get(namespace.task_id)
         known = [address.network_id for address in row.addresses] if row else []
-        own = (namespace.task_id,) if namespace.nicknames else ()  # private aliases need a separate cache
+        # A task with private aliases for other tasks needs a cache of its own, so its ID is added to the scope.
+        own = (namespace.task_id,) if namespace.nicknames else ()
         networks = frozenset((*namespace.networks, *known, *own))
         # A standalone container is listed as a service of its own, whose ID is the task ID.
         is_in_service = row is not None and row.service_id != row.task_id

@@ -35,7 +35,8 @@ class TcpServer:
     connections open.
 
     Args:
-        on_deferred: answers the queries that `near` and `far` cannot answer at once; None if there are no such queries.
+        on_deferred: answers the queries that the responders for local (`near`) and remote (`far`) clients cannot answer
+            at once; None if there are no such queries.
     """
 
     def __init__(

@@ -70,7 +70,8 @@ class UdpServer:
             response = reply(packet)
             if isinstance(response, bytes):
                 responses.append((response, client))
-            elif response is not None and self._on_deferred is not None:  # deferred; this server never forwards
+            elif response is not None and self._on_deferred is not None:
+                # This server never forwards, so a `Query` here is one that must be answered later.
                 self._on_deferred(packet, response, partial(self._send, client))
         send = self._sock.sendto
         for response, client in responses:
@@ -82,7 +83,7 @@ class UdpServer:
     def _send(self, client: Any, response: bytes) -> None:
         try:
             self._sock.sendto(response, client)
-        except OSError:  # the socket may also have been closed by now
+        except OSError:  # the send buffer is full, the client is unreachable, or the socket was closed meanwhile
             self.lost += 1
 
     def close(self) -> None:

@@ -63,8 +63,8 @@ class DnsView(ABC):
         if part in ("", "tasks"):
             return table.backends(service_id)
         backends = table.members(service_id)
-        # A canary on standby gets none of the service's traffic. Its task ID must still resolve, because the SRV
-        # records of `canary.<service>` point to it.
+        # A standby canary gets none of the service's traffic, so it is not in `backends`. Its task ID must still
+        # resolve, because the SRV records of `canary.<service>` point to it.
         if is_task_id(part):
             return backends + tuple(b for b in (*table.canaries(service_id), *table.avoided(service_id)) if b.standby)
         return backends
@@ -137,8 +137,9 @@ class DnsView(ABC):
 
 
 class HostDnsView(DnsView):
-    """The DNS names that clients outside cluster networks see. Local clients get loopback VIPs,
-    others node addresses.
+    """The DNS names that clients outside cluster networks see.
+
+    Service names resolve to loopback VIPs for local clients, and to node addresses for other clients.
     """
 
     def __init__(self, zone: Zone, *, local: bool) -> None:

@@ -20,7 +20,10 @@ APEX: Final = "swarm"
 
 
 class ServiceNameTarget(enum.Enum):
-    """The target of a service name for local clients: its VIP, its VIP once the ports are opened, or node addresses."""
+    """What a service name resolves to for local clients.
+
+    That is the service's VIP, the VIP after its ports have been opened (UNOPENED), or the addresses of nodes.
+    """
 
     VIP = enum.auto()
     UNOPENED = enum.auto()
@@ -62,7 +65,7 @@ class ResolvedName:
     def srv_targets(self) -> tuple[SrvTarget, ...]:
         """Return one entry per port of each task, in slot order."""
         if len(self.service) > MAX_LABEL:
-            return ()  # resolved by its short name in a stack; the full name is too long for a label
+            return ()  # the name is too long for a DNS label; the client used the short name within a stack
         slot_counts = Counter(b.slot for b in self.peers)
         # Use the slot as the label only if it is unique. A slot has two tasks during a start-first update or next to
         # a canary, and all tasks of a global service have slot 0.

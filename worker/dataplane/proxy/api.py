@@ -54,7 +54,8 @@ class BalancerLimits:
     """Load balancer limits and timeouts. Excess load is refused and counted, never queued without bound.
 
     Attributes:
-        max_connections: client connections per process. One service may hold at most as many as remain free.
+        max_connections: client connections per process. A service may hold at most as many connections as the process
+            still has free.
         max_connections_per_service: an additional per-service cap, or None.
         reclaim_idle_s: a service at its limit may close a connection idle for this long to admit a new one.
         max_held: client connections per process that may wait for a backend.
@@ -69,7 +70,7 @@ class BalancerLimits:
         finish_timeout_s: how long `LoadBalancer.finish_requests` waits for requests and plain TCP connections.
         drain_s: how long `LoadBalancer.close` waits for connections to end. The three shutdown timeouts add up to 8 s;
             the supervisor kills the process after 10 s.
-        max_flows: UDP flows per process. One service may have at most as many as remain free.
+        max_flows: UDP flows per process. A service may have at most as many flows as the process still has free.
         flow_idle_s: a UDP flow expires after this long without traffic, or up to a minute later.
         reclaim_flow_s: a service at its limit may close a UDP flow idle for this long to admit a new one.
         answer_s: how long a withdrawn backend may still respond to UDP requests.

@@ -114,7 +114,7 @@ class LoadBalancer:
         self._forget_if_unused(service)
 
     def resend_requests(self, task_ids: frozenset[str]) -> None:
-        """Send the requests that wait for these withdrawn, unreachable tasks to other backends, where that is safe."""
+        """Retry on other backends the requests that wait for these removed, unreachable tasks, if that is safe."""
         for connection in list(self._shared.connections):
             member = connection.member
             if member is not None and member.withdrawn and member.task_id in task_ids:
@@ -143,7 +143,10 @@ class LoadBalancer:
         return pool
 
     def _forget_if_unused(self, service: ServiceProxyState) -> None:
-        """Drop pools without listeners, and then the service if unused. Pools with connections are rechecked later."""
+        """Drop a service's pools that have no listeners, and then the service itself if it is unused.
+
+        A pool that still has connections is checked again later.
+        """
         used = {id(listener.pool) for listener in self._listeners.values()}
         for at, pool in list(service.pools.items()):
             if id(pool) in used:

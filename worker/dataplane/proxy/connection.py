@@ -50,8 +50,8 @@ class BalancerState:
         leaving: the connections that the current shutdown phase waits for.
         left: set when `leaving` becomes empty.
         flows: the UDP flows of all ports.
-        parting: flows whose backend is withdrawn but may still respond briefly.
-        flowless: set while there are no flows.
+        parting: UDP flows whose backend was removed from load balancing, but may still respond briefly.
+        flowless: set while there are no UDP flows.
         hand_over: offers accepted connections to other processes.
         on_client_waiting: see `LoadBalancer`.
     """
@@ -76,7 +76,7 @@ class BalancerState:
     on_client_waiting: Callable[[str], None] | None = None
 
     def request_wake(self, service: ServiceProxyState, now_s: float) -> None:
-        """Ask for a task of `service`, if it scales to zero, because a client found no backend."""
+        """Request that a service that scales to zero start a task, because a client found no backend."""
         if service.scales_to_zero and self.on_client_waiting is not None and now_s >= service.next_wake_request_s:
             service.next_wake_request_s = now_s + _WAKE_REQUEST_INTERVAL_S
             self.on_client_waiting(service.service_id)
@@ -154,8 +154,9 @@ class ProxyConnection:
         self.held_since_s = 0.0
         self._dial: PendingConnect | None = None
         self._mark_in_bytes = 0
-        # The TOS mark for IPv6 clients changes the source address that the task sees. Omit it with the PROXY protocol,
-        # where the header has the client's address and the task must see the node as the sender.
+        # Backend connections for IPv6 clients get an IP TOS mark, which changes the source address that the task sees.
+        # Omit the mark with the PROXY protocol: its header has the client's address, and the task must see the node as
+        # the sender.
         self._tos = _peer_tos(sock) if sock.family == socket.AF_INET6 and not preamble else 0
         pool.active += 1
         pool.connections += 1
@@ -203,7 +204,7 @@ class ProxyConnection:
         self.shared.connecting.discard(self)
         self.tried = ()
         if self.was_held:
-            # Cleared only on success, so that a refusing backend does not restart the hold timeout.
+            # The wait for a backend ends only on success, so that a refused connect does not restart its timeout.
             self.was_held = False
             self.shared.held.discard(self)
         upstream = self._make_socket(dial.sock)
@@ -292,7 +293,7 @@ class ProxyConnection:
             self.dial()
 
     def on_unreachable(self) -> None:
-        """Handle the loss of the withdrawn backend's node. A plain TCP connection stays, because it may recover."""
+        """Handle the removed backend's node becoming unreachable. Plain TCP stays open, as the node may recover."""
 
     def can_announce_close(self) -> bool:
         """Return whether a response can tell the client to disconnect (HTTP `Connection: close`)."""

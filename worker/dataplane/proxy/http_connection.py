@@ -60,20 +60,20 @@ class HttpProxySocket(ProxySocket):
 
 
 class HttpConnection(TcpConnection):
-    """A proxied HTTP connection. It picks a backend on the first request, and keeps it until that closes or is
-    withdrawn, a rollout gives another version its turn, or the autoscaler adds a task.
+    """A proxied HTTP connection, which picks a backend on its first request.
 
-    If the backend goes away between requests, the client does not notice: its next request goes to another one. After
-    an upgrade, CONNECT or HTTP/2 preface it behaves like a plain TCP connection.
+    It picks again if that backend closes or is removed, if a rollout sends the next request to another version, or if
+    the autoscaler adds a task. The client does not notice a change of backend between requests. After an upgrade,
+    CONNECT or HTTP/2 preface, the connection behaves like plain TCP.
 
     Attributes:
         announced: a response carried `Connection: close`, so no further requests are expected.
         exchange: tracks the requests and responses so far.
-        generation: the pool's generation when the backend was connected.
+        generation: the pool's count of autoscaled backends at the time this connection's backend was connected.
         replay: the unanswered request, kept while it may need a retry on another backend.
         reused: the backend connection has served a response before, so it may be stale.
         finishing: pending data is being flushed to the client, and its input is ignored.
-        timer: the tally that is timing the wait for the next response, if any.
+        timer: the `VersionTally` that is timing the wait for the next response, if any.
     """
 
     __slots__ = ("announced", "exchange", "finishing", "generation", "replay", "reused", "timer")
@@ -183,7 +183,7 @@ class HttpConnection(TcpConnection):
             self._stop_timer(is_answered=True)
         exchange = self.exchange
         answered = exchange.answered
-        # Announce the close only on the last outstanding response, or the client would give up on later ones.
+        # Add `Connection: close` only to the last outstanding response, or the client would give up on the later ones.
         is_last_response_start = not exchange.answering and exchange.started == answered + 1
         exchange.response(data)
         self.replay = b""
@@ -227,7 +227,8 @@ class HttpConnection(TcpConnection):
         if member.withdrawn:
             self._detach()
         if self.shared.patient:
-            self.shared.stop_waiting_for(self)  # no longer in flight; its next response announces the close
+            # Shutdown need not wait for this idle client. Its next response will carry `Connection: close`.
+            self.shared.stop_waiting_for(self)
 
     def awaits_response(self) -> bool:
         return self.exchange.complete > self.exchange.answered and not self.is_tunnel()

@@ -86,7 +86,7 @@ def set_no_pacing(sock: Socket) -> None:
 
 
 def client_tos(address: str) -> int:
-    """Return the IP TOS byte for a client's backend connection: a mark for a public IPv6 client (2000::/3), else 0."""
+    """Return the IP TOS byte for a client's backend connection. It is 0 unless the client is public IPv6 (2000::/3)."""
     return IPV6_CLIENT_TOS if address.find(":") == len("2000") and address[0] in "23" else 0
 
 
@@ -98,7 +98,7 @@ class PooledBackend:
         requests: completed HTTP requests, of which `server_errors` had a 5xx status.
         failed_requests: HTTP requests during which the backend closed the connection; not included in `requests`.
         group: equal for backends of the same version, if a rollout needs them to be distinguished.
-        tally: the counts of its version, while a rollout is under analysis.
+        tally: the request counts of the backend's version, while a rollout is checked against error or latency limits.
     """
 
     __slots__ = (
@@ -250,7 +250,7 @@ class DrainingTaskSet:
 class ServiceProxyState:
     """State shared by all target ports of a service: backends, TCP connections and UDP flows.
 
-    `tallies` has the request counts of each version while a rollout is under analysis.
+    `tallies` has the request counts of each version while a rollout is checked against error or latency limits.
     """
 
     __slots__ = (
@@ -296,8 +296,10 @@ class BackendPool:
         members: the ready backends, by task ID.
         leaving: withdrawn backends that still have connections.
         waiting: clients waiting for a backend, in arrival order.
-        pacer: set while the members are of several groups, between which persistent HTTP connections then switch.
-        generation: counts the autoscaled members that were added. Older HTTP connections pick a backend again.
+        pacer: limits how often persistent HTTP connections switch versions. It is set only while the members are of
+            several versions that a rollout distinguishes.
+        generation: counts the members that the autoscaler has added. When it grows, existing HTTP connections pick a
+            backend again.
     """
 
     __slots__ = (
@@ -346,14 +348,15 @@ class BackendPool:
         self.requests = 0
         self.bytes_in = 0
         self.bytes_out = 0
-        self._retired: deque[PooledBackend] = deque(maxlen=_MAX_RETIRED)  # former members, until `take_traffic`
+        # Removed backends, kept until `take_traffic` has reported their last counts.
+        self._retired: deque[PooledBackend] = deque(maxlen=_MAX_RETIRED)
         self._taken = (0, 0, 0)
 
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Replace the pool's backends with those of `backends` that serve this port, and wake the waiting clients.
 
-        Backends that are no longer listed get no new connections. If the service expects a task, its waiting clients
-        are left to a `WakePacer`.
+        Backends that are no longer listed get no new connections. If the service is waiting for a task to start, the
+        clients are not woken here: a `WakePacer` lets them connect a few at a time.
         """
         known = {member.address: member for member in (*self.leaving, *self.members.values())}
         desired: dict[str, PooledBackend] = {}

@@ -7,7 +7,10 @@ from typing import Final
 from swarmpy.model.version_counts import VersionCounts
 
 MAX_SWITCHES_PER_S: Final = 100
-"""Each switch closes a backend connection, whose local port then stays in TIME_WAIT for a minute."""
+"""Limits how often connections switch to another service version.
+
+Each switch closes a backend connection, whose local port then stays in TIME_WAIT for a minute.
+"""
 
 
 class VersionTally:
@@ -28,12 +31,12 @@ class VersionTally:
         self.errors += errors
 
     def start_timer(self, connection: object, now_s: float) -> None:
-        """Start or restart the wait for a connection's next response."""
+        """Start or restart timing a connection's next response."""
         if self.max_latency_s:
             self._deadlines_s[connection] = now_s + self.max_latency_s
 
     def stop_timer(self, connection: object, now_s: float, *, is_answered: bool) -> None:
-        """End the wait. A request that was abandoned within the limit says nothing about latency."""
+        """Stop timing a response. A request that was abandoned within the latency limit is not counted."""
         deadline_s = self._deadlines_s.pop(connection, None)
         if deadline_s is not None and (is_answered or now_s > deadline_s):
             self.timed += 1

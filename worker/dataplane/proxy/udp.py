@@ -126,7 +126,7 @@ class UdpFlow:
             shared.parting.add(self, shared.clock.monotonic())
 
     def fail(self) -> None:
-        """Close the flow after a refusal, and put the backend in cooldown."""
+        """Close the flow because the backend refused a datagram, and skip that backend for a while."""
         shared, pool = self.relay.shared, self.relay.pool
         self.member.failed += 1
         pool.rotation.cool_down(self.member, shared.clock.monotonic() + shared.limits.rest_s)
@@ -194,8 +194,9 @@ class UdpRelay:
     ) -> UdpFlow | None:
         """Open a flow to a backend that has not refused `data`, send it, and return the flow; None if that fails.
 
-        A refusal means that the datagram was not delivered, so a retry cannot duplicate it. If all backends refuse,
-        they may still be starting, so the datagram is held and retried periodically.
+        A backend refuses a datagram with ICMP port unreachable. The datagram was then not delivered, so a retry cannot
+        duplicate it. If all backends refuse, they may still be starting, so the datagram is held and retried
+        periodically.
         """
         tried: list[PooledBackend] = []
         while True:

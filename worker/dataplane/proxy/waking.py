@@ -1,7 +1,7 @@
 """Pacing of the clients that have waited for a service at zero replicas, or for the new task of an update.
 
-Released together, they would overflow the listen backlog of its first task. The kernel then drops their packets, and
-their retransmissions collide again at growing intervals.
+If these clients all connected at once, they would overflow the listen backlog of the service's first task. The kernel
+would then drop their packets, and their retransmissions would collide again at growing intervals.
 """
 
 from __future__ import annotations

@@ -55,8 +55,8 @@ def profile_text(*, has_abi: bool) -> str:
     """Return the default profile's source.
 
     Args:
-        has_abi: the parser has the 3.0 feature ABI. Pinning it keeps a newer AppArmor from denying what it has learned
-            to mediate since, such as user namespaces and message queues.
+        has_abi: whether the AppArmor parser supports the 3.0 feature ABI. Pinning that ABI keeps a newer AppArmor from
+            denying features that it started to control after 3.0, such as user namespaces and message queues.
     """
     return ("abi <abi/3.0>,\n" if has_abi else "") + _RULES.replace("NAME", DEFAULT_PROFILE)
 
@@ -66,13 +66,14 @@ class DefaultAppArmorProfile:
 
     Attributes:
         name: the profile to give containers, or empty if there is none.
-        problem: why there is none although AppArmor is enabled; otherwise empty.
+        problem: why containers get no profile although AppArmor is enabled; otherwise empty.
     """
 
     def __init__(self, sys: Path = Path("/sys"), search_path: str | None = None) -> None:
         """
         Args:
-            search_path: the directories that may hold the parser; None is `PATH` and the system's.
+            search_path: the directories to search for the AppArmor parser; None means `PATH` and the system
+                directories.
         """
         self._sys = sys
         self._search_path = search_path
@@ -81,7 +82,7 @@ class DefaultAppArmorProfile:
         self.problem = ""
 
     async def ensure_loaded(self) -> None:
-        """Load the profile on first use, since an upgrade may have changed it, and again if it was unloaded."""
+        """Load the profile on first use, because an upgrade may have changed it. Reload it if it was unloaded."""
         if not _is_enabled(self._sys):
             return
         async with self._lock:

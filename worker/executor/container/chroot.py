@@ -132,7 +132,7 @@ def enter_process_mounts(pid: int, *, devices: bool = True) -> None:
         _unmount_procfs("/")
         mount_syscalls.unmount_all(
             "sysfs", _THREAD_MOUNTINFO, at="/sys"
-        )  # not the container's files, and some are unreadable
+        )  # sysfs files are not the container's own, and some are unreadable
         if not devices:
             mount_syscalls.unmount_all("tmpfs", _THREAD_MOUNTINFO, at="/dev")
     os.chdir("/")
@@ -165,7 +165,7 @@ def _unmount_procfs(point: str) -> None:
     """Permanently unmount procfs at and below `point`. The working directory must be the host's root."""
     mount_syscalls.mount(
         "none", point, "", mount_syscalls.MS_REC | mount_syscalls.MS_PRIVATE, ""
-    )  # first, so no new mount propagates in
+    )  # make the mounts private first, so that no new mount propagates in
     mount_syscalls.unmount_all("proc", _THREAD_MOUNTINFO)
 
 
@@ -197,8 +197,8 @@ def _shorten_lowerdirs(data: list[str]) -> list[str]:
 def sync_directory_modes(modes: Mapping[str, int | None]) -> dict[str, int]:
     """Set the modes of directories in the current root file system. Return the existing mode where None is given.
 
-    Missing directories are created, by default with mode 1777. Otherwise the runtime would create them, and the next
-    start would mistake its mode for the image's.
+    Missing directories are created, by default with mode 1777. Otherwise the OCI runtime would create them, and the
+    next start would mistake the runtime's mode for a mode from the image.
     """
     found = {}
     for path, mode in modes.items():

@@ -126,7 +126,8 @@ class LazyImageStore:
 
     async def prefetch(self, reference: str, auth: Credentials | None, stack: str) -> None:
         """Pull a missing image for a stack's task that is about to come to this node."""
-        if not is_swarm_image(reference):  # nodes send a swarm image only to a node that already has the task
+        # An image that is stored in the swarm cannot be prefetched: nodes send it only to a node that has the task.
+        if not is_swarm_image(reference):
             await (await self.open()).ensure(reference, auth=auth, for_service=True, stack=stack)
 
     async def ensure(

@@ -1,4 +1,4 @@
-"""Searches for data in the files that are deleted with a task. All functions do blocking I/O.
+"""Searches for user data, such as databases, among the files that are deleted with a task. All functions block.
 
 A running container may change its files at any time, so the search follows no link and opens only regular files.
 """

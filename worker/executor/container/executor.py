@@ -62,7 +62,7 @@ from swarmpy.worker.oci.command import build_argv
 from swarmpy.worker.programs.monitor import ProgramMonitor
 
 STARTS_PER_CORE: Final = 4
-"""Concurrent container starts per CPU core. Each runs a shim and runc twice, and is mostly CPU-bound."""
+"""Concurrent container starts per CPU core. A start is mostly CPU-bound: it runs a shim, and runs runc twice."""
 PERMIT_EXPIRY_S: Final = 5.0
 
 _SIGNAL_EXIT_BASE: Final = 128
@@ -303,7 +303,7 @@ class ContainerExecutor:
     async def _start_created_task(self, task_id: str, pid: int) -> StartedProcess:
         """Start the program of a created containerd task, whose init process is waiting."""
         started = StartedProcess(pid, process_start_time(pid))
-        self._exit_watcher.track(task_id, pid)  # before it can exit
+        self._exit_watcher.track(task_id, pid)  # track the process before it can exit
         size = self.window_sizes.pop(task_id, None)
         if size is not None:
             await self._client.tasks.resize(task_id, *size)
@@ -326,7 +326,7 @@ class ContainerExecutor:
 
     async def _start_existing_task(self, task_id: str) -> StartedProcess:
         process = await self._client.tasks.get(task_id)
-        if process.status is ProcessStatus.UNKNOWN:  # its PID, needed to match its exit, is unknown too
+        if process.status is ProcessStatus.UNKNOWN:  # the PID is unknown too, and is needed to match the exit event
             raise SwarmError(Code.UNAVAILABLE, "the container's status is not known yet: its shim is busy")
         self._exit_watcher.track(task_id, process.pid)
         if process.status is ProcessStatus.CREATED:

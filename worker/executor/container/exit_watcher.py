@@ -48,7 +48,8 @@ class ContainerExitWatcher:
         self._start_time = start_time
         self._describe = describe
         self._pids: dict[str, int] = {}
-        self._recent_pids: dict[str, int] = {}  # started since the container listing began, so it may lack them
+        # Processes that started after the current container listing began. The listing may lack them.
+        self._recent_pids: dict[str, int] = {}
 
     def track(self, task_id: str, pid: int) -> None:
         """Record a container's PID. Exits of other PIDs belong to an earlier start and are ignored."""

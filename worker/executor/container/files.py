@@ -43,7 +43,8 @@ class ContainerFiles:
         self._task = task_directory
         self.root = task_directory / "container"
         self.sent = WritableCopies(task_directory)
-        self.searched_marker = self.root / "searched"  # exists once the stopped task's unsaved files are rescued
+        # This file exists once the data that the stopped task wrote outside its volumes has been saved.
+        self.searched_marker = self.root / "searched"
 
     def renamed_marker(self, anonymous_volume: str) -> Path:
         """Return the marker file that records that an anonymous volume of the running task was renamed."""

@@ -33,7 +33,7 @@ from swarmpy.worker.executor.directories import TaskDirectories
 
 LARGE_BYTES: Final = 32 << 20
 LARGE_FILES: Final = 1000
-"""A task with fewer bytes and files than these two limits has not filled the disk, so it is not stopped or emptied."""
+"""A task below both `LARGE_BYTES` and `LARGE_FILES` has not filled the disk, so it is not stopped or emptied."""
 _log: Final = structlog.get_logger()
 
 
@@ -78,14 +78,16 @@ class FullDiskRelief:
         return SwarmError(Code.RESOURCE_EXHAUSTED, error.message, retryable=True, reason=reason)
 
     async def after_release(self, task: Assignment, *, was_stopped: bool) -> None:
-        """On a full disk, empty a released service task's writable layer, which is otherwise kept for the task history.
+        """If the disk is full, empty the writable layer of a service task that has ended.
+
+        Normally the layer is kept for the task history.
 
         Args:
             was_stopped: the task did not exit by itself. Only then is part of the disk reserve freed, so that a crash
                 loop cannot use it up.
         """
-        # Tasks in `_in_the_way` are emptied even if the disk is no longer full, since the first replica that stopped
-        # may have freed only a little.
+        # A task whose service lacked disk space for a new task is emptied even if the disk is no longer full. The first
+        # replica that stopped may have freed only a little.
         if task.local or not (task.id in self._in_the_way or await asyncio.to_thread(self._reserve.is_disk_full)):
             return
         if await run_tree_operation(_is_large, await self.layer(task.id)):
