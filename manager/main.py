@@ -25,7 +25,7 @@ def main() -> int:
     state_dir = arguments.state_dir
 
     async def serve() -> None:
-        # Loaded here so that a failure of an import is reported as one of this process.
+        # Import these modules here, so that a failed import is reported like any other failure of the manager.
         from swarmpy.addresses import METRICS_PORT_MANAGER, Address, metrics_host, parse_address
         from swarmpy.daemon.node_file import read_node_file
         from swarmpy.manager.autolock import wait_until_unlocked

@@ -315,13 +315,14 @@ class Manager:
                 bootstrap_server = BootstrapServer(self._authority.root, self._admit, self._clock)
                 join_address = bootstrap_address(self._settings.listen)
                 await stack.enter_async_context(bootstrap_server.serve(self._live_identity.current, join_address))
-                # After the bootstrap port: once reachable, this manager may become a voter, so startup must not fail
-                # later.
+                # Open the network port after the bootstrap port. Once other managers can reach this manager, it may
+                # become a voter, so a failure to bind the bootstrap port must come before that.
                 await stack.enter_async_context(self._servers.serve_network())
                 group.create_task(self._lag.measure())
                 metrics = serve_metrics(self._metrics_registry, self._settings.metrics, extra=self._cluster_metrics)
                 await stack.enter_async_context(metrics)
-                # Last: health checks on this socket report the manager as serving, so all ports must be bound by now.
+                # Open the local socket last. Its health checks report the manager as serving, so all ports must be
+                # bound by now.
                 await stack.enter_async_context(self._servers.serve_local())
                 group.create_task(self._gateway.run())
                 log.info("manager_serving", address=self._address, cluster=self._settings.identity.cluster_id)
@@ -444,7 +445,8 @@ class Manager:
                 AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
                 AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
                 AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
-                # The servers hold on to these, so they are reused, and reset themselves when they stop.
+                # The gRPC servers keep references to the following loops, so every term reuses the same objects. Each
+                # loop resets its state when it stops.
                 AuxiliaryLoop.REGISTRY_LOGINS: lambda: self._logins,
                 AuxiliaryLoop.STATS: lambda: self._stats,
                 AuxiliaryLoop.AUTOSCALER: lambda: self._autoscaler,

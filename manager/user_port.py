@@ -152,7 +152,7 @@ class GatewaySupervisor:
         )
 
     def _settings(self, cluster: Cluster) -> GatewaySettings:
-        # Not the next root of a rotation: tokens and bundles pin the current one until the rotation ends.
+        # Use the current root CA even during a CA rotation, because tokens and bundles pin it until the rotation ends.
         root = RootCaKeyPair(cluster.root_ca.cert_pem.encode(), cluster.root_ca.key_pem.encode())
         key_pem, now_s = new_key_pem(), self._clock.now()
         names, expires_s = (self._advertise_host, *cluster.spec.access.names), now_s + cluster.spec.node_cert_expiry_s

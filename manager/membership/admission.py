@@ -40,8 +40,8 @@ class RaftMembershipApi:
     """Adds managers to the Raft group and removes them on request.
 
     Args:
-        lock: held during a membership change; shared with the `MembershipReconciler` loop, which completes both
-            operations.
+        lock: held during a membership change; shared with the `MembershipReconciler` loop, which finishes the joins and
+            removals that this class starts.
     """
 
     def __init__(self, store: Store, group: RaftGroup, clock: Clock, lock: asyncio.Lock) -> None:

@@ -52,7 +52,10 @@ Probe: TypeAlias = Callable[[str], Coroutine[Any, Any, frozenset[int]]]
 
 
 def managers_to_probe(nodes: Collection[Node], status: RaftStatus, is_silent: Callable[[str], bool]) -> dict[int, str]:
-    """Return the addresses of the responding voters, by member id, if a manager is silent and one could take over."""
+    """Return the addresses of the responding voters, by member id.
+
+    The result is empty unless some manager is silent and another manager could take over leadership.
+    """
     voters = frozenset(status.conf.voters)
     if voters <= active_members(status) and not any(is_silent(node.id) for node in nodes):
         return {}
@@ -68,7 +71,11 @@ def managers_to_probe(nodes: Collection[Node], status: RaftStatus, is_silent: Ca
 
 
 def better_leader(status: RaftStatus, reached: Mapping[int, Collection[int]], candidates: Collection[int]) -> int:
-    """Return the best-connected candidate that reaches every voter that the leader does, and more; 0 if none does."""
+    """Return the member id of a better-connected leader; 0 if there is none.
+
+    A candidate qualifies if it reaches every voter that the leader reaches, and at least one more. The best-connected
+    such candidate is chosen.
+    """
     members = frozenset(status.conf.voters)
     reports = {member_id: members.intersection(peers) for member_id, peers in reached.items() if peers}
     if status.member_id not in reports:

@@ -37,7 +37,7 @@ log = structlog.get_logger()
 
 POLL_INTERVAL_S: Final = 0.2
 LONE_POLL_INTERVAL_S: Final = 1.0
-"""The interval of a swarm's only manager, which has no other member's progress to follow."""
+"""The poll interval in a swarm with one manager, where there is no other Raft member's progress to follow."""
 RETRYABLE: Final = frozenset({Code.FAILED_PRECONDITION, Code.UNAVAILABLE, Code.NOT_LEADER})
 
 
@@ -98,10 +98,10 @@ class MembershipReconciler:
         }
 
     async def _write(self, rows: list[Node], level: int | None, now_s: float) -> bool:
-        """Write rows; return False if one has changed since it was read.
+        """Write node rows; return False if any row has changed since it was read.
 
-        The conflicting change may not be applied yet. Retrying immediately would starve the event loop and keep it from
-        ever being applied.
+        The conflicting change may not be applied yet. Retrying immediately would starve the event loop and keep that
+        change from ever being applied.
         """
         try:
             await self._store.update(_write_rows(rows, level, now_s))

@@ -41,7 +41,10 @@ CALL_DEADLINE_S: Final = 20.0
 
 
 class InitialRaftPeer(Model, frozen=True):
-    """Another manager as it was when this one joined. Identifies the peer until the node rows have been replicated."""
+    """Another manager's node id and address, as recorded when this manager joined.
+
+    They identify the peer until the node rows have been replicated.
+    """
 
     node_id: str
     addr: str
@@ -153,7 +156,7 @@ def _load_or_create(
 ) -> tuple[RaftMemberRecord, StorageCipher]:
     """Return the stored record and the log's cipher; create the log of a founding manager.
 
-    Member id 0 means it must join.
+    A record with member id 0 means that this manager has yet to join the Raft group.
     """
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
     path, raft = directory / RECORD_FILE, directory / LOG_DIRECTORY

@@ -16,7 +16,8 @@ from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.model.upgrade import Upgrade
 
 MAX_LEARNER_LAG: Final = 100
-"""A learner at most this far behind is promoted; it catches up before the promotion is committed."""
+"""The most log entries by which a learner may lag and still be promoted to voter. It catches up before the promotion is
+committed."""
 JOIN_WAIT_S: Final = 20.0
 """How long a demoted manager stays in the Raft group while its replacement makes no progress in joining."""
 
@@ -63,7 +64,7 @@ def next_step(nodes: Collection[Node], status: RaftStatus, now_s: float) -> Memb
     """Return the next single membership change; None if there is nothing to do now.
 
     A manager that is being replaced keeps its vote until the new manager has one. Otherwise a group of three would
-    have two voters for a while, and lose its quorum with either.
+    have two voters for a while, and lose its quorum if either of them failed.
 
     Args:
         nodes: the managers and, if a manager has been demoted, the promoted nodes that have not joined yet.
@@ -102,7 +103,11 @@ def next_step(nodes: Collection[Node], status: RaftStatus, now_s: float) -> Memb
 
 
 def _is_joining(node: Node, status: RaftStatus, now_s: float) -> bool:
-    """Return whether a node is about to become a voter. Its row is updated when it is promoted and when it joins."""
+    """Return whether a node is about to become a Raft voter.
+
+    A recent `updated_at` counts as progress, since the node's row is updated when the node is promoted and when its
+    manager joins.
+    """
     has_vote = node.manager is not None and node.manager.raft_id in status.conf.voters
     is_recent = abs(now_s - node.updated_at) < JOIN_WAIT_S  # an earlier leader's clock may differ
     return node.spec.role is NodeRole.MANAGER and not has_vote and node.state is NodeState.READY and is_recent
@@ -165,7 +170,10 @@ def dead_managers(
 def next_feature_level(
     cluster: Cluster, nodes: Iterable[Node], status: RaftStatus, upgrade: Upgrade | None = None
 ) -> int | None:
-    """Return the feature level that all members have reached, if it is above the cluster's and may be raised."""
+    """Return the feature level to raise the cluster to; None if the cluster's level must stay as it is.
+
+    The new level is the one that all Raft members have reached.
+    """
     managers = {node.id: node.manager for node in nodes if node.manager is not None}
     if upgrade and (not upgrade.state.is_final or any(member.node_id in managers for member in upgrade.not_restored)):
         return None  # a rollback needs the previous release to read everything that is stored

@@ -20,9 +20,10 @@ class HandOver:
 
 
 def may_restart(node: Node, raft: RaftStatus) -> bool:
-    """Return whether the managers can do without a node for a moment.
+    """Return whether a node may restart without costing the managers their quorum.
 
-    One or two managers have no quorum without each other, so for them it is enough that the other one responds.
+    A swarm with one or two managers loses its quorum in any restart of a manager. There it is enough that the other
+    manager, if any, responds.
     """
     member_id = member_id_of(node)
     others = frozenset(raft.conf.voters) - {member_id}
@@ -41,7 +42,10 @@ def manager_problem(node: Node) -> str:
 
 
 def require_unlock_key(view: StoreView, unlock_key: str, which: str) -> None:
-    """Make sure that the admin has the key of autolocked managers. `which` describes those that will need it."""
+    """Raise FAILED_PRECONDITION if the managers are autolocked and `unlock_key` is not their key.
+
+    `which` is a phrase for the error message, naming the managers that will need the key.
+    """
     expected_key = get_cluster(view).unlock_key
     if expected_key and not hmac.compare_digest(unlock_key.encode(), expected_key.encode()):
         raise precondition(

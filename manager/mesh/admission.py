@@ -32,7 +32,10 @@ class Admissions(NamedTuple):
 
 
 def plan_admissions(spec: MeshSpec, status: MeshStatus, nodes: Iterable[Node], limit: int) -> Admissions:
-    """Return the changes to at most `limit` nodes. Of two nodes with one key, the one that holds it keeps it."""
+    """Return new mesh settings for at most `limit` nodes.
+
+    If two nodes report the same public key, the node that was already admitted with that key keeps it.
+    """
     ordered = sorted(nodes, key=lambda node: (node.created_at, node.id))
     registry = _Registry(IPv4Network(spec.address_range), status.last_address, ordered)
     changed: list[Node] = []
@@ -46,10 +49,10 @@ def plan_admissions(spec: MeshSpec, status: MeshStatus, nodes: Iterable[Node], l
 
 
 def _for_phase(node: Node, mesh: NodeMesh, phase: MeshPhase) -> NodeMesh:
-    """Return a node's mesh settings for a phase of the conversion: whether it may still use its address outside the
-    mesh.
+    """Return a node's mesh settings, adjusted to the phase of the swarm's conversion to the mesh.
 
-    Once nodes have begun to switch, only a node whose key was already accepted may keep that address until its turn.
+    The phase decides whether the node may still use its address outside the mesh. Once nodes have begun to switch, only
+    a node whose key was already accepted may keep that address until its own switch.
     """
     if phase is MeshPhase.ACTIVE or (phase is MeshPhase.SWITCHING and not mesh.public_key):
         return mesh.as_required()

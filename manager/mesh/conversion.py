@@ -70,7 +70,7 @@ def identities(view: StoreView) -> dict[str, tuple[str, str]]:
 
 
 def pair_problems(failures: Iterable[PingResult]) -> list[str]:
-    """Return one message for each broken pair, even if it fails in both directions."""
+    """Return one message for each pair of nodes that failed the ping, even if it fails in both directions."""
     by_pair: dict[frozenset[str], str] = {}
     for failure in failures:
         by_pair.setdefault(frozenset((failure.source_id, failure.target_id)), f"{failure.cause}: {failure.fix}")
@@ -90,7 +90,7 @@ def next_change(view: StoreView, raft: RaftStatus, now_s: float) -> Node | Clust
         return None
     remaining = []
     for node in view.all(NODES):
-        if node.mesh is None:  # a node that is joining gets no tasks until it is on the mesh, so it needs no turn
+        if node.mesh is None:  # a node that is joining gets no tasks until it is on the mesh, so it need not switch
             continue
         if node.mesh.turn is not None:
             turn = NodeRebootPlanner(view, raft, node, node.mesh.turn, now_s, holds.of_conversion(view, cluster))

@@ -27,7 +27,7 @@ from swarmpy.model.ping import PingResult
 _log: Final = structlog.get_logger()
 
 SETTLE_S: Final = 3.0
-"""How long after a request the nodes' devices and problems may still be those of the previous settings."""
+"""How long after a conversion request the nodes may still report devices and problems from the previous settings."""
 GRACE_S: Final = 20.0
 """How long nodes may take to set up their devices and find each other's endpoints before that is a problem."""
 RETRY_INTERVAL_S: Final = 15.0
@@ -62,7 +62,10 @@ class MeshConverter:
                         await self._clock.sleep(POLL_INTERVAL_S)
 
     async def _prepare(self) -> float:
-        """Start switching, or else store why not. Return the seconds until the next attempt."""
+        """Start switching nodes to the mesh, or store the problems that prevent it.
+
+        Return the seconds until the next attempt.
+        """
         view = self._store.view()
         cluster, tested = get_cluster(view), conversion.identities(view)
         spec, stored = cluster.spec.mesh, cluster.mesh_status.problems
@@ -111,7 +114,7 @@ def _status(view: StoreView) -> MeshStatus:
 def _start_switching(
     spec: MeshSpec | None, tested: Mapping[str, tuple[str, str]], now_s: float, tx: Transaction
 ) -> None:
-    """Leave the preparing phase, unless something has changed during the test."""
+    """Move the conversion from the preparing phase to switching, unless its inputs changed during the ping test."""
     cluster = get_cluster(tx)
     is_unchanged = cluster.spec.mesh == spec and conversion.identities(tx) == tested
     is_hindered = any(conversion.blockers(tx)) or any(conversion.unprepared(tx)) or conversion.is_blocked(tx)
@@ -121,10 +124,10 @@ def _start_switching(
 
 
 def _report(spec: MeshSpec | None, before: tuple[str, ...], problems: tuple[str, ...], tx: Transaction) -> None:
-    """Store the problems that a connectivity test found, unless the conversion was requested again or canceled
-    meanwhile.
+    """Store the problems that a connectivity test found.
 
-    The user may have fixed the problems before making that request.
+    Nothing is stored if the conversion was canceled or requested again during the test. The user may have fixed the
+    problems before making the new request.
     """
     cluster = get_cluster(tx)
     if (cluster.spec.mesh, cluster.mesh_status.problems) == (spec, before) and not cluster.mesh_status.is_canceled:

@@ -13,6 +13,6 @@ from swarmpy.client.paths import sockets
 
 @asynccontextmanager
 async def open_node_client(state_dir: Path, node_id: str) -> AsyncIterator[NodeClient]:
-    """Open the calls to a node. They go through this manager's own socket, and from there through tunnels."""
+    """Open a client for a node's API. Its calls go to this manager's own socket, and from there through a tunnel."""
     async with Client(sockets(state_dir)) as client:
         yield client.on_node(node_id)

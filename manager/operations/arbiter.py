@@ -35,13 +35,13 @@ class Stage(enum.IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """What an operation disrupts, now or later.
+    """The nodes, volumes and service replicas that an operation disrupts, now or later.
 
     An upgrade or a mesh conversion has two holds: one for the nodes that it is working on, and a queued hold for the
     remaining nodes.
 
     Attributes:
-        members: the ids of the services of which it stops or pauses a member.
+        members: the ids of the services of which it stops or pauses a member (a replica with its own volume).
         sources: the volumes whose backups it reads.
     """
 
@@ -133,7 +133,7 @@ CONFLICTS: Final[Mapping[tuple[OperationKind, OperationKind], Conflict]] = {
         # Backups continue while another operation only waits, which can take days.
         (_BACKUP + _TRIAL, _RESTARTS, Conflict(_same_node, up_to=Stage.COMMITTED)),
         (_BACKUP + _TRIAL, _MOVE, Conflict(_same_volume, up_to=Stage.COMMITTED)),
-        # Data that is being replaced is not worth saving. A trial also prunes the backups that a restore reads.
+        # Data that is being replaced is not worth saving. A trial restore also prunes the backups that a restore reads.
         (_BACKUP, _IMPORT_OR_RESTORE, Conflict(_same_volume)),
         (_TRIAL, _IMPORT_OR_RESTORE, Conflict(_same_volume_or_source)),
     )

@@ -50,9 +50,10 @@ class Activity:
     """An operation, with the facts that decide whether it may take its next disruptive step.
 
     Attributes:
-        hold: the hold for that step.
+        hold: the nodes, volumes and replicas that the step disrupts.
         later: the hold on the nodes that the operation will handle later.
-        stops: the tasks that the step stops or pauses, if it has to wait for missing members.
+        stops: the tasks that the step stops or pauses, if the step must wait while other replicas of their services are
+            not ready.
     """
 
     hold: Hold
@@ -112,9 +113,9 @@ def of_upgrade(upgrade: Upgrade, next_nodes: Iterable[str] = ()) -> Activity:
 
 
 def of_conversion(view: StoreView, cluster: Cluster) -> Activity:
-    """Return a mesh conversion's activity.
+    """Return the activity of the swarm's conversion to the WireGuard mesh.
 
-    While preparing, it blocks nothing, since fixing a node may need a reboot.
+    In its preparing phase, the conversion blocks no other operation, since fixing a node may need a reboot.
     """
     status = cluster.mesh_status
     operation = Operation(
@@ -267,7 +268,7 @@ def of_backup(view: StoreView, status: BackupStatus, work: BackupWork) -> Activi
 
 
 def _members_that_mount(view: StoreView, node: Node, volume: str) -> Iterator[Task]:
-    """Yield the serving members on a node that mount a volume.
+    """Yield a node's serving tasks that mount `volume`, among the services whose replicas each have their own volume.
 
     Only that node's tasks are searched, for speed: this runs for every due backup in every pass.
     """

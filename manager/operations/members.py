@@ -29,10 +29,11 @@ STATUS_REPORT_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class StopRequest:
-    """When an operation was requested, which decides whether an override covers it.
+    """The time at which an operation that stops replicas was requested.
 
-    A drain, a reboot and a conversion have a store `revision`, and a move has a Unix time, `at`. Backups have neither,
-    since they recur: an override covers them until a missing member has been ready again.
+    With `service proceed`, a user overrides the wait for missing replicas, but only for operations requested earlier. A
+    drain, a reboot and a mesh conversion record a store `revision`, and a volume move records a Unix time, `at`.
+    Backups record neither, since they recur: an override covers them until a missing replica has been ready again.
 
     Attributes:
         is_forced: the user has given the override in advance, with `--force`.
@@ -65,7 +66,7 @@ class AwaitedMembers:
 
 
 class Members:
-    """The members of one service at one moment.
+    """The members of one service at one moment. A member is a replica with its own volume, as in a database cluster.
 
     `wake_at` is the wall-clock time at which a member will count as ready without any further event.
 
@@ -99,7 +100,11 @@ class Members:
         return node is not None and node.state is not NodeState.DOWN and not is_shutting_down(node)
 
     def _is_trusted(self, task: Task) -> bool:
-        """Return whether a task is up, and that is neither a moment in a crash loop nor an outdated status."""
+        """Return whether a task is up and can be expected to stay up.
+
+        A task that has just restarted may be in a crash loop, and the status from a node that has just returned may be
+        outdated. Neither is trusted at first.
+        """
         node, now = self._view().get(NODES, task.node_id), self._now
         if node is None or not self.is_up(task):
             return False
@@ -131,14 +136,18 @@ class Members:
         A task that kept running while its node was cut off gets no new status when the node returns, so the node's
         update time counts too.
 
-        A task that became ready just before `at` may have counted as missing only because it was not trusted yet.
+        A task that became ready just before `at` may have counted as missing only because its status was too recent to
+        rely on.
         """
         node = self._view().get(NODES, task.node_id) if task.is_endpoint else None
         return task.ready_since > max(at - STATUS_REPORT_S, 0.0) or (node is not None and node.updated_at > at)
 
 
 def serving_members(view: StoreView, tasks: Iterable[Task]) -> Iterator[tuple[Service, list[Task]]]:
-    """Yield the services, in order of name, that have a serving member among these tasks, each with those members."""
+    """Group the serving tasks by service, and yield the groups in order of service name.
+
+    Only services whose replicas each have their own volume (members) are included.
+    """
     found: dict[str, list[Task]] = {}
     for task in tasks:
         if task.is_endpoint:

@@ -65,7 +65,8 @@ class Operations:
             status, operation = self._view.get(BACKUPS, due.hold.operation.object_id), self._described(due, now)
             if status is not None and status.problem:
                 operation = replace(operation, waits_for=f"waits because {status.problem}")
-            # List a due backup only if it waits or was requested. Any other starts in a moment, or has nothing to save.
+            # List a due backup only if it waits or was requested. Any other due backup is about to start, or has
+            # nothing to save.
             if operation.waits_for or (status is not None and status.work(BackupWork(operation.kind)).is_requested):
                 found.append(
                     replace(operation, waits_for=operation.waits_for or "waits for its turn among the backups")
@@ -105,7 +106,10 @@ def list_operations(view: StoreView, now: float) -> list[Operation]:
 
 
 def start_time(view: StoreView, now: float) -> float:
-    """Return the start time to store for an upgrade, conversion or override; 0 while old managers lack the field."""
+    """Return the start time to store for an upgrade, a mesh conversion or a `service proceed` override.
+
+    It is 0 while some manager is too old to store that field.
+    """
     return now if cluster_level(view) >= features.ARBITER else 0.0
 
 

@@ -12,8 +12,8 @@ from swarmpy.model.states import TaskState
 class StartTask:
     """Create a task. With `desired` READY, it does not start until a `StartPreparedTask`.
 
-    `hold_until` is a wall-clock time. `after` is the creation time of the slot's newest task; the new task gets a later
-    one, so that a slot's tasks are strictly ordered.
+    `hold_until` is a wall-clock time. `after` is the creation time of the slot's newest task. The new task gets a later
+    creation time, so that a slot's tasks are strictly ordered.
     """
 
     slot_id: SlotId

@@ -264,7 +264,7 @@ class _TaskCreator:
 
 
 def _with_history(tx: Transaction, task: Task) -> Task:
-    """Return a new task with the restart count and the failure times of its predecessor in the same version."""
+    """Return `task` with the restart count and failure times of the previous task of its slot and version."""
     earlier = (
         other
         for other in tx.find(TASKS, "slot", task.slot_key)

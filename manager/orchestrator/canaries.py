@@ -27,9 +27,10 @@ from swarmpy.model.verdict import VerdictState
 
 @dataclass(frozen=True, slots=True)
 class _UnreadyCanary:
-    """A canary that is not ready. Its deadline runs from `since`, when this leader first saw that, plus `grace_s`.
+    """A canary that is not ready. Its deadline is extended by `grace_s`.
 
-    `since` is infinite while the canary waits for the repair of a node's program.
+    `since` is when this leader first saw the canary unready, which starts the deadline. It is infinite while the canary
+    waits for a missing or broken program on its node to be repaired.
     """
 
     task: Task | None
@@ -52,7 +53,10 @@ class CanarySlots:
         return len(self._ready) + len(self._unready)
 
     def put(self, context: ServiceContext, slot_id: SlotId, canaries: Sequence[Task] | None) -> float:
-        """Record a slot's canary tasks, or forget the slot if None. Return the time at which its deadline expires."""
+        """Record a slot's canary tasks, or forget the slot if `canaries` is None.
+
+        Return the time by which the slot's canary must be ready.
+        """
         before = self._unready.pop(slot_id, None)
         self._crashed.pop(slot_id, None)
         for slots in (self._all, self._vacant, self._ready):

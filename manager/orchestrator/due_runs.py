@@ -64,8 +64,9 @@ def start_due_run(service: Service, now_s: float, tasks: Iterable[Task] = ()) ->
 
 
 def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float) -> Service:
-    """Fail each job run whose unfinished tasks are all stuck. Retries are unlimited by default, so
-    it might never end.
+    """Fail each job run whose unfinished tasks are all stuck.
+
+    Retries are unlimited by default, so such a run might otherwise never end.
     """
     latest = {task.slot_id: task for task in sorted(tasks, key=creation_order)}
     unfinished: defaultdict[int, list[Task]] = defaultdict(list)
@@ -87,8 +88,8 @@ def _is_stuck(task: Task, *, outdated: bool) -> bool:
     """Return whether a job's task is stuck.
 
     A task is stuck if it is waiting to be retried. If the job has changed since the task was created (`outdated`), a
-    running retry and a task that cannot start also count. So does a task that waits for the repair of a node's program,
-    but only if it is outdated.
+    running retry and a task that cannot start also count. A task that waits for a missing or broken program on its node
+    is stuck only if it is outdated.
     """
     is_retry = task.restarts > 0
     if task.has_program_fault:

@@ -43,8 +43,8 @@ def can_be_removed(task: Task, get_node: NodeLookup, service: Service | None = N
     """Return whether the row of a task with desired state REMOVE can be deleted now.
 
     A task on a DOWN node may still be running, but its row can be deleted anyway. When the node reconnects, it receives
-    its full set of assignments and stops everything else. The exception is the only copy of a service: its row keeps
-    a second copy from starting. `service` is None if it was removed.
+    its full set of assignments and stops everything else. The exception is a task of a service that allows at most one
+    copy: the task's row keeps a second copy from starting. `service` is None if the service was removed.
     """
     if task.desired_state is not TaskState.REMOVE:
         return False
@@ -72,7 +72,8 @@ def expired_tasks(tasks: Sequence[Task], service: Service, limit: int, get_node:
     rest = [task for task in tasks if task.desired_state is not TaskState.REMOVE]
     # The newest task is always kept: it records the slot's outcome and whether it needs a restart.
     old = [task for task in rest[:-1] if not task.is_wanted and is_gone(task, get_node)]
-    # Without the task that was replaced, a failing slot would not count as part of the update when that resumes.
+    # During an update, keep the slot's last task of an older version. Without that task, a failing slot would not count
+    # as part of the update when the update resumes.
     replaced = [task.id for task in rest if task.spec_version != service.spec_version]
     kept = replaced[-1:] if service.update_status.state in IN_PROGRESS else []
     return removed + [task for task in old[: max(0, len(rest) - limit)] if task.id not in kept]

@@ -322,7 +322,8 @@ def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
 def _has_no_listener(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     """Judge a running task that listens on none of its ports.
 
-    It may only be slow to start, so it gets more time here than its node allowed before reporting the ports as closed.
+    The task may only be slow to start. So it gets more time here than its node waited before reporting the ports as
+    closed.
     """
     task, is_elsewhere = slot.head, slot.head.status_reason == Reason.LISTENS_ELSEWHERE
     if task.state is not TaskState.RUNNING or not _lacks_listener(context, task):
@@ -382,7 +383,7 @@ RULES: Final[Sequence[Rule]] = (
 
 
 def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:
-    """Return the task that has failed early, if the slot is between two attempts."""
+    """Return the slot's last task if it failed soon after its start and no successor is running yet."""
     last = slot.last
     if slot.head.state is TaskState.RUNNING or last is None or context.is_outdated(last):
         return None
@@ -390,7 +391,7 @@ def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:
 
 
 def _lacks_listener(context: ServiceContext, task: Task) -> bool:
-    """Return whether a task serves none of its ports, or of its routes, although clients are meant to reach it."""
+    """Return whether a service has routes or published ports, but its task listens on none of the needed ports."""
     service, spec = context.service, context.service.spec
     is_elsewhere = task.status_reason == Reason.LISTENS_ELSEWHERE
     if not task.closed_ports or service.allows_regressions:
@@ -414,7 +415,7 @@ def _has_unused_ports(context: ServiceContext, task: Task) -> bool:
 
 
 def judge_symptom(context: ServiceContext, task: Task) -> Finding:
-    """Judge a running task that fails its smoke test, or listens elsewhere than its predecessor.
+    """Judge a running task that fails its smoke test, or listens on another port or address than its predecessor.
 
     Any other task that is not ready may only be slow, so it gets the full progress deadline. If the user has set a
     deadline, every task gets that.
@@ -436,7 +437,10 @@ def _once_symptom_lasts(context: ServiceContext, bad: Finding, task: Task, limit
 
 
 def _once_steady(context: ServiceContext, bad: Finding, since: float, limit_s: float) -> Finding:
-    """Return `bad` if its problem has lasted for `limit_s` while no dependency was restarting."""
+    """Return the finding `bad` once its problem has lasted for `limit_s`; until then, a pending finding.
+
+    The time starts again whenever a service that this one may depend on restarts.
+    """
     due_at = max(since, context.excused_until) + limit_s
     if context.excused_until >= context.now:
         return Finding(VerdictState.PENDING, due_at=context.now + _DEPENDENCY_POLL_INTERVAL_S)

@@ -36,7 +36,7 @@ class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than 
     retired: Sequence[Task] = ()
 
     def to_actions(self, slot_id: SlotId, plan: SlotPlan) -> SlotActions:
-        """Return a plan for any of the lanes as one atomic group of actions on the whole slot."""
+        """Convert a plan for some of the slot's tasks into one atomic group of actions on the whole slot."""
         if self.main is self.all:
             return plan.to_actions(slot_id, self.all)
         after = self.all[-1].created_at
@@ -45,7 +45,7 @@ class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than 
 
 
 def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
-    """Divide a slot's tasks, given oldest first."""
+    """Divide a slot's tasks, given oldest first, into regular tasks, canaries and retired tasks."""
     rollout_status, current = service.release, _without_withdrawn(tasks)
     if not rollout_status.spec_version or not tasks:
         return SlotLanes(tasks, current)
@@ -87,7 +87,7 @@ def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotP
 
 
 def has_canary(canaries: Sequence[Task]) -> bool:
-    """Return whether a slot with this canary lane counts as having a canary. One that crashed still counts."""
+    """Return whether a slot has a canary, given its canary tasks. A canary that has crashed still counts."""
     return any(task.is_wanted for task in canaries) or (bool(canaries) and exited_on_its_own(canaries[-1]))
 
 

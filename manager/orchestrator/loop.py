@@ -49,7 +49,8 @@ _YIELD_EVERY: Final = 100
 """Slots reconciled between yields to the event loop; about a millisecond of work."""
 
 _JUDGED_TASKS_PER_S: Final = 10_000
-"""Limits how often a service of more than `_YIELD_EVERY` tasks is judged, since that reads all of them."""
+"""Limits how often the verdict on a large service is computed, since each computation reads all its tasks. A service is
+large if it has more than `_YIELD_EVERY` tasks."""
 
 _log = structlog.get_logger()
 
@@ -138,7 +139,8 @@ class Orchestrator:
                     self._queue_node_tasks(node_change.id)
                 capacity_added |= may_accept_tasks(node_change.before, node_change.after)
                 queue.node_changed(node_change)
-            # A claim that was released, acknowledged or superseded no longer keeps a task on a node that is down.
+            # A volume claim that was released, acknowledged or superseded no longer keeps a task on a node that is
+            # down.
             capacity_added |= any(map(_may_untie_task, commit.changes_to(VOLUME_CLAIMS)))
         if capacity_added:
             queue.queue_slots_awaiting_data()
@@ -157,7 +159,8 @@ class Orchestrator:
         context = self._context(service)
         progress = self._progress.get(service_id)
         members = self._member_guard(context)
-        # Only a pass over all slots finds every slot that waits for a missing member, or counts an ended run's results.
+        # Only a pass over all slots can find every slot that waits for another replica to be ready, or count the
+        # results of a job run that has ended.
         if slot_ids is None or service.member_wait is not None or (progress is None and service.spec.mode.kind.is_job):
             progress = tracker_for(service, progress)
             results = reconcile_slots(context, await self._tasks_by_slot(service_id), progress, members)
@@ -177,7 +180,7 @@ class Orchestrator:
             await self._write(decision, watch)
 
     async def _judge(self, service: Service, step: ServiceReconcileStep) -> VersionVerdict | None:
-        """Return the verdict to store with a step, if it has changed, and arrange for the next judgment."""
+        """Return the verdict on the service's current version if it has changed, and schedule the next evaluation."""
         view, queue, now = self._store.view(), self._queue, self._clock.now()
         is_suspect = service.id in queue.suspects
         queue.suspects.discard(service.id)
@@ -238,7 +241,7 @@ class Orchestrator:
         return MemberGuard(context, self._store.view)
 
     async def _record_member_wait(self, service: Service, members: MemberGuard | None, wake_at: float | None) -> None:
-        """Store what the service waits for. `wake_at` is when its update is due to be checked anyway."""
+        """Store which missing replicas the service waits for. `wake_at` is the time of its update's next check."""
         wait = None if members is None else members.wait
         if members is not None and members.wake_at is not None:
             self._queue.timers.set((service.id, WHOLE_SERVICE), min(members.wake_at, wake_at or members.wake_at))

@@ -24,7 +24,10 @@ from swarmpy.model.task import Task
 
 
 class MemberGuard:
-    """Delays stopping a member while another is missing, during one pass over a service, and records the wait."""
+    """Keeps a member (a replica with its own volume) running while another member of its service is missing.
+
+    An instance serves one reconcile pass over one service, and records which slots had to wait.
+    """
 
     def __init__(self, context: ServiceContext, view: Callable[[], StoreView]) -> None:
         self._context = context
@@ -47,7 +50,7 @@ class MemberGuard:
         return MemberWait(missing=tuple(sorted(self._missing)), held=tuple(sorted(held or self._held)), since=since)
 
     def is_or_was_held(self, slot: SlotId) -> bool:
-        """Return whether this pass or the previous one has kept the slot's task running because another is missing."""
+        """Return whether this pass or the previous one kept the slot's task running because a replica is missing."""
         return slot.slot in self._held or slot.slot in self._stored.held
 
     def is_given_up(self, slot: SlotId) -> bool:
@@ -57,7 +60,7 @@ class MemberGuard:
         return is_named and self._is_update_overridden and slot.slot in self._missing
 
     def guard(self, slot: SlotId, tasks: Sequence[Task], plan: SlotPlan) -> SlotPlan:
-        """Return a slot's plan, or an empty one if it would stop a serving member while others are missing."""
+        """Return `plan`, or an empty plan if `plan` would stop a serving replica while other replicas are missing."""
         serving = [task for task in tasks if self._members.is_up(task)]
         if not serving or any(map(self._members.is_up, plan.preview(tasks))):
             return plan

@@ -51,8 +51,8 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
 
     Slots without a running task go first, then those on silent nodes, then those that must leave their node anyway.
     Slots are chosen so that the rest stay spread over the placement preferences and the nodes; ties remove the highest
-    slot. A service that waits for its data keeps the lowest slots, which have had theirs the longest, and find it by
-    their numbers.
+    slot. A service whose tasks wait for their volume data keeps its lowest slots instead. Those slots have had their
+    data the longest, and a slot finds its data by its number.
     """
     spec = context.service.spec
     excess = len(used) - context.service.desired_replicas

@@ -51,7 +51,7 @@ def unused_payloads(view: StoreView) -> list[str]:
         return []
     current = {config.id: config.payload for config in view.all(CONFIGS)}
     current |= {secret.id: secret.payload for secret in view.all(SECRETS)}
-    # The current payload must remain while its successor is being written.
+    # The current data of a secret or config must remain while its next version is being written.
     needed = set(current.values())
     for service in view.all(SERVICES):
         needed |= _referenced_payloads(service.spec.task)

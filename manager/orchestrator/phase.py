@@ -156,9 +156,11 @@ def _was_lost_while_serving(context: ServiceContext, task: Task) -> bool:
 
 
 def _released_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:
-    """Return whether this update cost the slot its node: its last assigned task stopped, yet that node accepts tasks.
+    """Return whether the slot lost its node because of this update.
 
-    That includes a task that failed before the update was resumed, and is being retried.
+    That is so if the slot's last assigned task has stopped although its node still accepts tasks.
+
+    This includes a task that failed before the update was resumed, and is being retried.
     """
     last = next((task for task in reversed(tasks) if task.node_id), None)
     if last is None or not context.is_on_available_node(last):
@@ -178,8 +180,9 @@ def _belongs_to_update(context: ServiceContext, task: Task) -> bool:
 
 
 def _predecessors(context: ServiceContext, tasks: Sequence[Task], head: Task) -> list[Task]:
-    """Return the outdated tasks that the slot's newest task, `head`, replaces; none if `head` is not the current
-    version.
+    """Return the outdated tasks that the slot's newest task, `head`, replaces.
+
+    There are none unless `head` has the service's current version.
     """
     if head.spec_version != context.service.spec_version:
         return []

@@ -51,7 +51,8 @@ def reconcile_slot(
 ) -> SlotReconcileResult:
     """Plan one slot, given its tasks oldest first, and report its state to `progress`.
 
-    `members` is set for a service whose replicas are members.
+    `members` is set for a service whose replicas each have their own volume. It keeps a replica running while another
+    replica is missing.
     """
     is_held = desired.state is DesiredSlotState.HELD
     if context.awaits_first_stage:
@@ -103,8 +104,9 @@ def _leave_slot(context: ServiceContext, slot: SlotId, lanes: SlotLanes) -> tupl
 
 
 def vacate_slot(slot: SlotId, tasks: Sequence[Task], desired: DesiredSlot) -> Iterator[SlotActions]:
-    """Yield actions for a slot that should have no task: stop its tasks, or remove them if the slot itself is going
-    away.
+    """Yield the actions for a slot that should have no task.
+
+    Its tasks are stopped, or removed if the slot itself is going away.
     """
     for task in tasks:
         if desired.state is DesiredSlotState.GONE and task.desired_state is not TaskState.REMOVE:

@@ -37,7 +37,8 @@ SlotTasksLookup = Callable[[SlotId], Sequence[Task]]
 class ServiceReconcileStep:
     """The next step for a service: lazily produced actions, status to store, and when to recheck (wall clock).
 
-    `is_over` means that nothing is left to track. Until then, `follows` means that every task change is relevant.
+    `is_over` means that the update or job needs no more tracking. Until then, `follows` means that every change of a
+    task must trigger another reconcile pass.
     """
 
     groups: Iterable[SlotActions] = ()
@@ -166,7 +167,7 @@ def _wake(plan: SlotPlan, at: float) -> None:
 
 
 def _is_unproven(status: SlotUpdateStatus, tasks: Sequence[Task]) -> bool:
-    """Return whether a task that starts in this slot has yet to prove the update."""
+    """Return whether the slot's next task will count as a test of the update's new version."""
     if status.phase is SlotUpdatePhase.DONE:
         return not any(task.is_wanted for task in tasks)
     return status.phase in (SlotUpdatePhase.IDLE, SlotUpdatePhase.OUTDATED)

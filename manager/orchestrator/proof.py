@@ -98,7 +98,10 @@ class VersionProof:
 
     @cached_property
     def is_lenient(self) -> bool:
-        """Whether the update has the safe defaults and no monitor period of its own, so that one exit is retried."""
+        """Whether a new task may exit once without failing the update.
+
+        That holds if the service uses swarmpy's safe defaults rather than Docker's, and sets no monitor period.
+        """
         spec = self._service.spec
         is_default = self._service.has_safe_defaults and spec.omitted is not None
         return self._is_needed and is_default and spec.update.monitor_s == _DEFAULT_MONITOR_S
@@ -155,7 +158,10 @@ class VersionProof:
         return task.is_endpoint and not self.lost_ports(task) and not self.loopback_problem(task)
 
     def proves_at(self, task: Task) -> float:
-        """Return the wall-clock time at which a working task proves its version; 0 if that needs no proof."""
+        """Return the wall-clock time at which a working task has run long enough to show that its version works.
+
+        Return 0 if the version needs no such proof.
+        """
         return self.stays_up_at(task) if self._is_needed else 0.0
 
     def keeps(self, old: Task) -> bool:
@@ -167,9 +173,10 @@ class VersionProof:
         return self._is_old(old) and self._replaceable_at(old) > self._now and old.id == self._last_old_task_id
 
     def _replaceable_at(self, old: Task) -> float:
-        """Return when the version is proven for an old task's slot. After a crash there, the retry must prove it too.
+        """Return the wall-clock time from which the new version is trusted enough to replace the task `old`.
 
-        The task that proved the version in another slot may only look ready, because its node has just been lost.
+        If a new task has crashed in the slot of `old`, its retry must stay up for long enough too. Success in another
+        slot is not enough then: that slot's task may only look ready because its node has just been lost.
         """
         new = (task for task in self._slot_tasks(old.slot_id) if self.is_working(task) and not self._is_old(task))
         retries = (task for task in new if (last := self.last_exit(task)) and last.state is TaskState.FAILED)
@@ -214,7 +221,10 @@ class VersionProof:
 
     @cached_property
     def proven_at(self) -> float:
-        """When the version is proven if its tasks keep running: any past time if it is, or infinity if none works."""
+        """The time at which the new version counts as proven to work, provided that its tasks keep running.
+
+        It is some time in the past if the version is already proven, and infinity if none of its tasks works.
+        """
         earliest = math.inf
         for task in self._tasks():
             if self.is_lenient and has_finished_a_batch(self._service, task) and not self._is_old(task):
@@ -244,7 +254,10 @@ class VersionProof:
         return "" if last is None else last.id
 
     def _has_candidate_outside(self, old: Task) -> bool:
-        """Return whether another slot has a new task that can prove the version while `old` runs, or has failed to."""
+        """Return whether the new version is being tested in a slot other than that of the task `old`.
+
+        That slot must have a new task that can run while `old` does, or a new task that has already failed.
+        """
         tasks = chain(self._tasks(), self._lost_tasks())
         others = (task for task in tasks if task.slot_id != old.slot_id and not self._is_old(task))
         return any(

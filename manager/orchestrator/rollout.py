@@ -19,7 +19,7 @@ _SETTLED: Final = frozenset({SlotUpdatePhase.DONE, SlotUpdatePhase.FAILED})
 class RollingUpdateSlots:
     """An update's slots, indexed by phase.
 
-    `settled_at` is when each was seen to be done or failed, by this manager's clock.
+    `settled_at` is when each slot was seen to be done or failed, by this manager's clock.
 
     Worker clocks may be wrong. Their timestamps are used only for slots that had settled before this leader first saw
     them, and are capped at the current time.
@@ -47,13 +47,17 @@ class RollingUpdateSlots:
     def since(self, slot_id: SlotId) -> float:
         """Return when a slot entered its phase, but no earlier than when this leader began tracking the update.
 
-        Earlier time may have been an outage, during which no progress was possible. Nor does time count that the slot
-        has spent waiting for a node, for its repair or for another member.
+        Earlier time may have been an outage, during which no progress was possible. Time that the slot has spent
+        waiting for a node, for a node's repair or for another replica does not count either.
         """
         return max(self._statuses[slot_id].since, self._started_at, self._waited_until.get(slot_id, 0.0))
 
     def monitored_until(self, monitor_s: float) -> float:
-        """Return when all settled slots will have been monitored, and the first of them has proved the version."""
+        """Return the time at which the update's monitoring ends.
+
+        By then, every slot that is done or failed has been monitored for `monitor_s`, and at least one new task has
+        stayed up long enough to show that the version works.
+        """
         starts = (min(at, self._working_since.get(slot_id, at)) for slot_id, at in self.settled_at.items())
         proofs = (self._statuses[slot_id].proves_at for slot_id in self._slots[SlotUpdatePhase.DONE])
         return max(max(starts, default=-math.inf) + monitor_s, min(proofs, default=0.0))

@@ -86,7 +86,7 @@ class JobSlotCounts:
         ]
 
     def completed_late(self, run: Run, total: int, now: float) -> Run | None:
-        """Return a failed run as complete if the results that it had given up on have arrived since; otherwise None."""
+        """Return a failed job run marked as complete if all its tasks turned out to have succeeded; otherwise None."""
         complete, started = self.count(run.iteration, JobSlotStage.COMPLETE), self.count(run.iteration, *JobSlotStage)
         if run.state is not RunState.FAILED or complete < max(total, started):
             return None

@@ -36,7 +36,7 @@ from swarmpy.model.task import Task
 _NEED_POLL_INTERVAL_S: Final = 2.0
 """How often to check whether a service needs replacements for its replicas on nodes that are presumed cut off."""
 _POLLED_TASKS_PER_S: Final = 500
-"""Slows the polling of a large service to this many tasks per second, since each check plans all its waiting slots."""
+"""Limits the polling of a large service to this many tasks per second, since each poll plans all its waiting slots."""
 
 
 class NodeEffectOnTask(enum.Enum):
@@ -139,13 +139,16 @@ class ServiceContext:
 
     @cached_property
     def dependency_awaits_repair(self) -> bool:
-        """Whether a server of the stack is down until a node's program is repaired."""
+        """Whether another server in the service's stack is down because a program on its node is missing or broken."""
         waiting = ((peer, tasks) for peer, tasks in self._peers() if any(task.awaits_program for task in tasks))
         return any(restarting_until(peer, tasks, self.now) >= self.now for peer, tasks in waiting)
 
     @cached_property
     def first_served_by(self) -> Mapping[TargetPort, int]:
-        """For each port, the first version whose tasks listened on it, among versions with another task template."""
+        """For each port, the number of the first version whose tasks listened on it.
+
+        Only versions whose task template differs from the current template count.
+        """
         others = (task for task in self.tasks() if task.ready_since and self.has_other_template(task.spec_version))
         newest_first = sorted(others, key=lambda task: -task.spec_version)
         return {port: task.spec_version for task in newest_first for port in served_by_task(task, {})}
@@ -191,7 +194,10 @@ class ServiceContext:
         return 0 if found is None or found.number == service.spec_version else found.number
 
     def stage_end(self, duration_s: float) -> float:
-        """Return the wall-clock time at which the rollout's stage has lasted this long, under whichever leaders."""
+        """Return the wall-clock time at which the rollout's current stage will have lasted for `duration_s`.
+
+        Time under earlier leaders counts too.
+        """
         since = self.service.release.since
         return (since if since <= self.now + JUMP_THRESHOLD_S else self.since) + duration_s
 
@@ -237,7 +243,7 @@ class ServiceContext:
         return ruling
 
     def next_ruling_at(self, tasks: Iterable[Task]) -> float | None:
-        """Return the wall-clock time at which the fate of any of the tasks may change without an event, if ever."""
+        """Return the wall-clock time at which to decide again about those tasks whose node is down; None if never."""
         at = math.inf
         for ruling in (self.ruling(task) for task in tasks if task.occupies_node):
             is_polled = ruling.fate is TaskFate.AWAITS_NETWORK
@@ -322,7 +328,10 @@ class ServiceContext:
 
     @property
     def monitors_new_slots(self) -> bool:
-        """Whether new slots take part in the update. They must if the service was idle, since no task is replaced."""
+        """Whether the update also monitors tasks in new slots.
+
+        It must if the service was scaled to zero, since it then has no task to replace.
+        """
         return self.service.scales_to_zero and is_update_open(self.service)
 
     def is_in_rollout(self, task: Task) -> bool:
@@ -391,7 +400,11 @@ class ServiceContext:
         return self.service.spec_version if run is None else run.spec_version
 
     def placement(self, iteration: int) -> Placement:
-        """Return the placement of new tasks: usually the service's, but that of a job's run or the stable version."""
+        """Return the placement settings for new tasks.
+
+        They are normally the service's current settings. A job's run keeps the settings that it started with, and the
+        stable version's settings apply until a rollout is approved.
+        """
         return self._template_for_new_tasks(iteration).placement
 
     def _template_for_new_tasks(self, iteration: int) -> TaskSpec:
@@ -423,7 +436,10 @@ class ServiceContext:
         return node is not None and _accepts_tasks(node) and not is_shutting_down(node)
 
     def is_on_down_node(self, task: Task) -> bool:
-        """Return whether the task's status may be stale. It stays on such a node if no other can take it."""
+        """Return whether the task's node is down, so that the task's status may be stale.
+
+        A task stays on such a node if no other node can take it.
+        """
         node = self.node(task.node_id) if task.node_id else None
         return node is not None and node.state is NodeState.DOWN
 

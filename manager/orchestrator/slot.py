@@ -168,7 +168,10 @@ def _cannot_have_started(task: Task) -> bool:
 
 
 def _plan_lost_tasks(context: ServiceContext, tasks: Sequence[Task], plan: SlotPlan) -> None:
-    """Stop the tasks that were given up, except those that would be of use if their node returned now."""
+    """Stop the tasks that were given up because their node is down or removed.
+
+    A task that could continue if its node returned is kept until a replacement takes over its slot.
+    """
     for task in tasks:
         if not task.is_wanted or not context.is_lost(task):
             continue
@@ -201,7 +204,10 @@ def _blocks_successor(context: ServiceContext, task: Task) -> bool:
 
 
 def _lacks_capacity_for_both(context: ServiceContext, wanted_tasks: Sequence[Task]) -> bool:
-    """Return whether a handover that is start-first by default has to start again as stop-first."""
+    """Return whether a task's replacement must fall back to stop-first because no node has capacity for both tasks.
+
+    This applies only if the order is start-first by default, rather than by the user's choice.
+    """
     if len(wanted_tasks) < 2 or not prefers_start_first(context.service):
         return False
     *older, head = wanted_tasks
@@ -332,8 +338,8 @@ def _predates_return(context: ServiceContext, task: Task, head: Task) -> bool:
 def _must_stop_first(context: ServiceContext, older: Sequence[Task], head: Task | None = None) -> bool:
     """Return whether the `older` tasks must stop before their replacement, `head` if it exists, starts.
 
-    That holds for tasks that need exclusive access to their data. It holds for the others in stop-first updates, and
-    on a node that is being drained if they must not run twice.
+    That holds for tasks that need exclusive access to their data, and for all tasks in a stop-first update. It also
+    holds for a task that must not run twice and whose node is being drained.
     """
     if any(context.is_exclusive(task) or _leaves_stop_first(context, task) for task in older):
         return True
@@ -384,8 +390,8 @@ def _stop_drained_head(
 ) -> None:
     """Stop the newest of `wanted_tasks` and drop it from that list if its node is being drained.
 
-    It keeps running only if it is serving and will get a replacement. A replacement whose node is drained before it has
-    taken over is itself replaced, while its predecessor keeps serving.
+    The task keeps running only if it is serving and will get a replacement. A replacement whose node is drained before
+    it has taken over is itself replaced, while its predecessor keeps serving.
     """
     if not wanted_tasks or context.disposition(wanted_tasks[-1]) is not NodeEffectOnTask.LEAVING:
         return
@@ -468,7 +474,7 @@ def _plan_restart(
 
 
 def plan_replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: bool) -> StartTask:
-    """Return a replacement for the slot's newest task. Unlike a restart, it keeps the delay and counters.
+    """Return a replacement for the slot's newest task. Unlike a restart, it keeps the restart delay and counters.
 
     With `waits`, it starts only after all tasks that may still be running in the slot have stopped.
     """
@@ -502,8 +508,8 @@ def _is_occupied(context: ServiceContext, tasks: Sequence[Task]) -> bool:
 def _plan_release(context: ServiceContext, tasks: Sequence[Task], head: Task, plan: SlotPlan) -> None:
     """Start the prepared task `head` once its restart delay is over and the tasks that it replaces have stopped.
 
-    The wait for those tasks has a timeout, unless one needs exclusive access to its data, or the swarm waits for its
-    silent node. That task is waited for until it stops or is given up.
+    The wait for the old tasks has a timeout, with two exceptions: a task that needs exclusive access to its data, and a
+    task on an unresponsive node that the swarm is waiting for. Such a task is waited for until it stops or is given up.
     """
     if any(_blocks_successor(context, task) for task in tasks):
         return

@@ -63,7 +63,7 @@ def plan_start(context: ServiceContext, slots: Sequence[Sequence[Task]]) -> Upda
         stored, spec_version=service.spec_version, stage=RolloutStage.NONE, since=0.0, paused_at=0.0
     )
     if stored.stage is RolloutStage.STANDBY and slots and all(_has_standby(context, tasks) for tasks in slots):
-        # Switch the traffic back in one write, like the promotion.
+        # Every slot still has its task from before the blue-green switch, so one write switches the traffic back.
         rollout_status = replace(
             rollout_status, min_serving_version=0, unpromoted_versions=_plus(stored, stored.spec_version)
         )
@@ -289,5 +289,5 @@ def _has_standby(context: ServiceContext, tasks: Sequence[Task]) -> bool:
 
 
 def _plus(rollout_status: RolloutStatus, number: int) -> tuple[int, ...]:
-    """Return the rollout's unpromoted versions with one more."""
+    """Return the rollout's unpromoted versions with `number` added, dropping the oldest beyond the limit."""
     return (*rollout_status.unpromoted_versions, number)[-MAX_UNPROMOTED_VERSIONS:]

@@ -27,7 +27,8 @@ _DEADLINES: Final = (Reason.NONE, Reason.NOT_READY_IN_TIME)
 
 
 class SymptomLog:
-    """The symptoms that have been seen since a service's change at `updated_at`. Times are wall-clock seconds.
+    """The problems seen in a service's slots since the service was changed at `updated_at`. Times are wall-clock
+    seconds.
 
     Args:
         stored: the symptoms in the service's verdict.
@@ -68,12 +69,15 @@ class SymptomLog:
 
 
 def restarting_until(service: Service, tasks: Collection[Task], now: float, *, will_listen: bool = False) -> float:
-    """Return when a server last came up, or `now` while it is starting; 0 if it is no server, or is failing.
+    """Return the latest time at which a service that others may depend on was restarting.
+
+    That is when the service last came up, or `now` while it is starting. It is 0 if the service is failing, or is not a
+    server (it has no ports, no health check and has never listened).
 
     Specs do not record `depends_on`, and many files omit it, so every server of a stack counts as a dependency.
 
     Args:
-        will_listen: expect a service without a check to listen, even if none of its tasks has.
+        will_listen: expect a service without a health or readiness check to listen, even if none of its tasks has.
     """
     spec = service.spec
     will_listen = will_listen or (service.baseline is not None and service.baseline.has_listened)

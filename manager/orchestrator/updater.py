@@ -62,8 +62,8 @@ class UpdatePlan:
 
     It has the slots to update now, any new status, the wall-clock time of the next check, and whether the update is
     done. A rollout may also change its own status, and start or stop canaries in some slots. `failure` is set if the
-    status pauses the update or rolls it back because the version is bad, and `cause` is then its message without
-    Docker's preamble.
+    update is paused or rolled back because the version is bad. `cause` is then the status message without its
+    Docker-style prefix.
     """
 
     switch: tuple[SlotId, ...] = ()
@@ -160,7 +160,10 @@ def _overdue_slots(service: Service, rollout: RollingUpdateSlots, now: float) ->
 
 
 def _reason_to_pause(service: Service, rollout: RollingUpdateSlots, overdue: set[SlotId]) -> tuple[Reason, str, str]:
-    """Return why the update is to pause, or to be rolled back, the message and the cause; NONE if it continues."""
+    """Return the reason code, the status message and the cause for pausing or rolling back the update.
+
+    The reason code is NONE if the update continues.
+    """
     config = active_policy(service)
     failed = rollout.slots(SlotUpdatePhase.FAILED)
     failures = len(failed) + len(overdue)

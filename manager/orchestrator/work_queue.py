@@ -149,9 +149,7 @@ class WorkQueue:
 
 
 def _vacates_slot(before: Task | None, after: Task | None) -> bool:
-    """Return whether a change ends a task's turn in its slot: it is no longer meant to run, but is
-    not being removed.
-    """
+    """Return whether a task has just ceased to be meant to run, without being marked for removal."""
     return (
         before is not None
         and after is not None

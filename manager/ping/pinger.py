@@ -34,7 +34,10 @@ async def measure_through_tunnel(
 
 
 class NodePinger:
-    """Tests both directions of pairs of nodes. With `on_mesh`, it uses mesh addresses instead of data addresses."""
+    """Tests the network between pairs of nodes, in both directions.
+
+    With `on_mesh`, its methods use the nodes' WireGuard mesh addresses instead of their data addresses.
+    """
 
     def __init__(self, measure: MeasurePaths) -> None:
         self._measure = measure

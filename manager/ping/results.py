@@ -30,7 +30,7 @@ def can_measure(node: Node) -> bool:
 
 
 def untested_node(node: Node, *, on_mesh: bool) -> PingResult | None:
-    """Return the result of a node that cannot test its pairs, or None if it can."""
+    """Return a result that explains why a node cannot take part in the ping test; None if it can."""
     name = node.name or node.id
     if node.state is NodeState.DOWN:
         cause, fix = f"{name} is down, so its pairs were not tested", "see `swarmpy alert issues`"
@@ -51,7 +51,7 @@ def failed_node(node: Node, reason: str, fix: str = "try again") -> PingResult:
 
 
 def judge(pair: NodePair, address: str, path: PathMeasurement, spec: ClusterSpec) -> PingResult:
-    """Return the result of one direction of a pair. Loss alone is no failure."""
+    """Return the ping result for one direction between two nodes. Partial packet loss alone is not a failure."""
     status, (cause, fix) = PingStatus.OK, ("", "")
     if not path.received:
         status, (cause, fix) = PingStatus.UNREACHABLE, explain_unreachable(pair, spec)

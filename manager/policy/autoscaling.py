@@ -9,7 +9,7 @@ from swarmpy.model.service import Service
 
 
 def carry_over_replicas(before: Service, after: Service) -> Service:
-    """Return `after`, whose spec has just been replaced, with the replica count that `before` had, within its bounds.
+    """Return the updated service `after` with the replica count of `before`, clamped to the new autoscaling bounds.
 
     Turning autoscaling on therefore removes no tasks, even if the same change drops `replicas` from a stack file. An
     idle service stays idle unless its tasks or its `replicas` change.

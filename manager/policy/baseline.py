@@ -43,7 +43,7 @@ def is_unmonitored(spec: ServiceSpec) -> bool:
 
 
 def gets_baseline(spec: ServiceSpec) -> bool:
-    """Return whether a spec uses the safe defaults' check that a new version still does what the old version did."""
+    """Return whether updates to this spec are checked against a baseline: what the previous version did."""
     return spec.omitted is not None and not spec.mode.kind.is_job and not is_unmonitored(spec)
 
 
@@ -66,7 +66,10 @@ def record_baseline(view: StoreView, service: Service, spec: ServiceSpec, now_s:
 
 
 def is_taking_over(service: Service) -> bool:
-    """Return whether a new service replaces another and awaits its first verdict. It is then judged like an update."""
+    """Return whether a new service replaces another service and has not been judged good or bad yet.
+
+    Such a service is judged by the same rules as an update.
+    """
     if service.baseline is None or service.allows_regressions or service.updated_at != service.created_at:
         return False
     verdict = service.current_verdict

@@ -1,4 +1,4 @@
-"""Whether a stack is in the hands of users other than admins."""
+"""The check of whether users other than admins may deploy a stack."""
 
 from __future__ import annotations
 

@@ -164,7 +164,10 @@ def _rewrite_history(tx: Transaction, service_id: str, change: Callable[[Service
 def version_origin(
     view: StoreView, user: str = "", restored_from: int = 0, source: SourceRevision | None = None
 ) -> VersionOrigin | None:
-    """Return the origin to store with a new version, without what some manager cannot store."""
+    """Return the origin (user, restored version and Git commit) to store with a new version.
+
+    Whatever some manager is too old to store is left out.
+    """
     if not keeps_history(view):
         return None
     keeps_source = cluster_level(view) >= features.SOURCE_REVISIONS

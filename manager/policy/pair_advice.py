@@ -1,4 +1,4 @@
-"""The cause and the fix of a broken pair of nodes, for `node ping`, the issues and promotions. Pure."""
+"""Causes and fixes of network failures between two nodes, for `node ping`, issues and promotions. Pure. Pure."""
 
 from __future__ import annotations
 

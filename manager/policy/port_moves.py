@@ -42,10 +42,11 @@ def task_ports(spec: ServiceSpec) -> set[TargetPort]:
 
 
 def port_aliases(own: ServiceSpec, served: ServiceSpec) -> dict[TargetPort, TargetPort]:
-    """Return the aliases with which tasks of the spec `own` serve the entry points of `served`.
+    """Map the target ports of the spec `served` to the ports on which tasks of the spec `own` listen instead.
 
-    A target that merges the entry points of several ports has no alias: either choice would send some clients to a
-    port that was not meant for them, and may be a restricted one.
+    Two ports correspond if the same route or published port leads to both. A target port that corresponds to several of
+    the tasks' ports gets no alias: any choice would send some clients to a port that was not meant for them, and that
+    port may be restricted.
     """
     own_targets: defaultdict[str, set[TargetPort]] = defaultdict(set)
     for name, target in entry_points(own):
@@ -58,7 +59,10 @@ def port_aliases(own: ServiceSpec, served: ServiceSpec) -> dict[TargetPort, Targ
 
 
 def aliases_by_version(view: StoreView, service: Service) -> dict[int, PortAliases]:
-    """Return the aliases of each version of a service that has any."""
+    """Return a service's port aliases by version number. Versions without aliases are omitted.
+
+    An alias names the port on which an older task listens in place of a target port that an update has changed.
+    """
     if service.spec_version == 1 or not (current := entry_points(service.spec)):
         return {}
     # In the order of age, newest first. The stable spec outlasts its history entry if many updates fail.
@@ -80,7 +84,8 @@ def aliases_by_version(view: StoreView, service: Service) -> dict[int, PortAlias
 def _own_spec(version: ServiceVersion, specs: Mapping[int, ServiceSpec]) -> ServiceSpec | None:
     """Return the latest spec under which a version's tasks were up to date, as after a rollback to it.
 
-    A route that is added later is added to the earlier specs too, whose ports then differ from those of their tasks.
+    A route that is added later is added to the earlier specs too, so a spec's ports may differ from the ports of the
+    tasks that it created.
     """
     template = task_template(version.task, version.ports)
     exact = (spec for spec in specs.values() if task_template(spec.task, target_ports(spec)) == template)

@@ -35,7 +35,10 @@ for each new task would be slow."""
 
 
 def with_probation(view: StoreView, service: Service, task: Task, history: PortHistory) -> PortHistory:
-    """Return a task's port history with the terms of its probation, if it has one."""
+    """Return `history` with the task's probation added, if the task needs one.
+
+    During probation, a new version's task gets no traffic until it has stayed up briefly and passed any smoke test.
+    """
     served = () if service.allows_regressions else tuple(required_ports(service, history.served)) or history.served
     history = replace(history, served=served)
     is_first = service.spec_version == 1 and not service.was_proven
@@ -117,7 +120,10 @@ def first_request(spec: ServiceSpec) -> SmokeTest | None:
 
 
 def entry_point_requests(spec: ServiceSpec) -> dict[str, SmokeTest]:
-    """Return a request for each route and published TCP port, by its name. Send it only if it `is_http`."""
+    """Return a smoke test request for each route and published TCP port, keyed by a name for messages.
+
+    The caller must send a request only if its `is_http` is set.
+    """
     tests = {f"route {route.address}": _route_request(route) for route in spec.routes if not route.maintenance}
     for port in spec.endpoint.ports:
         if port.publish and port.transport is Transport.TCP:

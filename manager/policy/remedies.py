@@ -94,7 +94,7 @@ def cancel_deploy(operation_id: str) -> Remedy:
 def run_backup(status: BackupStatus, work: BackupWork = BackupWork.BACKUP) -> Remedy:
     """Return the command that runs a backup or trial restore now.
 
-    No command selects only the swarm's state, so the command for that state covers all volumes too.
+    No command backs up only the swarm's state, so the command returned for a state backup covers all volumes too.
     """
     command = ("backup", "run" if work is BackupWork.BACKUP else "verify", *filter(None, [status.service]))
     return Remedy(command, f"make a {work.label} now")

@@ -29,7 +29,7 @@ def latest_point(view: StoreView, stack: str) -> RestorePoint | None:
 
 
 def retried_point(view: StoreView, stack: str, names: Collection[str]) -> RestorePoint | None:
-    """Return the restore point of an unsuccessful update, if a deploy of these services is another attempt at it."""
+    """Return the restore point of an unsuccessful deploy if deploying the services `names` retries that deploy."""
     for deploy in stack_deploys(view, stack):
         if deploy.restore is not None and deploy.restore.step is TransferStep.STARTING:
             return None
@@ -68,7 +68,7 @@ def _point_of(deploy: StackDeploy) -> RestorePoint | None:
 
 
 def holding_deploys(view: StoreView) -> list[StackDeploy]:
-    """Return the rollbacks with data that have stopped services."""
+    """Return the stack rollbacks that are keeping services stopped while they restore volume data."""
     return [deploy for deploy in view.all(STACK_DEPLOYS) if deploy.run and deploy.run.restore and holds_tasks(deploy)]
 
 

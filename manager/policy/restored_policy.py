@@ -52,8 +52,9 @@ def newest_payload(view: StoreView, reference: FileReference) -> str:
 def keep_safeguards(before: ServiceSpec, failed: RolloutPolicy) -> tuple[ServiceSpec, str]:
     """Return the spec to restore, and a note on the settings of the failed update that it lacks, if any.
 
-    The canary, limits and deadline that the update set are kept, so that they protect the next attempt too. Its hook is
-    not: that would run the update's command with the image and privileges of a spec that someone else may have written.
+    The canary, limits and deadline that the update set are kept, so that they protect the next attempt too. The
+    update's before-update hook is dropped. Keeping it would run the update's command with the image and privileges of a
+    spec that someone else may have written.
     """
     earlier = before.release
     policy = replace(

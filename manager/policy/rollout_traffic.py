@@ -13,7 +13,8 @@ from swarmpy.model.service import Service
 from swarmpy.model.task import Task
 
 HANGING_AFTER_S: Final = 20.0
-"""Without a latency limit, a request hangs if it is unanswered for this long. Shorter than the wait for a verdict."""
+"""If the rollout sets no latency limit, a request counts as hanging once it is unanswered for this long. This is
+shorter than the wait for the rollout's verdict."""
 
 
 def is_under_analysis(service: Service) -> bool:

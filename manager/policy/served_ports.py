@@ -34,7 +34,10 @@ def required_ports(service: Service, ports: Iterable[TargetPort]) -> list[Target
 
 
 def previously_served_ports(view: StoreView, service: Service) -> set[TargetPort]:
-    """Return the ports of the older tasks that are serving, and of those with the template that a rollback restores."""
+    """Return the ports that a service's tasks listened on before its current update.
+
+    Two kinds of older task count: those that are still serving, and those whose template a rollback would restore.
+    """
     if service.allows_regressions:
         return set()
     if service.spec_version == 1:  # it may have taken over another service's routes and ports

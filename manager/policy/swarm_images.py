@@ -18,7 +18,7 @@ from swarmpy.model.task import Task
 
 
 class ImageUse(NamedTuple):
-    """A service that needs an image: now, or else only to return to an earlier version."""
+    """A service that needs an image, either to run now or only for a rollback to an earlier version."""
 
     service: str
     stack: str
@@ -26,7 +26,7 @@ class ImageUse(NamedTuple):
 
 
 def image_uses(view: StoreView) -> dict[str, set[ImageUse]]:
-    """Return the uses of each swarm image that has any, by its id."""
+    """Return the services that need each swarm image, by image id. Unused images are omitted."""
     uses: defaultdict[str, set[ImageUse]] = defaultdict(set)
     services = view.all(SERVICES)
     earlier = (*filter(None, (service.previous_spec for service in services)), *kept_specs(view))
@@ -75,7 +75,7 @@ def _live_tasks(view: StoreView) -> Iterator[Task]:
 
 
 def holders(view: StoreView, image: SwarmImage) -> list[Node]:
-    """Return the holders of an image that are still in the swarm."""
+    """Return the nodes that store a copy of an image and are still in the swarm."""
     return [node for node_id in image.holders if (node := view.get(NODES, node_id))]
 
 
@@ -85,7 +85,7 @@ def ready_holders(view: StoreView, image: SwarmImage) -> list[Node]:
 
 
 def can_hold(node: Node) -> bool:
-    """Return whether a node can hold swarm images: it runs containers, supports them, and other nodes may reach it."""
+    """Return whether a node can store swarm images: it has a port for serving images, and other nodes can reach it."""
     return bool(node.description.image_port) and not node.is_off_mesh
 
 

@@ -28,7 +28,7 @@ _MIN_TIMESTAMP_STEP_S: Final = 1e-6
 
 
 def next_updated_at(service: Service, now_s: float) -> float:
-    """Return an `updated_at` that starts a new rollout. It is later than the stored one, even if the clock is not."""
+    """Return an `updated_at` that starts a new rollout. It exceeds the stored value even if the clock is behind."""
     return max(now_s, service.updated_at + _MIN_TIMESTAMP_STEP_S)
 
 
@@ -40,7 +40,7 @@ def is_rollback(service: Service) -> bool:
 def is_trying_new_version(service: Service) -> bool:
     """Return whether an update to an unproven version is in progress.
 
-    A rollback is not: its version has worked before.
+    A rollback does not count, since its version has worked before.
     """
     return is_update_open(service) and not is_rollback(service) and not service.update_status.completed_at
 
@@ -60,9 +60,9 @@ def is_rollback_target(service: Service) -> bool:
 def rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec that a rollback should restore after `spec` replaces the current one.
 
-    If the current template's update has not finished, the new spec may be a fix for it, so the older rollback target is
-    kept, unless blue-green has already switched all traffic. A change that replaces no tasks is applied to the target
-    too.
+    If the update to the current template has not finished, `spec` may be a fix for that update. The older rollback
+    target is then kept, unless a blue-green rollout has already switched all traffic. A change that replaces no tasks
+    is applied to the target too.
     """
     before = service.previous_spec
     if before is None or spec == before or service.spec.mode.kind.is_job or is_rollback_target(service):
@@ -92,7 +92,7 @@ def active_policy(service: Service) -> UpdateConfig:
 
 
 def trusted_at(service: Service, version: ServiceVersion | None, task: Task, now: float) -> float:
-    """Return the wall-clock time from which a ready task of this version is trusted enough to stop others.
+    """Return the wall-clock time from which a ready task of this version is trusted enough for old tasks to stop.
 
     Without a health or readiness check, ready only means started, so the task must first run for the monitor period.
     """
@@ -125,7 +125,7 @@ def has_fallen_back(service: Service, successor: Task) -> bool:
 
 
 def with_cluster_defaults(view: StoreView, service: Service) -> Service:
-    """Return the service with the cluster's choice of defaults; the same object if it has that already."""
+    """Return the service with `has_safe_defaults` copied from the cluster; the same object if it already matches."""
     is_safe = cluster_spec(view).has_safe_defaults
     return service if service.has_safe_defaults == is_safe else replace(service, has_safe_defaults=is_safe)
 

@@ -72,7 +72,7 @@ class ReplicatedLog(Protocol):
         """
 
     async def change_members(self, change: MembershipChangeEntry) -> ConfState:
-        """Change the membership, as leader. Return the new one once it is applied, including any joint stage.
+        """Change the membership, as leader. Return the new membership once it is applied and any joint stage has ended.
 
         Raises:
             SwarmError: NOT_LEADER; FAILED_PRECONDITION if the change is invalid or another is in progress;
@@ -80,7 +80,7 @@ class ReplicatedLog(Protocol):
         """
 
     async def transfer(self, to: int = 0) -> None:
-        """Transfer leadership to a member (0: the most up-to-date one), and wait until this one has stepped down.
+        """Transfer leadership to a member (0: the most up-to-date one), and wait until the local member steps down.
 
         Raises:
             SwarmError: NOT_LEADER; FAILED_PRECONDITION if there is no such voter; UNAVAILABLE if it did not take over.

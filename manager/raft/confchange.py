@@ -102,7 +102,7 @@ class MembershipConfigChanger:
     config: MembershipConfig
 
     def enter_joint(self, auto_leave: bool, changes: Sequence[MemberChange]) -> MembershipConfig:
-        """Return the joint configuration with the current voters as outgoing and the changed ones as incoming."""
+        """Return the joint configuration with the current voters as outgoing and the new voters as incoming."""
         if self.config.is_joint:
             raise precondition(f"config is already joint ({self.config}): leave it first")
         now = self.config.voters.incoming

@@ -189,8 +189,9 @@ class RaftCore:
         self._start_election(forced=False)
 
     def propose(self, data: bytes) -> int:
-        """Append an entry and return its index. It is committed once it appears in `RaftWorkBatch.committed` with this
-        term.
+        """Append an entry and return its index.
+
+        The entry is committed once it appears in `RaftWorkBatch.committed` with the current term.
 
         Raises:
             SwarmError: NOT_LEADER; UNAVAILABLE during a leadership transfer; RESOURCE_EXHAUSTED if too much is
@@ -226,8 +227,9 @@ class RaftCore:
         return changed.to_conf_state()
 
     def read_index(self, context: bytes) -> None:
-        """Request a read index. The result appears in `RaftWorkBatch.reads` with `context`; if it is lost, request it
-        again.
+        """Request the log index that a linearizable read must wait for (Raft's ReadIndex).
+
+        The result appears in `RaftWorkBatch.reads` with `context`. If the request is lost, the caller must repeat it.
 
         `context` must be unique to this request, even across restarts of this member.
 

@@ -29,7 +29,7 @@ class DiskSpaceReservations:
     """Tracks accepted but unwritten entries, to guarantee that they all fit on disk.
 
     `full` is the reason why writes are rejected, or None. It stays set until the rejected write would fit, even if a
-    smaller one already does.
+    smaller write already fits.
 
     Args:
         max_log_bytes: the log size above which only control records, such as votes, are accepted.
@@ -51,15 +51,14 @@ class DiskSpaceReservations:
         return rejection
 
     def reserve_control(self) -> bool:
-        """Return whether a vote, snapshot metadata record or NOOP entry will fit. These may use the log's reserved
-        space.
+        """Return whether a control record will fit on disk: a vote, a snapshot's metadata or a NOOP entry.
+
+        Control records may use the space that the log keeps in reserve for a full disk.
         """
         return self._try_reserve(self._entries, self._data_bytes, control=True) is None
 
     def reserve_for_message(self, message: Message, term: int) -> bool:
-        """Reserve disk space for whatever must be persisted on receiving `message` in `term`;
-        return whether it fits.
-        """
+        """Reserve disk space for what receiving `message` in `term` must persist, and return whether it fits."""
         if message.kind is MessageKind.APPEND and message.entries:
             return self.reserve(len(message.entries), sum(len(e.data) for e in message.entries)) is None
         if (mark := message.snapshot) is not None:

@@ -278,7 +278,7 @@ class RaftThread:
 
     @property
     def ticks(self) -> int:
-        """The Raft thread's tick count. It does not advance while the thread is blocked on disk, or idle and alone."""
+        """The Raft thread's tick count. It stops while the thread is blocked on disk, or is an idle sole member."""
         return self._engine.ticks
 
     def _check_running(self) -> None:
@@ -309,8 +309,9 @@ class RaftThread:
     # Deliveries from the Raft thread
 
     def _receive(self) -> None:
-        """Process one batch of output from the Raft thread, then yield to the loop. Paused while a snapshot is
-        restored.
+        """Process one batch of output from the Raft thread, then yield to the event loop.
+
+        Nothing is processed while a snapshot is being restored.
         """
         if self._restoring is not None:
             return

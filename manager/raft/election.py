@@ -53,7 +53,8 @@ def reject_stale_term(member: RaftMemberState, message: Message) -> None:
     """Reject a request with a lower term, which tells the sender the current term (5.1).
 
     Otherwise a member that returned with a higher term, and cannot win votes, could never rejoin. Its response to a
-    heartbeat makes the leader step down, and the election in a still higher term includes it again.
+    heartbeat makes the leader step down. The member then takes part in the next election, which has a still higher
+    term.
     """
     if message.kind in LEADER_KINDS:
         member.respond(message, MessageKind.APPEND_RESPONSE)

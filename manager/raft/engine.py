@@ -96,7 +96,10 @@ class RaftEngine:
             _log.error("raft_thread_outlived_main_loop", error=str(error) if error else None)
 
     def close(self) -> None:
-        """Close the loop. The main loop does this, because it may post until it learns that the thread has ended."""
+        """Close the Raft thread's event loop.
+
+        The main loop calls this, because it may keep posting input until it learns that the thread has ended.
+        """
         self._loop.close()
 
     @property
@@ -222,8 +225,9 @@ class RaftEngine:
         self.deliver(ApplyBatch(settled=((call.waiter, result),)))
 
     def _process_ready(self) -> None:
-        """Process the core's pending work batches. If messages were sent ahead of an fsync, yield to the loop before
-        syncing.
+        """Process the Raft core's pending work batches.
+
+        If a batch sends messages ahead of its fsync, yield to the event loop first, so that the messages go out.
         """
         self._sync_applied()
         while self._node.prepare():
@@ -240,7 +244,7 @@ class RaftEngine:
         self.inbox.reschedule()
 
     def _should_yield_to_inbox(self, has_synced: bool) -> bool:
-        """Return whether to handle queued input before the core's remaining work; only after a batch without an fsync.
+        """Return whether to handle queued input before the core's remaining work. Never true right after an fsync.
 
         A member that catches up on a long log has thousands of apply batches ready, each of which waits for the GIL.
         Meanwhile, other members' writes may be waiting for its responses.

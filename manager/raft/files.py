@@ -56,7 +56,8 @@ async def open_writer(
 async def keep_open(files: Executor, opener: Callable[[], SnapshotReader | None]) -> AsyncIterator[None]:
     """Keep a snapshot file open while it is deleted, and close it on the file thread.
 
-    Its blocks are freed on the last close, which takes 80 ms for 150 MB and would otherwise block the Raft thread.
+    The file's blocks are freed on the last close. That takes 80 ms for 150 MB, and would otherwise block the Raft
+    thread.
     """
     opened: list[SnapshotReader | None] = []
 

@@ -40,7 +40,7 @@ class Leader:
         self._ticks = self._transfer_ticks = 0
         self.transferee = NO_MEMBER
         self.noop_index = self._append(EntryKind.NOOP, b"")
-        # The inherited log may hold unapplied membership changes, so allow no new one until it is applied.
+        # The inherited log may hold unapplied membership changes, so allow no new change until that log is applied.
         self._conf_index = self.noop_index
 
     @property
@@ -88,8 +88,9 @@ class Leader:
     # Requests
 
     def propose(self, data: bytes) -> int:
-        """Append an entry and return its index. Rejected during a leadership transfer, or if too
-        much is uncommitted.
+        """Append an entry and return its index.
+
+        The proposal is rejected during a leadership transfer, or if too much data is uncommitted.
         """
         self._check_no_transfer()
         waiting, limit = self._uncommitted_bytes, self._member.config.uncommitted_bytes

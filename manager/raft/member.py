@@ -80,9 +80,7 @@ class RaftMemberState:
 
     @property
     def is_voter(self) -> bool:
-        """Whether this Raft member is a voter, in either half of a joint configuration. Only voters
-        may become leader.
-        """
+        """Whether this member is a voter, in either half of a joint configuration. Only voters may become leader."""
         return self.id in self.configuration.voters.ids
 
     @property
@@ -92,9 +90,7 @@ class RaftMemberState:
 
     @property
     def may_stand(self) -> bool:
-        """Whether this member may start an election: it is a voter, with no snapshot or membership change left to
-        apply.
-        """
+        """Whether this member may start an election: it is a voter with no unapplied snapshot or membership change."""
         if not self.is_voter or self.restored is not None:
             return False
         unapplied = self.log.slice(self.applied + 1, self.commit)

@@ -123,9 +123,7 @@ class RaftNode:
         return self._backlog.applied_index
 
     def rank(self, lost_id: int) -> int | None:
-        """Return this member's position among the voters sorted by id, excluding `lost_id`. None if
-        it is not a voter.
-        """
+        """Return this member's position among the voters sorted by id, excluding `lost_id`; None for a non-voter."""
         conf = self._core.conf
         voters = sorted({*conf.voters, *conf.voters_outgoing} - {lost_id})
         return voters.index(self.member_id) if self.member_id in voters else None
@@ -233,7 +231,7 @@ class RaftNode:
     # Requests
 
     def propose(self, batch: Sequence[tuple[bytes, Waiter]]) -> None:
-        """Append each proposal; its waiter gets its Commit once it is committed and delivered."""
+        """Append each proposal. Its waiter gets the entry's log position once the entry is committed and delivered."""
         max_bytes = self._config.max_entry_bytes
         rejection = self._disk_space.reserve(len(batch), sum(len(data) for data, _ in batch if len(data) <= max_bytes))
         if rejection is None and self._backlog.is_full:
@@ -265,8 +263,9 @@ class RaftNode:
         self._waiters.reads.add(waiter)
 
     def transfer(self, to: int, waiter: Waiter) -> None:
-        """Transfer leadership to `to` (0: the most up-to-date voter). `waiter` gets None once this
-        member steps down.
+        """Transfer leadership to the member `to`, or to the most up-to-date voter if `to` is 0.
+
+        `waiter` gets None once this member steps down.
         """
         try:
             to = to or (pick_transferee(self._core.peers(), self.member_id) if self.is_leader else NO_MEMBER)
@@ -284,10 +283,10 @@ class RaftNode:
             self.process_ready()
 
     def prepare(self) -> bool:
-        """Take the core's next work batch and send the messages that need not wait for the disk. Return whether there
-        was one.
+        """Take the core's next work batch and send the messages that need not wait for the disk.
 
-        If so, call `process_ready()` next. Other input may be passed in between; it goes into a later batch.
+        Return whether there was a batch. If so, call `process_ready()` next. Other input may be passed in between; it
+        goes into a later batch.
         """
         assert self._ready is None, "carry_out() comes before the next prepare()"
         self._waiters.reads.send_request(self._core.read_index)
@@ -317,7 +316,7 @@ class RaftNode:
             self._delivered = ready.snapshot.index
             settled += self._waiters.on_restored(ready.snapshot.index)
         if ready.entries or (ready.must_sync and self._storage.hard_state != self._hard_state):
-            # Installing a snapshot already stores the hard state; no space is reserved for a third frame.
+            # Installing a snapshot already stores the hard state, and no space is reserved for an extra WAL write.
             self._storage.append(ready.entries, self._hard_state)
             self._wrote_since_tick = True
             settled += self._waiters.on_stored(ready.entries)

@@ -61,7 +61,9 @@ class InflightRaftRequests:
 
 
 class ReadBarrierBatcher:
-    """Batches barrier waits into rounds: the first caller starts one, and those that arrive during it share the next.
+    """Lets concurrent linearizable reads share one read barrier request, called a round.
+
+    The first caller starts a round. Callers that arrive during that round share the next round.
 
     Args:
         start_round: starts a round and returns a future for its result.

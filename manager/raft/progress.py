@@ -115,7 +115,7 @@ class FollowerProgress:
         return True
 
     def maybe_decrement(self, rejected: int, match_hint: int) -> bool:
-        """Move the next index to send back after the follower rejected index `rejected`. Return False if that is stale.
+        """Lower `next` after the follower rejected the index `rejected`. Return False if the rejection is stale.
 
         `match_hint` is the last index at which the two logs may still match.
         """

@@ -103,9 +103,7 @@ class RaftWorkBatchBuilder:
                 leader.stored()
 
     def _has_updates(self, leader: Leader | None, *, deliver_committed: bool) -> bool:
-        """Return whether there is work for a `RaftWorkBatch`, not counting messages that a leader has yet to
-        generate.
-        """
+        """Return whether there is work for a `RaftWorkBatch`, apart from messages that a leader has yet to build."""
         member = self._member
         return (
             bool(member.outbox or member.reads)

@@ -19,7 +19,8 @@ class RaftNodeConfig:
 
     Args:
         segment_bytes: the size of a WAL segment.
-        keep_entries, keep_bytes: limits on the entries retained before a snapshot for slightly lagging followers.
+        keep_entries, keep_bytes: limits on the entries that are kept although a snapshot covers them, so that a
+            slightly lagging follower needs no snapshot.
         max_log_bytes: the log size on disk above which writes are rejected, in case snapshots stop compacting it.
         max_entry_bytes: the max size of a proposal.
         backlog_bytes: max committed but unapplied data; beyond it, entries and proposals are rejected.

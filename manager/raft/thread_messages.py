@@ -16,7 +16,7 @@ from swarmpy.manager.raft.types import Message
 
 @dataclass(frozen=True, slots=True)
 class Proposal:
-    """Data to be appended; `waiter` gets its Commit or a SwarmError."""
+    """Data to append to the log. `waiter` gets the committed entry's log position, or a SwarmError."""
 
     data: bytes
     waiter: Waiter

@@ -1,4 +1,4 @@
-"""The registry of a Raft member's pending requests. It is shared, so that every Raft event reaches all of them."""
+"""The registry of a Raft member's pending requests. It passes each Raft event on to every kind of request."""
 
 from __future__ import annotations
 

@@ -67,7 +67,7 @@ class RebootRunner:
         return plan.next_action(view, self._raft.status(), self._clock.now(), self._started_at)
 
     def _advance(self, tx: Transaction) -> bool:
-        """Plan again and store the result, so that no other write comes between the checks and the step."""
+        """Plan the next reboot step again inside the transaction and store it, so that no other write comes between."""
         action = self._plan(tx)
         if not isinstance(action, plan.SetReboot):
             return False

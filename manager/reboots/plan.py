@@ -97,7 +97,8 @@ def next_action(view: StoreView, raft: RaftStatus, now_s: float, leader_since_s:
 def _dequeue(view: StoreView, queued: Sequence[tuple[Node, NodeReboot]], now_s: float) -> SetReboot | None:
     """Begin the first queued reboot that no other operation blocks.
 
-    If all are blocked, update one reboot's message to name its blocker. A wait for another reboot gets no message.
+    If all reboots are blocked, update one reboot's message to name the operation that blocks it. A reboot that only
+    waits for another reboot gets no message.
     """
     operations, change = Operations(view), None
     for node, reboot in queued:
@@ -114,7 +115,10 @@ def failed(reboot: NodeReboot, cause: str, now_s: float) -> NodeReboot:
 
 
 def canceled(view: StoreView, node: Node, reboot: NodeReboot, now_s: float) -> NodeReboot | None:
-    """Return what remains of a reboot that is canceled. An order that may have been sent cannot be taken back."""
+    """Return a reboot's state after the user cancels it; None if the reboot ends at once.
+
+    A reboot order that may already have been sent to the node cannot be taken back.
+    """
     if reboot.step is RebootStep.REBOOTING:
         return replace(reboot, is_canceled=True)
     if not reboot.has_begun or not any(_waiting_for_data(view, node)):
@@ -180,7 +184,7 @@ def turn_order(node: Node, raft: RaftStatus) -> tuple[bool, bool, bool, str]:
 def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
     """Yield the replicas that wait for this node's data only because the node is being rebooted.
 
-    Without the reboot, they might start on another node without their data.
+    If the reboot's record were dropped, these replicas might start on another node without their data.
     """
     for name in sorted({claim.service for claim in claims_by(view, "node_id", node.id)}):
         for service in view.find(SERVICES, "name", name):
@@ -295,7 +299,10 @@ class NodeRebootPlanner:
                 yield f"waits for the update of {service.name} to end"
 
     def _moves(self) -> Iterator[str]:
-        """Yield the services that are still moving away. A task whose successor finds no node has to stay."""
+        """Yield a wait message for each service whose tasks are still moving off the node.
+
+        A task whose successor finds no node has to stay.
+        """
         for service, tasks in tasks_by_service(self.view, self.node):
             for task in tasks:
                 if task.slot and not stays_with_its_data(self.view, task):

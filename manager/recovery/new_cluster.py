@@ -120,7 +120,10 @@ def require_cluster(state: StoreState) -> Cluster:
 
 
 def _inherited(target: BackupTarget, cluster: Cluster) -> BackupTarget:
-    """Mark a backup target so that the recovered swarm may take it over, but only from the swarm that it replaces."""
+    """Mark a backup target as inherited from the swarm that is being recovered.
+
+    The recovered swarm may take the target over from that swarm, but from no other.
+    """
     if target.is_read_only or target.ownership is not Ownership.OWN:
         return target
     return msgspec.structs.replace(target, ownership=Ownership.INHERITED, other_owner=cluster.identity)
@@ -134,7 +137,7 @@ def _protect_data(state: StoreState, revision: int) -> Iterator[codec.EncodedCha
 
 
 def _end_transfers(state: StoreState, revision: int) -> Iterator[codec.EncodedChange]:
-    """End the transfers that were running when the snapshot was saved. Repeating one would replace newer data."""
+    """End the volume transfers that the snapshot shows as running. Repeating one would overwrite newer data."""
     error = "the swarm was restored from a snapshot that was saved meanwhile; check where the data is"
     for transfer in (transfer for transfer in state.rows(VOLUME_TRANSFERS).all() if not transfer.has_ended):
         ended = msgspec.structs.replace(transfer, step=TransferStep.ENDED, error=error, message="")
@@ -175,7 +178,8 @@ def _sole_manager_row(known: Node | None, founder: RecoveringManagerInfo, member
 def _clear_boot_id(node: Node) -> Node:
     """Clear a node's boot id to force a full endpoint update; its endpoints may not match the recovered state.
 
-    Its reboot is dropped too, since it may have happened or been canceled after the state was saved.
+    Any pending reboot of the node is dropped too, since the reboot may have happened or been canceled after the state
+    was saved.
     """
     return msgspec.structs.replace(node, boot_id="", reboot=None)
 

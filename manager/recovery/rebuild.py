@@ -80,7 +80,7 @@ def swap(disk: Disk, directory: Path, old: Path, save_member_id: Callable[[int],
 
 
 def complete(disk: Disk, directory: Path, save_member_id: Callable[[int], None]) -> None:
-    """Move the rebuilt Raft log directory into place if the old one has already been moved away; otherwise do nothing.
+    """Move the rebuilt Raft log directory into place, but only if the old directory has already been moved away.
 
     Args:
         save_member_id: durably stores this manager's member id.

@@ -41,7 +41,10 @@ class RebalanceParticipant(Protocol):
 
 @dataclass(slots=True, eq=False)
 class RebalanceNode:
-    """One node. Each added task changes its `order` by `step`. `load` is its number of tasks of the service."""
+    """A node in a rebalance.
+
+    `order` is its sort key, which each added task changes by `step`. `load` is its number of the service's tasks.
+    """
 
     name: str
     order: SortKey

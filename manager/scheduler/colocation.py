@@ -34,11 +34,13 @@ from swarmpy.reasons import Reason
 
 
 class GroupPlacer:
-    """Places one batch of tasks of a service in a volume group. The node set is not changed.
+    """Places a batch of one service's tasks next to the services that share its local volumes (its volume group).
+
+    The node set is not changed.
 
     Args:
         now_s: wall-clock seconds, as for `place_tasks`.
-        preferred: the ids of the nodes to choose from first if the group has none yet.
+        preferred: the ids of the nodes to choose from first if the group has no node yet.
     """
 
     def __init__(
@@ -98,7 +100,7 @@ class GroupPlacer:
             yield {node_id}
 
     def _new_home(self, tried: Collection[str]) -> str:
-        """Return the node that suits most of the group, including the members that have no tasks yet; empty if none."""
+        """Return the node that suits most of the group's services, even those without tasks; empty if none does."""
         specs = [service.spec for service in self._group.services.values()]
         reserved = total_reservations(specs)
         advised = listed_in(self._group.service.spec, START_NODES_LABEL)

@@ -75,8 +75,10 @@ def place_near_data(
 def nodes_with_unclaimed_data(
     view: StoreView, version: ServiceVersion, nodes_with_volume: Callable[[str], Collection[str]]
 ) -> set[str]:
-    """Return the nodes on which a single replica would find a volume that no replica has used, such as one that a user
-    has created and filled. Only the safe defaults look for such volumes.
+    """Return the nodes that have a volume which a single-replica service mounts, but which no replica has used yet.
+
+    A user may have created and filled such a volume. Only the nodes with the most such volumes are returned. The result
+    is empty if the cluster uses Docker's defaults rather than swarmpy's safe defaults.
     """
     service = view.get(SERVICES, version.service_id)
     if service is None or not cluster_spec(view).has_safe_defaults or not is_single_replica(service.spec):
@@ -87,7 +89,7 @@ def nodes_with_unclaimed_data(
 
 
 def start_nodes(view: StoreView, version: ServiceVersion) -> frozenset[str]:
-    """Return the nodes that a deploy recommends for starting a service that is in no volume group.
+    """Return the nodes that a deploy recommends for starting a service that shares no local volume.
 
     These nodes have the service's bind mount sources, or ran its Compose project. A service with several replicas and
     no bind mount is spread as usual.

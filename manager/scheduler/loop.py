@@ -203,7 +203,7 @@ class Scheduler:
                 self._node_set.forget_version(version_change.id)
         for task_change in commit.changes_to(TASKS):
             self._handle_task_change(task_change)
-        # A claim that was released, or whose volume is gone, no longer keeps a task waiting.
+        # A volume claim that was released, or whose volume is gone, no longer keeps a task waiting.
         self._capacity_freed |= any(change.before is not None for change in commit.changes_to(VOLUME_CLAIMS))
         # A transfer that has ended, or has released its tasks, no longer keeps tasks waiting.
         transfers = (change.before for change in commit.changes_to(VOLUME_TRANSFERS) if change.before is not None)
@@ -213,7 +213,8 @@ class Scheduler:
         # A paused update will free no capacity, so tasks that were waiting for that capacity must be placed again.
         services = (change.after for change in commit.changes_to(SERVICES) if change.after is not None)
         self._capacity_freed |= any(service.update_status.state in PAUSED for service in services)
-        # Retry the waiting tasks of volume groups. A group depends on its services, their claims and the defaults.
+        # Retry the waiting tasks of services that share local volumes. Their placement depends on those services, on
+        # their volume claims and on the cluster's defaults.
         if self._waiting_members and any(table in commit.tables for table in (CLUSTERS, SERVICES, VOLUME_CLAIMS)):
             self._due.update(dict.fromkeys(sorted(self._waiting_members)))
             self._waiting_members.clear()
@@ -236,7 +237,10 @@ class Scheduler:
             self._node_set.record_failure(after, self._clock.now())
 
     async def _schedule(self, watch: Watch) -> None:
-        """Place queued groups one slice at a time, applying new commits in between to keep capacity current."""
+        """Place the pending tasks of each queued service version, a few batches at a time.
+
+        New commits are applied in between, so that the nodes' free capacity stays current.
+        """
         while self._due or self._capacity_freed:
             await self._throttle()
             self._handle_pending_commits(watch)
@@ -315,8 +319,10 @@ class Scheduler:
         affinities: Mapping[str, VolumeNodeAffinity],
         sharers: VolumeGroup | None,
     ) -> PlacementResult:
-        """Return nodes for tasks of one service version: near their own data, else with their volume group, else by
-        the service's strategy.
+        """Choose nodes for tasks of one service version.
+
+        A task goes to the node with its own data if possible, or else next to the services that share its volumes.
+        Other tasks are placed by the service's strategy.
         """
         is_exclusive = not requirements.is_start_first and writable_mounts(requirements.version.task)
         if is_exclusive and predecessor_is_stopping(self._node_set, requirements):
@@ -346,7 +352,7 @@ class Scheduler:
         )
 
     def _take(self, requirements: NodeRequirements, tasks: Sequence[Task], placement: PlacementResult) -> list[Task]:
-        """Count a partial placement on its nodes, and return the tasks that it leaves undecided."""
+        """Reserve capacity for the tasks that `placement` assigns, and return the tasks that it leaves undecided."""
         for task_id, node_id in placement.nodes.items():
             self._node_set.place(task_id, node_id, requirements.need)
         self._ranking = None

@@ -55,7 +55,7 @@ class NodeInfo:
     of_name: Counter[str] = field(default_factory=Counter)
     host_ports: Counter[HostPortKey] = field(default_factory=Counter)
     generic: Counter[str] = field(default_factory=Counter)
-    # (time, whether the task was rejected before starting)
+    # Recent task failures by service version id, each as (time, whether the task was rejected before starting).
     failures: dict[str, deque[tuple[float, bool]]] = field(default_factory=dict)
     capabilities: frozenset[str] = field(init=False)
 

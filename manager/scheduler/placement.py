@@ -36,11 +36,11 @@ def place_tasks(
 class TaskPlacer:
     """Distributes tasks of one service version over the eligible nodes.
 
-    A task goes to the node with the fewest tasks of its template, since an update is about to remove the others. Ties
-    go to the fewest tasks of the service, then the fewest tasks overall, then the lowest id. Nodes where this version
-    is rejected or keeps failing come last. With placement preferences, the same order first selects a group of nodes
-    that share a label value. With binpack, a task goes to the node with the least free CPU and memory, then the most
-    tasks.
+    A task goes to the node with the fewest tasks of its template, since an update is about to remove the tasks of other
+    templates. Ties go to the fewest tasks of the service, then the fewest tasks overall, then the lowest id. Nodes
+    where this version is rejected or keeps failing come last. With placement preferences, the same order first selects
+    a group of nodes that share a label value. With binpack, a task goes to the node with the least free CPU and memory,
+    then the most tasks.
 
     Ranking all nodes takes longer than placing a thousand tasks, so an instance is reused. It stays valid as long as
     the nodes change only through the tasks that it placed.

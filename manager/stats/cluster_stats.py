@@ -162,7 +162,7 @@ class ClusterStats:
         return history.points(subject.id, after_s=after_s, unix_offset_s=self._unix_offset_s())
 
     def is_failing_requests(self, service_id: str) -> bool:
-        """Return whether a service's requests through the nodes that report are failing or queuing up."""
+        """Return whether a service's requests are failing or queuing up, according to the nodes that report stats."""
         after_s = self._clock.monotonic() - LOOKBACK_S
         return is_failing(self._service_history.points(service_id, after_s=after_s, unix_offset_s=0.0))
 

@@ -31,7 +31,10 @@ _MARGIN: Final = 2.0  # the factor by which normal values may vary
 
 
 def is_failing(history: Sequence[StatsPoint]) -> bool:
-    """Return whether the latest points of a service's history, which is oldest first, have errors or a queue."""
+    """Return whether the latest points of a service's history show errors or queued requests.
+
+    `history` is ordered oldest first.
+    """
     if len(history) < _POINTS_IN_A_ROW:
         return False
     baseline = [point.usage for point in history if point.at <= history[-1].at - BASELINE_AGE_S] or [history[0].usage]

@@ -23,7 +23,7 @@ class _Rate:
 
 
 class RouteRates:
-    """The sum of several nodes' current samples."""
+    """The current HTTP response rates of each route, summed over the nodes."""
 
     def __init__(self) -> None:
         self.is_known = False

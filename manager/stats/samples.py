@@ -122,7 +122,7 @@ class NodeStatsTable:
         self._invalid.discard(node_id)
 
     def reject(self, node_id: str) -> bool:
-        """Forget the sample of a node whose report was invalid. Return False if its previous one was invalid too."""
+        """Forget the sample of a node that sent an invalid report. Return False if its last report was invalid too."""
         self._samples.pop(node_id, None)
         is_first = node_id not in self._invalid
         self._invalid.add(node_id)
@@ -141,7 +141,7 @@ class NodeStatsTable:
         return {key: sample for key in self._samples if (sample := self._current(view, key, now_s))}
 
     def silent_nodes(self, view: StoreView, now_s: float) -> list[Node]:
-        """Return the nodes with a load balancer that are not down, and have no sample or an overdue one."""
+        """Return the nodes that run a load balancer and are not down, but whose stats report is missing or overdue."""
         punctual = {
             key
             for key, sample in self._samples.items()
@@ -260,7 +260,7 @@ class NodeStatsTable:
     def _is_counted(self, service: Service) -> bool:
         """Return whether a service's traffic passes through load balancers.
 
-        Otherwise the kernel may be forwarding it, and zero would be wrong.
+        If not, the kernel may be forwarding the traffic uncounted, so reporting zero traffic would be wrong.
         """
         return service.id in self._service_totals or _counts_requests(service)
 

@@ -47,7 +47,7 @@ class EncodedTransaction(msgspec.Struct, frozen=True, array_like=True, gc=False)
 
 
 class LogEntryBody(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Transactions with the revisions `revision`, `revision + 1`, ..."""
+    """The body of a log entry: consecutive transactions, of which the first has the revision `revision`."""
 
     revision: int
     transactions: list[EncodedTransaction]
@@ -81,8 +81,7 @@ class TableChangeBatch(NamedTuple):
 
 
 def decode_changes(changes: Iterable[EncodedChange]) -> list[TableChangeBatch]:
-    """Decode changes in order, batching consecutive ones to the same table, because putting rows in bulk is much
-    faster.
+    """Decode changes in order. Consecutive changes to one table are batched, since bulk puts are much faster.
 
     Raises:
         SwarmError: NOT_SUPPORTED for an unknown table, CORRUPT for a row that cannot be decoded.
@@ -164,7 +163,7 @@ def encode_result(result: object, *, whole: bool = False) -> bytes:
         whole: store a row's full contents, for older managers that do not support `StoredRowReference`.
 
     Raises:
-        TypeError: the result is neither, so it could not be returned to a retry.
+        TypeError: the result is neither a row nor plain data, so it could not be returned to a retry.
     """
     for table in TABLES:
         if isinstance(result, table.row):

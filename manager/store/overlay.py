@@ -94,8 +94,9 @@ class PendingWritesView:
         return [row for row in rows if row is not None]
 
     def write(self, table: Table[T], row_id: str, row: T | None, revision: int) -> int | None:
-        """Add a pending row, or a deletion if `row` is None; return the revision of any pending
-        write that it replaces.
+        """Add a pending row, or a deletion if `row` is None.
+
+        Return the revision of the pending write that this write replaces, if any.
         """
         layer = self._layers.get(table)
         if layer is None:

@@ -140,7 +140,7 @@ class StoreState:
         body = codec.decode_body(data)
         if body.revision != self.revision + 1:
             raise SwarmError(Code.CORRUPT, f"log entry {index} has revision {body.revision} after {self.revision}")
-        # All of it is decoded before any of it is applied, so that a bad entry leaves the state as it was.
+        # Decode the whole entry before applying any of it, so that a bad entry leaves the state unchanged.
         decoded = [codec.decode_changes(transaction.changes) for transaction in body.transactions]
         commits = []
         for transaction, runs in zip(body.transactions, decoded, strict=True):

@@ -151,7 +151,7 @@ class Store:
         if pending is not None:
             await pending.wait()
         elif tail is not None:
-            # It wrote nothing, but the pending writes that it read may still fail.
+            # The transaction wrote nothing, but the pending writes that it read may still fail.
             await tail.wait()
         return result
 

@@ -107,7 +107,8 @@ class Table(Generic[T]):
     Attributes:
         number: identifies it in the log and in snapshots.
         noun: names a row in messages and audit records.
-        level: the feature level that introduced it. Below that, the API creates no rows, and control loops must not.
+        level: the feature level that introduced it. Below that level, the API creates no rows in the table, and control
+            loops must not create any either.
         owner: overrides `scope` for the rows that name a stack in a field of their own.
         name_field: the field that identifies a row in audit records. If it is missing or empty, the id does.
         is_derived: rows change only as a consequence of another row's change, so the audit log leaves them out.

@@ -27,8 +27,8 @@ CommitSelector: TypeAlias = Callable[[Commit], Commit | None]
 class CompactedError(SwarmError):
     """A watch fell behind the retained history. The caller must read the state again and start a new watch.
 
-    `revision` is the store's revision at the time of the error. A new watch that is opened together with a view does
-    not need it.
+    `revision` is the store's revision at the time of the error. A caller that rereads the state and opens the new watch
+    without an await in between does not need that revision.
     """
 
     def __init__(self, since: int, revision: int) -> None:
@@ -216,7 +216,7 @@ async def keep_watching(
 async def next_or_deadline(watch: Watch, clock: Clock, deadline_s: float | None) -> Commit | None:
     """Return the next commit, or None once `clock.monotonic()` has reached `deadline_s` (None: no deadline).
 
-    A commit that is there wins over a deadline that has passed. Cancelling the call loses no commit.
+    A commit that is already available is returned even if the deadline has passed. Cancelling the call loses no commit.
 
     Raises:
         CompactedError: the watch was too slow; read the state again.

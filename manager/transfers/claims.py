@@ -60,8 +60,9 @@ def affected_users(view: StoreView, transfer: VolumeTransfer) -> list[VolumeUser
 def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
     """Return the slots that have restarted on other nodes without their shared data, and that a restore brings back.
 
-    A slot shared the data if it was on a node with the slots that still have it, or is in their volume group. A slot
-    whose own settings keep it off the old or the new node is apart on purpose, and is left out.
+    A slot counts as having shared the data if it ran on the same node as the slots that still have the data, or if it
+    is in their volume group. A slot is left out if its own settings keep it off the old or the new node, since it is
+    then apart on purpose.
     """
     if transfer.kind is not TransferKind.RESTORE or not transfer.old_node_id:
         return set()
@@ -86,7 +87,7 @@ def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
 
 
 def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mapping[str, VolumeCopy]) -> None:
-    """Point the replicas' claims at the new copy.
+    """Point the replicas' volume claims, which record where their data is, at the new copy on `node`.
 
     A slot may have restarted on a third node without its data (see `strays`). What it wrote there is reported as left
     behind.

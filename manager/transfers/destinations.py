@@ -21,7 +21,10 @@ from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 
 
 class Destinations:
-    """`explain` returns the scheduler's verdict on each node for the next task of a service version."""
+    """Chooses and validates the destination node of a volume transfer.
+
+    `explain` takes a service version, and returns the scheduler's verdict on each node for that version's next task.
+    """
 
     def __init__(self, explain: Callable[[ServiceVersion], Sequence[NodeVerdict]]) -> None:
         self._explain = explain
@@ -29,10 +32,11 @@ class Destinations:
     def choose(
         self, view: StoreView, transfer: VolumeTransfer, node_id: str, rank: Callable[[Node], tuple[int, ...]]
     ) -> VolumeTransfer:
-        """Return a transfer with its node. Raises FAILED_PRECONDITION if it cannot go there, or to any node.
+        """Return the transfer with its destination node set. Raises FAILED_PRECONDITION if that node is unsuitable.
 
         Args:
-            node_id: empty for the possible node with the lowest `rank`, other than the old one.
+            node_id: the destination. If empty, the suitable node with the lowest `rank` is chosen, other than the
+                volumes' old node.
         """
         transfer = requests.check(view, _with_node(view, transfer, node_id or self._best_node(view, transfer, rank)))
         if not transfer.is_in_place and (problem := self._scheduling_problem(view, transfer)):

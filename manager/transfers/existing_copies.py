@@ -1,7 +1,4 @@
-"""Makes an existing volume on a node, such as a copy that a user has made, the data of the replicas that use it.
-
-Pure.
-"""
+"""Points replicas at a volume that already exists on a node, such as a copy that a user has made. Pure."""
 
 from __future__ import annotations
 

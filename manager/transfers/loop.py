@@ -47,7 +47,7 @@ _Change: TypeAlias = Callable[[Transaction, VolumeTransfer], VolumeTransfer]
 class _TransferError(Exception):
     """An error that fails a transfer.
 
-    An error of the store must not fail it. That error ends the loop, and the next leader repeats the step.
+    A store error must not fail the transfer. Such an error ends the loop, and the next leader repeats the step.
     """
 
 
@@ -55,8 +55,8 @@ class TransferRunner:
     """Executes the stored transfers, each in a task of its own.
 
     Args:
-        reported_copy: takes a node's id, a volume's name and a transfer's id. Returns that node's report on the volume
-            to this leader, if that transfer has filled the volume.
+        reported_copy: takes a node's id, a volume's name and a transfer's id. If that transfer has filled the volume,
+            it returns what the node has reported to this leader about the volume.
     """
 
     def __init__(
@@ -240,7 +240,7 @@ class TransferRunner:
         return is_away(self._store.view(), node_id) or await self._try(call)
 
     async def _try(self, call: Callable[[], Awaitable[object]]) -> bool:
-        """Make a call on which the transfer does not depend, and return whether it has failed."""
+        """Make an optional call to a node, and return whether the call failed. The transfer continues either way."""
         try:
             await self._retry(call)
         except SwarmError as error:

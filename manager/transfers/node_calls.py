@@ -19,8 +19,9 @@ class TunneledNodeCalls:
     """Implements `NodeCalls` for the manager with this state directory.
 
     Args:
-        open_tunnel: opens a call, given a node's id and a method. Relayed data goes through this tunnel. If it went
-            through the manager's own socket, like the other calls, each byte would cross the event loop three times.
+        open_tunnel: takes a node's id and a method name, and opens a tunnel for that call. Relayed volume data goes
+            through this tunnel. If it went through the manager's own socket, like the other calls, each byte would
+            cross the event loop three times.
     """
 
     def __init__(

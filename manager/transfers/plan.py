@@ -103,7 +103,10 @@ def stop_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
 
 
 def stop_tasks(now_s: float, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
-    """End `copying`: stop the tasks and hold their successors, unless something has changed since the request."""
+    """End the `copying` step: stop the affected tasks, and keep their successors from being scheduled.
+
+    The transfer's preconditions are checked again first, since they may have changed after it was requested.
+    """
     if message := stop_wait(tx, transfer, now_s):
         return replace(transfer, message=message)
     if problem := obstacle(tx, transfer):
@@ -135,7 +138,7 @@ def sync_wait(view: StoreView, transfer: VolumeTransfer) -> str:
 def commit(
     kept: Sequence[str], copies: Mapping[str, VolumeCopy], tx: Transaction, transfer: VolumeTransfer
 ) -> VolumeTransfer:
-    """End `swapping`: send the replicas to the new copy."""
+    """End the `swapping` step: record that the replicas' data is now the new copy of the volumes."""
     node = tx.get(NODES, transfer.node_id)
     assert node is not None, "its removal aborts the transfer"
     claims.commit(tx, transfer, node, copies)
@@ -167,7 +170,7 @@ def _start_waits(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Ite
 
 
 def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
-    """End `cleaning`, and forget the oldest transfer if there are too many."""
+    """End the `cleaning` step and the transfer. Delete the oldest ended transfer if too many are stored."""
     ended = [transfer for transfer in tx.all(VOLUME_TRANSFERS) if transfer.has_ended]
     if len(ended) >= MAX_ENDED:
         tx.delete(VOLUME_TRANSFERS, min(ended, key=lambda task: task.updated_at).id)

@@ -53,7 +53,7 @@ def check(view: StoreView, transfer: VolumeTransfer) -> VolumeTransfer:
 
 
 def cancel(tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
-    """Ask the loop to give up a transfer. Raises FAILED_PRECONDITION if that could leave a swap half done."""
+    """Mark a transfer as canceled. Raises FAILED_PRECONDITION if that could leave its volumes half swapped."""
     if transfer.step in (TransferStep.CLEANING, TransferStep.ENDED):
         return transfer
     if problem := holds.transfer_cancel_problem(tx, transfer):

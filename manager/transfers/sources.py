@@ -53,10 +53,10 @@ class NodeCalls(Protocol):
 class MoveSource:
     """Copies volumes from their old node with rsync: a few times while the tasks run, and once after they have stopped.
 
-    Each pass copies the files that have changed on the old node since the previous pass began. It ends with a check,
-    which reads on both nodes the files that have changed on the new one since the previous check began, and compares
-    their checksums. So the first check reads everything while the tasks run, and the last only what was written since.
-    A new leader does not know those times, and starts again with all files.
+    Each pass copies the files that have changed on the old node since the previous pass began. A check follows each
+    pass. It takes the files that have changed on the new node since the previous check began, and compares their
+    checksums on both nodes. So the first check reads everything while the tasks run, and the last check reads only
+    recent writes. A new leader does not know those times, and starts again with all files.
     """
 
     def __init__(self, nodes: NodeCalls, clock: Clock) -> None:
@@ -103,7 +103,7 @@ class MoveSource:
 
 
 class UploadedSource:
-    """The source of an import, whose client has filled the staging volume before it stored the transfer."""
+    """The data source of an import. It does nothing, since the client has already filled the staging volume."""
 
     async def stage(self, transfer: VolumeTransfer) -> None:
         """There is nothing to add."""

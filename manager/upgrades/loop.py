@@ -44,7 +44,7 @@ _REFUSALS: Final = frozenset(
 _log: Final = structlog.get_logger()
 
 _Step = Callable[[Upgrade, NodeUpgrade, Node, "NodeReleases"], Awaitable[NodeUpgrade | None]]
-"""Tries a step on a node once, and returns its new entry in the plan, or None to be called again."""
+"""Tries an upgrade step on a node once. Returns the node's new plan entry, or None if the step must be retried."""
 
 
 class UpgradeRunner:
@@ -158,7 +158,8 @@ class UpgradeRunner:
             running, skip_reason = await releases.stage(archive)
         if skip_reason:
             return replace(entry, step=UpgradeStep.SKIPPED, message=skip_reason)
-        # After an attempt that timed out, the node may run the target already, and must still be confirmed.
+        # After an attempt that timed out, the node may already run the target release, but its upgrade must still be
+        # confirmed.
         step = UpgradeStep.UPGRADED if running == archive.release and not entry.attempt else UpgradeStep.STAGED
         return replace(entry, step=step, target=archive.release, previous=entry.previous or running)
 

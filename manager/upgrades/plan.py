@@ -44,7 +44,7 @@ WORKER_BATCHES: Final = 10
 
 @dataclass(frozen=True)
 class SavePlan:
-    """Store this plan."""
+    """The action that stores an updated upgrade plan."""
 
     upgrade: Upgrade
 
@@ -151,7 +151,7 @@ def _completed(upgrade: Upgrade) -> Upgrade:
 
 
 def after_recovery(upgrade: Upgrade) -> Upgrade:
-    """Return a plan from a recovered state, paused if it would restart nodes.
+    """Return the upgrade plan to use after a disaster recovery. A plan that would restart nodes is paused.
 
     The state may be much older than the nodes' releases, so the nodes that were about to switch are checked again.
     """
@@ -199,7 +199,7 @@ def with_nodes(upgrade: Upgrade, changed: Sequence[NodeUpgrade]) -> Upgrade:
 
 
 def with_new_nodes(upgrade: Upgrade, nodes: Iterable[Node]) -> Upgrade:
-    """Return the plan with a pending step for each of these nodes that it lacks."""
+    """Return the upgrade plan with a pending entry added for each of `nodes` that is not in it yet."""
     known = {node.node_id for node in upgrade.nodes}
     joined = sorted((node.name, node.id) for node in nodes if node.id not in known)
     return msgspec.structs.replace(upgrade, nodes=(*upgrade.nodes, *(NodeUpgrade(key, name) for name, key in joined)))

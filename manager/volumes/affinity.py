@@ -48,7 +48,7 @@ class VolumeNodeAffinity:
     """The nodes on which a task should run to find its slot's volume data.
 
     Attributes:
-        claims: the slot's claims on sources that the task mounts, newest first.
+        claims: the records of where the slot wrote to the volumes and directories that the task mounts, newest first.
         binding: the claims whose node the task must wait for, newest first.
         reported: the claims that cause a warning if the task runs on another node.
     """
@@ -112,7 +112,8 @@ def affinity_of(
     Args:
         version: the version that the task would have; by default its own. Neither needs to be stored.
         as_of: only tasks created before this wall-clock time count.
-        ignores_reboots: return the affinity that it would have if no node were being rebooted or converted.
+        ignores_reboots: return the affinity that the task would have if no node were being rebooted or converted to the
+            mesh.
     """
     version = version or view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or not task.slot or not has_affinity(version):

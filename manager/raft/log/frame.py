@@ -136,7 +136,7 @@ def decode_frame(view: memoryview, offset: int, *, salt: int) -> WalFrame | str:
 def find_frame(data: bytes, start: int, end: int, *, salt: int, least: int) -> int | None:
     """Return the offset of the first valid frame numbered `least` or higher between `start` and `end`, or None.
 
-    User data may contain frames of this same log (a copy of a segment), but only earlier ones.
+    User data may contain frames of this same log (a copy of a segment), but those frames always have lower numbers.
     """
     view = memoryview(data)
     at = data.find(FRAME_MAGIC, start, end)

@@ -231,7 +231,7 @@ class _SegmentReader:
         return first_index
 
     def _drop_segment(self, path: Path, previous: AppendPosition, *, was_used: bool) -> None:
-        """Mark a last segment with a torn first frame for removal. That frame only repeats earlier state."""
+        """Mark a last segment with a torn first frame for removal. Nothing is lost: that frame repeats older state."""
         if was_used:
             raise corrupt_file_error(path, SECTOR_BYTES, f"{self._stop_reason}, but frames were written after it")
         if not self._segments:

@@ -212,7 +212,7 @@ class RaftStorage:
         """Replace the whole log with a received snapshot. The log continues after `mark`.
 
         Args:
-            hard_state: stored with the mark; its commit index is the mark's index.
+            hard_state: stored with the snapshot's metadata, `mark`. Its commit index must be `mark.index`.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if there is no space for the mark; INTERNAL if the snapshot was not received,

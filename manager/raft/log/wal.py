@@ -55,8 +55,8 @@ class WriteAheadLog:
         self._spare: PreallocatedWalSegment | None = None
         self._failure: LogFailedError | None = None
         self._reserve_bytes = self._held_bytes = max(CONTROL_RESERVE_BYTES, segment_bytes // _RESERVE_DIVISOR)
-        # Let entries use the reserved space at first. A removal that frees the disk may have been in progress, and a
-        # new leader must write an entry before it serves.
+        # Let entries use the reserved space at first. Before the restart, a user may have been removing a service to
+        # free the disk. Also, a new leader must write an entry before it can serve.
         self.release_reserve()
 
     @staticmethod
@@ -164,7 +164,10 @@ class WriteAheadLog:
         self._ensure_space(self._frame_bytes(payload), _MARK_RESERVE_BYTES if control else held_bytes)
 
     def release_reserve(self) -> None:
-        """Let entries use half of this segment's free space, even the reserve, if no new segment can be created."""
+        """Let entries use part of the space that is reserved for a full disk.
+
+        If no new segment can be created, entries may then fill half of the current segment's free space.
+        """
         free_bytes = self._segments[-1].size_bytes - self._end.offset
         self._held_bytes = max(CONTROL_RESERVE_BYTES, min(self._reserve_bytes, free_bytes // 2))
 
@@ -186,7 +189,7 @@ class WriteAheadLog:
         Args:
             entries: must follow the last entry, or replace an uncommitted tail.
             hard_state: stored after the entries, if given.
-            mark: the mark of a snapshot whose file is durable.
+            mark: the metadata of a snapshot whose file is durable.
             restarts: that snapshot replaces the whole log.
 
         Raises:

@@ -109,8 +109,9 @@ def check_caller(
     """Reject a caller whose certificate does not belong to the member that it claims to be.
 
     Args:
-        next_member_id: the lowest id that is unused as far as this member knows. A caller with such an id has joined
-            since, and needs only a manager's certificate: it may be the only member that can bring this one up to date.
+        next_member_id: the lowest id that is unused as far as this member knows. A caller with this id or a higher one
+            has joined more recently, and needs only a manager's certificate. It may be the only member that can bring
+            the local member up to date.
         leader_id: the leader that this member is in contact with. If there is such a leader, it can bring this member
             up to date, so other new members must wait.
         removed_nodes: the ids of former managers that have been removed from the swarm.

@@ -32,7 +32,9 @@ _Call: TypeAlias = "grpc.aio.StreamStreamCall[bytes, bytes]"
 
 
 class PeerSendQueue:
-    """A send queue for one loop. When it is full, messages with entries are dropped first, since Raft resends them.
+    """The queue of messages to send to one peer. Use it on one event loop only.
+
+    When the queue is full, messages with entries are dropped first, since Raft resends them.
 
     Args:
         max_messages: the max number of messages.

@@ -99,9 +99,7 @@ class PeerRouter:
         self._links[member_id] = (peer, link, self._spawn(link.run()))
 
     def _set_advertised_address(self, member_id: int, addr: str) -> None:
-        """Record the address that a member itself advertised, and reconnect there if it differs
-        from the current one.
-        """
+        """Record the address that a member itself advertised, and reconnect there if the address has changed."""
         self._advertised[member_id] = addr
         self._reported.pop(member_id, None)
         if self._links[member_id][1].address == addr:
@@ -110,9 +108,10 @@ class PeerRouter:
             self._redial(member_id, addr)
 
     def set_reported_address(self, member_id: int, addr: str) -> None:
-        """Record a member's address as reported by another member. It is used only while no stream connects the two.
+        """Record a member's address as reported by another member.
 
-        It may be stale, so it is tried in turn with the known addresses.
+        The address is used only while there is no stream to or from `member_id`. It may be stale, so it is tried in
+        turn with the known addresses.
         """
         lost = member_id in self._links and member_id not in self._inbound and not self.is_connected(member_id)
         if lost and addr not in ("", self._links[member_id][1].address, self._reported.get(member_id)):
@@ -145,7 +144,7 @@ class PeerRouter:
         return sent
 
     def opened(self, inbound: InboundPeerStream) -> None:
-        """Register an inbound stream. Responses to its member use it until a request arrives on another one."""
+        """Register an inbound stream. It carries the responses to its member until that member uses another stream."""
         self._inbound[inbound.member_id] = inbound
         if inbound.member_id in self._links:
             self._set_advertised_address(inbound.member_id, inbound.addr or self._links[inbound.member_id][1].address)
@@ -172,9 +171,7 @@ class PeerRouter:
         return [m for m in messages if m.sender == inbound.member_id and m.to == self._local.member_id]
 
     def send_snapshot(self, message: Message, reader: SnapshotReader) -> None:
-        """Stream a snapshot to `message.to` in the background, and report the result to
-        `RouterListener.snapshot_sent`.
-        """
+        """Stream a snapshot to `message.to` in the background. The result goes to `RouterListener.snapshot_sent`."""
         self._spawn(self._stream_snapshot(message, reader))
 
     async def _stream_snapshot(self, message: Message, reader: SnapshotReader) -> None:
