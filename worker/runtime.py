@@ -288,7 +288,7 @@ class TaskRuntime:
             self.networks.set_vxlan_port(port)
 
     def with_own_data_path_port(self, settings: FirewallSettings) -> FirewallSettings:
-        """Return the settings with the tunnel port of the node's config file, if it has one."""
+        """Return the firewall settings with `data_path_port` overridden, if the node's config file sets that port."""
         port = self._node_file.data_path_port or settings.data_path_port
         return msgspec.structs.replace(settings, data_path_port=port)
 
@@ -418,7 +418,8 @@ class TaskRuntime:
     def _uses_nftables_for_ports(self) -> bool:
         """Return whether nftables forwards published ports.
 
-        In auto mode it does not for a node on a loopback address, which shares its machine with other nodes.
+        In auto mode, a node with a loopback address does not use nftables, because it shares its machine with other
+        nodes.
         """
         is_only_node = not IPv4Address(self._node_env.data_addr).is_loopback
         return self._publish_driver == NFTABLES or (self._publish_driver == AUTO and is_only_node)
@@ -477,7 +478,7 @@ class TaskRuntime:
 
     @cached_property
     def image_copies(self) -> ImageCopies | None:
-        """This node's copies of swarm images; None if it runs no containers."""
+        """This node's copies of the images that were uploaded to the swarm; None if the node runs no containers."""
         if (parts := self.containers) is None:
             return None
         from swarmpy.worker.holder.copies import ImageCopies

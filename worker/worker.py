@@ -95,9 +95,7 @@ class Worker:
             raise
 
     async def _notify_supervisor(self) -> None:
-        """Notify the supervisor that the worker is ready. A supervisor that is down checks by
-        itself when it returns.
-        """
+        """Notify the supervisor that the worker is ready. If the supervisor is down, it checks after its restart."""
         supervisor = AsyncSupervisorClient(socket_path(self._node_env.state_dir))
         try:
             await supervisor.call("ready")
@@ -171,9 +169,9 @@ class Worker:
         self._serve_volume_data(server, parts)
 
     async def _release_copies(self, copies: ImageCopies) -> None:
-        """Let `prune --all` free the unused layers of uploaded images and, outside a swarm, this node's copies of them.
+        """Let `prune --all` free the unused layers of uploaded images. Outside a swarm, also free the images' blobs.
 
-        A node that has left its swarm keeps those copies until it is pruned, because they may be the last ones.
+        A node that has left its swarm keeps those blobs until it is pruned, because they may be the last copies.
         """
         await copies.release_snapshots()
         if self._membership.identity is None:

@@ -30,7 +30,9 @@ _log = structlog.get_logger()
 
 
 class PendingConnectSweeper:
-    """Redirects local tasks' unanswered connection attempts for a few seconds after more tasks become unreachable.
+    """Redirects the connections that local tasks are still trying to open to unreachable tasks.
+
+    It checks for such connections for a few seconds each time another task becomes unreachable.
 
     Args:
         avoided: returns the addresses of the tasks that get no new traffic.

@@ -32,7 +32,10 @@ RETRY_DELAY_S: Final = 1.0
 MIN_POLL_INTERVAL_S: Final = 0.1
 MAX_POLL_INTERVAL_S: Final = 2.0
 MAX_DRAIN_WATCH_S: Final = 600.0
-"""How long to track a withdrawn task's connections: enough for a drain timeout, but finite for a lost machine."""
+"""How long to track the connections of a task that was removed from load balancing.
+
+This covers a drain timeout. The limit is needed because connections to a lost machine may never close.
+"""
 _log = structlog.get_logger()
 
 
@@ -141,7 +144,10 @@ class PortPublisher:
             self._wake.set()
 
     def set_bound_revision(self, revision: int) -> None:
-        """Allow DNAT for ports up to this revision. The load balancer has bound them or reported a conflict."""
+        """Allow DNAT for the ports that were published up to this endpoints revision.
+
+        The userspace load balancer has bound each of those ports, or has reported a conflict for it.
+        """
         if revision != self._bound_revision:
             self._bound_revision = revision
             self._wake.set()
@@ -193,7 +199,8 @@ class PortPublisher:
                 self._draining.pop(route, None)
             connected = await kernel.routes_in_use(self._draining) if self._draining else frozenset[DnatRoute]()
         except SwarmError as error:
-            if error.message != self._problem and error.code is not Code.UNAVAILABLE:  # the network thread logs that
+            # The network thread already logs UNAVAILABLE errors.
+            if error.message != self._problem and error.code is not Code.UNAVAILABLE:
                 _log.warning("ports_fall_back_to_load_balancer", why=error.message)
             self._problem = error.message
             self._needs_resync = True

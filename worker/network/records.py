@@ -59,7 +59,7 @@ class TaskNetworkConfigStore:
             try:
                 row = _DECODER.decode(path.read_bytes())
             except msgspec.DecodeError as error:
-                # The sweep still finds the task's namespace by its ID.
+                # The record can be deleted, because cleanup finds the task's namespace by the task ID alone.
                 _log.error("task_network_record_corrupt", path=str(path), error=str(error))
                 path.unlink()
             else:

@@ -13,7 +13,7 @@ from swarmpy.worker.network.nft.vip import Vip
 
 
 class PrivatePort(NamedTuple):
-    """A port through which load balancers reach a task, at its node's data address or one of its IPv6 addresses."""
+    """A node's port through which load balancers reach a task, at the node's data address or an IPv6 address."""
 
     address: str
     transport: Transport

@@ -4,8 +4,9 @@ Each task is probed before it is added to the DNAT rules, so clients never hit o
 that, one task per machine is probed each second, in rotation, and less often in large clusters. If a probe times out,
 all tasks on that machine count as down until they respond again.
 
-A UDP port cannot be probed without sending the task data. It is ready once it listens (see `health.checks`), so here it
-is enough that its machine responds to a TCP probe of the same port, even with a reset.
+A UDP port cannot be probed without sending data to the task. The task's own node checks that it listens (see
+`health.checks`), so here it is enough that the task's machine responds to a TCP probe of the same port, even with a
+reset.
 """
 
 from __future__ import annotations
@@ -58,7 +59,7 @@ ProbeFunction = Callable[[Sequence[PortAddress]], Awaitable[Mapping[PortAddress,
 
 
 class BackendLivenessProber:
-    """Probes the wanted backends. `ready` holds those that DNAT may use."""
+    """Probes the backends of published ports. `ready` holds those that respond, which DNAT may use."""
 
     def __init__(self, probe: ProbeFunction, clock: Clock, on_changed: Callable[[], None]) -> None:
         """Create the prober.

@@ -131,8 +131,8 @@ class TaskVipTableManager:
     def cleanup_step(self) -> bool:
         """Delete one task's UDP flows to withdrawn backends, and return whether more tasks remain.
 
-        Otherwise a client that never pauses would keep sending to a task that is gone. This takes the kernel a few
-        milliseconds per task, so it is separate from `change`.
+        Without this, a client that never pauses would keep sending to a backend that is gone. The deletion takes the
+        kernel a few milliseconds per task, so it is separate from `change`.
         """
         for task_id in list(self._withdrawn)[:1]:
             task, withdrawn = self._tasks[task_id], self._withdrawn.pop(task_id)
@@ -149,6 +149,6 @@ def _apply_update(task: _TaskVipTableState, update: VipUpdate) -> WithdrawnBacke
     remove = current - {vip.address for vip in update.vips} if update.whole else current & update.remove
     try:
         task.waits.change(update.vips, remove, lambda address: task.table.vips.get(address, ()))
-    except SwarmError as error:  # the VIPs' backends must still be updated
+    except SwarmError as error:  # continue, because the VIPs' backends must be updated regardless
         _log.warning("vip_wait_update_failed", task=update.task_id, error=error.message)
     return task.table.change(update.vips, remove=remove)

@@ -35,7 +35,7 @@ def tear_down_networks(state_dir: Path, key: str) -> list[str]:
     """Remove the node's links, namespaces, nftables tables and rules. Return an error message for each failed step.
 
     Args:
-        key: the node's key, from which all their names derive.
+        key: the node's identifier on this machine, from which the names of these objects derive.
     """
     config = NodeNetworkConfig(state_dir, key, _PLACEHOLDER_ADDRESS)
     if networking_unsupported_reason():

@@ -21,12 +21,15 @@ from swarmpy.worker.network.port_publisher import DnatRoute
 from swarmpy.worker.network.task_liveness import PortAddress
 
 QUICK_RESPONSE_WAIT_S: Final = 0.1
-"""How long to wait for a task's last responses if it has answered all its flows before; otherwise `GRACE_PERIOD_S`."""
+"""How long to wait for a draining task's last UDP responses if each of its flows has already had a response.
+
+Otherwise the wait is `GRACE_PERIOD_S`.
+"""
 _ADDRESS: Final = slice(4)
 
 
 class UdpFlowMigrator:
-    """Migrates the UDP flows of one node's published ports."""
+    """Moves the UDP clients of published ports to other backends, by deleting their conntrack entries."""
 
     def __init__(self, table: IngressNftTable, conntrack: Conntrack, clock_s: Callable[[], float]) -> None:
         """Create the migrator.
@@ -44,7 +47,7 @@ class UdpFlowMigrator:
     ) -> frozenset[DnatRoute]:
         """Move clients off these removed routes, and return the routes on which responses may still arrive.
 
-        Poll this until none are left.
+        Call this repeatedly until it returns no routes.
 
         Args:
             target: returns the DNAT target for a backend.

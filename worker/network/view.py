@@ -21,9 +21,10 @@ from swarmpy.worker.network.snapshot import PrivatePort
 
 
 class TaskAddress(NamedTuple):
-    """An address at which a task has TCP connections: a `port` on its node, or all ports of its address on a network.
+    """An address at which a task accepts TCP connections.
 
-    `vip` is its service's VIP on that network, if any.
+    It is either one `port` on the task's node, or the task's own address on a network, with all ports. `vip` is the VIP
+    of the task's service on that network, if any.
     """
 
     task_id: str
@@ -35,9 +36,11 @@ class TaskAddress(NamedTuple):
 
 @dataclass(slots=True)
 class PendingNetworkChanges:
-    """Pending changes: VIPs by network, networks whose members changed, and whether nodes or private ports did.
+    """The network changes that have not been applied yet.
 
-    `urgent` is set if a VIP changed other than by gaining backends, because delaying that would affect clients.
+    It records the changed VIPs by network, the networks whose members changed, and whether the nodes or the private
+    ports changed. `urgent` is set if a VIP changed other than by gaining backends, because delaying that would affect
+    clients.
     """
 
     vips: defaultdict[str, set[IPv4Address]] = field(default_factory=lambda: defaultdict(set))
@@ -57,7 +60,10 @@ class PendingNetworkChanges:
 
 
 class NetworkView:
-    """Tracks networks, neighbours and VIPs from endpoint updates. `is_known` is false until the first complete one."""
+    """Tracks networks, neighbours and VIPs from endpoint updates.
+
+    `is_known` is false until the first complete update has arrived.
+    """
 
     def __init__(self, data_address: str) -> None:
         """Create an empty view.
@@ -73,7 +79,7 @@ class NetworkView:
         self._joined: dict[str, frozenset[str]] = {}
         self._nodes: dict[str, NodeAddress] = {}
         self._host_ports: dict[str, TaskHostPorts] = {}
-        self._backend_ports: dict[str, TaskHostPorts] = {}  # a leader of release 0.3.0 sends only these
+        self._backend_ports: dict[str, TaskHostPorts] = {}  # a 0.3.0 leader sends no other host ports
         self._suspects: set[TaskAddress] = set()
         self._pending = PendingNetworkChanges()
         self.is_known = False
@@ -158,7 +164,7 @@ class NetworkView:
         for task in self._host_ports.values():
             for port in task.ports if task.node_id in node_ids else ():
                 address = port.reached_at(task.node_addr)
-                # A port on another node's loopback address is not the port with that address here.
+                # Skip a port that another node has bound to loopback: here, that address would mean this node.
                 is_reachable = address == task.node_addr or not address.startswith("127.")
                 if port.transport is Transport.TCP and is_reachable and ipv4_addresses([address]):
                     yield TaskAddress(task.task_id, address, port.port)
@@ -280,7 +286,7 @@ class NetworkView:
     def _build_vip(self, address: IPv4Address, service_id: str, network_id: str) -> Vip:
         """Return a VIP that forwards to the ready tasks, or to the starting ones while no task is ready.
 
-        A port gets its own backends if some of those tasks do not listen on it and another task does.
+        If some of the chosen tasks do not listen on a port, that port gets its own list of the tasks that do, if any.
         """
         reachable = self._addresses(self._table.backends(service_id), network_id)
         default = self._addresses(self._table.ready(service_id), network_id) or reachable

@@ -56,7 +56,7 @@ class TaskNetworkConfig(Model, frozen=True):
         service_id: its service; empty in the records of releases up to 0.6.0.
         ipv6_choices: the `ipv6` setting of each of its networks that has one. It is kept out of the links' rows,
             because it may change, and a link whose row changes is created again.
-        node_lacks_ipv4: the node had only IPv6 to the outside when the task started.
+        node_lacks_ipv4: the node had only IPv6 connectivity to the outside when the task started.
     """
 
     task_id: str
@@ -93,7 +93,7 @@ class TaskNetworkConfig(Model, frozen=True):
 
     @property
     def has_ipv6(self) -> bool:
-        """Whether the node forwards IPv6 for the task. It does so only if it also forwards the task's IPv4."""
+        """Whether the node forwards IPv6 for the task. That requires the node to forward the task's IPv4 as well."""
         if not self.way_out or self.enclosed or self.router:
             return False
         open_networks = (link.row.id for link in self.links if not link.row.internal)

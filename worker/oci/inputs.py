@@ -95,8 +95,8 @@ class BindMountSpec:
     """A bind mount of host path `source` at `target`, both absolute. `propagation` is an option such as rprivate.
 
     `recursive` controls submounts. By default they are included, and inherit `read_only` if the node supports that.
-    `readonly` requires that, `writable` keeps them writable, and `disabled` excludes them. `flags` are those of the
-    source's host mount, such as `ro` or `nosuid`.
+    The value `readonly` requires read-only submounts, `writable` keeps them writable, and `disabled` excludes them.
+    `flags` are those of the source's host mount, such as `ro` or `nosuid`.
     """
 
     source: str
@@ -111,7 +111,7 @@ class BindMountSpec:
 class TmpfsMountSpec:
     """A tmpfs mount at `target`, with mount(8) options such as `size=1048576`.
 
-    If `mode` is None, it is the mode of the image's directory at that path, or else 1777.
+    If `mode` is None, the mount gets the mode of the image's directory at that path, or else 1777.
     """
 
     target: str

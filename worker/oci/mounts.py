@@ -40,7 +40,7 @@ def build_mounts(
     defaults = (*_kernel_mounts(privileged=isolation.privileged), *_shm_mounts(isolation))
     has_own_dev = any(
         _normalize_path(mount.target) == "/dev" for mount in wanted
-    )  # which may lack the default mount points
+    )  # a user's own /dev may lack the default mount points
     chosen = {
         mount["destination"]: mount
         for mount in defaults

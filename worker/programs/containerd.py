@@ -22,12 +22,12 @@ from swarmpy.model.host_programs import ProgramFault, ProgramUse
 from swarmpy.worker.programs.running import ProcessState
 
 STOPPED_AFTER_S: Final = 15.0
-"""How long containerd may be stopped before a fault is reported. A task waits twice as long for its node."""
+"""How long containerd may be stopped before a fault is reported. A task's start is retried twice as long."""
 
 
 @dataclass(frozen=True, slots=True)
 class ContainerdObservation:
-    """The result of one check.
+    """The state of containerd's process and installed files, as seen by one check.
 
     Attributes:
         files: identifies the installed containerd, shim and runtime.

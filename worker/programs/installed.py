@@ -83,7 +83,8 @@ class InstalledProgram:
         """Run the program's test. Return the problem (empty if none) and the output, or None if it is inconclusive."""
         command = (path, *self.program.test_arguments)
         try:
-            # With its own session, a wrapper script is killed with its children, which would keep its output open.
+            # Use a new session, so that a timeout also kills a wrapper script's children. They would otherwise keep the
+            # output pipe open.
             result = await run_process(*command, timeout_s=TEST_TIMEOUT_S, start_new_session=True)
         except TimeoutError:
             return f"does not finish `{' '.join(command)}`", ""
@@ -100,7 +101,8 @@ class InstalledProgram:
         program = self.program
         if not program.package:
             return ProgramFault(program.name, problem, program.uses, action=f"install {program.name} again")
-        # For containerd's programs, name the package that is installed: Debian's packages would replace Docker's.
+        # For containerd's programs, the message names the package that is already installed. Suggesting Debian's
+        # package could make the user replace Docker's.
         is_shared = not CONTAINERD_USES.isdisjoint(program.uses)
         owner = await packages.find_owner(Path(program.name).name) if is_shared else ""
         is_unpackaged = bool(path) and str(Path(path).parent) not in _PACKAGED_DIRECTORIES

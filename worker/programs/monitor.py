@@ -42,10 +42,13 @@ CHECK_INTERVAL_S: Final = 5.0
 UPGRADE_CHECK_INTERVAL_S: Final = 1.0
 """The check interval while a restart of containerd is pending or has just happened."""
 TEST_WAIT_S: Final = 3.0
-"""How long a periodic check waits for tests. The node connects to the managers only after its first check."""
+"""How long a periodic check waits for the test runs of the host's programs.
+
+The wait is short, because the node connects to the managers only after its first check.
+"""
 MARK_RETRY_S: Final = 60.0
 KNOWN_PROGRAMS_FILE: Final = "worker/known-programs"
-"""Lists the programs that the node has had. The absence of an optional program is a fault only if it is listed."""
+"""Lists the programs ever found on this node. A missing optional program is a fault only if it is listed here."""
 
 NO_HAPROXY: Final = "HAProxy is not installed, so this node serves no routes (Debian package: haproxy)"
 
@@ -189,7 +192,10 @@ class ProgramMonitor:
     async def _check(
         self, uses: Collection[str], suspects: Collection[InstalledProgram], *, has_failed_start: bool = False
     ) -> None:
-        """Test the suspects, and the changed programs needed for `uses`. Others are skipped, as they may hang."""
+        """Test the programs needed for `uses` that have changed or are in `suspects`.
+
+        Other programs are skipped, because their tests may hang.
+        """
         self._follow_external_path()
         due = [installed for installed in self._installed_for(uses) if installed in suspects or installed.has_changed]
         await asyncio.gather(*(installed.test() for installed in due))
@@ -227,7 +233,7 @@ class ProgramMonitor:
             if are_tested and files not in self._is_downgrade:
                 try:
                     self._is_downgrade = {files: await is_downgrade(self._listener.socket_path, own.path)}
-                except OSError as error:  # the next check compares them again
+                except OSError as error:  # the next check compares the versions again
                     _log.warning("containerd_version_unknown", error=str(error))
             observation = ContainerdObservation(
                 state,
@@ -240,7 +246,7 @@ class ProgramMonitor:
             return
         try:
             await self._restart_containerd()
-        except SwarmError as error:  # swarmpyd is down, and the next check asks again
+        except SwarmError as error:  # swarmpyd is down; the next check requests the restart again
             _log.warning("containerd_restart_failed", error=error.message)
         else:
             _log.info("containerd_restarted", reason="its program was replaced")

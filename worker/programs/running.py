@@ -23,7 +23,7 @@ _CREDENTIALS: Final = struct.Struct("3i")  # PID, UID and GID
 
 
 class ProcessState(enum.Enum):
-    """OUTDATED means that the process runs a program which has since been replaced by a different one."""
+    """The state of a daemon's process. OUTDATED means that its binary has been replaced since it started."""
 
     STOPPED = enum.auto()
     CURRENT = enum.auto()
@@ -67,7 +67,7 @@ async def inspect_process(pid: int | None, installed: str) -> ProcessState:
     try:
         is_outdated = await asyncio.to_thread(_is_outdated, executable, installed)
         return ProcessState.OUTDATED if is_outdated else ProcessState.CURRENT
-    except OSError:  # it has just exited, or its PID is unknown
+    except OSError:  # the process has just exited, or its PID is unknown
         return ProcessState.CURRENT
 
 
@@ -75,7 +75,7 @@ async def is_downgrade(socket_path: Path, installed: str) -> bool:
     """Return whether the installed program is of an earlier minor release than the process that listens on a socket.
 
     Raises:
-        OSError: one of the two cannot be run.
+        OSError: the installed binary or the process's binary cannot be run.
     """
     programs = (installed, f"/proc/{listener_pid(socket_path)}/exe")
     results = [await run_process(program, "--version", timeout_s=TEST_TIMEOUT_S) for program in programs]
@@ -99,7 +99,7 @@ def listener_pid(socket_path: Path) -> int | None:
             credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     except (FileNotFoundError, ConnectionRefusedError):
         return None
-    except OSError:  # its backlog is full, or this process is out of descriptors
+    except OSError:  # the listener's backlog is full, or this process is out of descriptors
         return 0
     return int(_CREDENTIALS.unpack(credentials)[0])
 

@@ -35,7 +35,11 @@ _log = structlog.get_logger()
 
 
 class ReserveGuard:
-    """Keeps `amount` of one resource free for the node. None selects the meter's default, and 0 turns the guard off."""
+    """Keeps `amount` of one resource free for the node.
+
+    It evicts a task that grows into this reserve. An `amount` of None selects the meter's default, and 0 disables the
+    reserve.
+    """
 
     def __init__(
         self, meter: Meter, amount: int | None, runner: TaskRunner, cgroups: CgroupManager, clock: Clock
@@ -79,7 +83,8 @@ class ReserveGuard:
                 self._evict(victim)
                 release_deadline_s = self._clock.monotonic() + RELEASE_TIMEOUT_S
             elif not is_releasing or now_s >= release_deadline_s:
-                # No other task is evicted for what a victim leaves behind, such as files in the host's tmpfs.
+                # Accept the current usage, so that no other task is evicted for what an evicted task has left behind,
+                # such as files in the host's tmpfs.
                 reserve.accept(reading)
                 victim = None
             # The cgroup setting depends on the tasks' usage as well as on the limit, so rewrite it if either changes.

@@ -34,7 +34,7 @@ _HALF_HOUR_SAMPLES: Final = _MAX_PERIODS << _HALF_HOUR_LEVEL
 
 @dataclass(frozen=True, slots=True)
 class Growth:
-    """A task's growth over one window that ends now.
+    """The growth of a task's resource usage over a time window that ends now.
 
     Attributes:
         regained: the part of `amount` that only brings the task back to a peak from before the window.
@@ -75,7 +75,7 @@ class UsageHistory:
             peak = max(row[-2:])
 
     def growth(self, used: int) -> Iterator[Growth]:
-        """Return the growth up to the present use, for each window in which there is any."""
+        """Return the growth up to the current usage `used`, for each time window in which the usage has grown."""
         return (growth for growth in self._changes(used) if growth.amount > 0)
 
     def _changes(self, used: int) -> Iterator[Growth]:

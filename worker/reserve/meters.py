@@ -13,11 +13,14 @@ from swarmpy.worker.reserve.policy import ResourceReading
 from swarmpy.worker.task.outcome import format_size
 
 _MAX_BURST_BYTES: Final = 2 << 30
-"""The most that tasks can allocate between two readings. With more memory free, a limit would only slow file I/O."""
+"""The most memory that tasks can allocate between two checks of their usage.
+
+While more than this is free, no cgroup limit is set, because it would only slow down file I/O.
+"""
 
 
 class Meter(Protocol):
-    """One resource that tasks can exhaust.
+    """Measures and limits the tasks' usage of one resource that they can exhaust, such as memory.
 
     Attributes:
         cgroup: the parent of the tasks' cgroups.
@@ -42,11 +45,11 @@ class Meter(Protocol):
         """Limit all tasks together, without killing any. This may block, and raises OSError."""
 
     def explain(self, used: int) -> str:
-        """Return the error of a task that is evicted while it uses this much."""
+        """Return the error message for a task that is evicted while its usage is `used`."""
 
 
 class MemoryMeter:
-    """Memory and swap together, without the caches that the kernel can reclaim.
+    """Measures and limits memory usage. It counts RAM and swap together, without reclaimable caches.
 
     The limit applies to resident memory, so that the tasks are swapped out and the node is not. If the tasks exceed the
     limit anyway, swapping is impossible or too slow, so free swap no longer counts as available.
@@ -67,8 +70,8 @@ class MemoryMeter:
         high_bytes = self._high_bytes
         is_over_limit = high_bytes and _read_use(f"{self.cgroup}/memory.current") >= high_bytes + self.tolerance
         self._usable_swap_bytes = 0 if is_over_limit else memory.free_swap_bytes
-        # MemAvailable leaves out up to half of the page cache. Count all of it, since the reserve already covers the
-        # cache.
+        # MemAvailable leaves out up to half of the page cache. Count the whole cache as available, since the node's
+        # memory reserve already allows for the cache that programs need.
         available_bytes = max(memory.available_bytes, memory.page_cache_bytes) + self._usable_swap_bytes
         return ResourceReading(memory.total_bytes, available_bytes, self.used_by(self.cgroup))
 
@@ -106,7 +109,7 @@ class MemoryMeter:
 
 
 class ProcessMeter:
-    """Process IDs, of which each thread takes one."""
+    """Measures and limits the usage of process IDs. Each thread takes one ID."""
 
     reason = Reason.OUT_OF_PROCESSES
     tolerance = 100

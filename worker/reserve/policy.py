@@ -36,7 +36,7 @@ class ResourceReading:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A task's use of one resource. `growth` has an entry for each window in which it has grown."""
+    """A task that could be evicted. `growth` has an entry for each time window in which its usage has grown."""
 
     task_id: str
     used: int
@@ -48,7 +48,7 @@ class Candidate:
 
 @dataclass(frozen=True, slots=True)
 class _Score:
-    """A task's weighted growth.
+    """The weighted growth of a task's resource usage, by which tasks are ranked for eviction.
 
     Attributes:
         growth: the largest growth in any time window.
@@ -85,7 +85,7 @@ class Reserve:
         self.interval_s = MAX_INTERVAL_S
 
     def observe(self, reading: ResourceReading, elapsed_s: float) -> bool:
-        """Return whether the tasks have grown into the reserve. Whatever they use at the first reading is accepted."""
+        """Return whether the tasks have grown into the reserve. Their usage at the first reading is always allowed."""
         spare = reading.available - self._amount
         if spare >= 0 or self._last is None:
             self.accept(reading)
@@ -105,9 +105,9 @@ class Reserve:
         """Return the task to evict; None if the choice can wait, or if all tasks are exempt or tiny.
 
         Growth is significant if it amounts to half of the reserve. While at least half of the reserve is still free,
-        only a task with significant growth and without data is evicted. So a small job may finish on a server that is
-        nearly full, a database may finish warming up, and a leak has to show itself before anything else is blamed for
-        it.
+        only a task that has significant growth and stores no data is evicted. So a small job may finish on a server
+        that is nearly full, a database may finish warming up, and a leak has to show itself before anything else is
+        blamed for it.
         """
         eligible = [task for task in candidates if task.used >= self._noise and task.oom_score_adj > NEVER_KILLED]
         over_reservation = [task for task in eligible if task.used > task.reserved]
@@ -121,8 +121,8 @@ class Reserve:
         if growing := [score for score in scores if score.rate]:
             fastest = max(growing, key=lambda score: (score.rate, score.task.used)).task
             largest = max(growing, key=lambda score: score.new_growth).task
-            # A database that warms up grows faster than a slow leak. So a task with data is chosen for its rate only if
-            # no task without data has the largest growth.
+            # A database that warms up grows faster than a slow leak. So if the fastest-growing task stores data, and
+            # the task with the largest growth does not, evict the latter.
             return largest if fastest.has_data and not largest.has_data else fastest
         first = max(scores, key=self._order_small_growth, default=None)
         return first.task if first else None
@@ -132,7 +132,7 @@ class Reserve:
 
     def _score(self, task: Candidate, total: int) -> _Score:
         adjustment = task.oom_score_adj * total / 1000  # as in the kernel
-        windows = (*task.growth, Growth(LAST_MINUTE_S, 0))  # an adjustment applies to a steady task too
+        windows = (*task.growth, Growth(LAST_MINUTE_S, 0))  # so that the adjustment counts without growth
         amounts = [(self._weigh(task, growth) + adjustment, growth.duration_s) for growth in windows]
         rates = (amount / duration_s for amount, duration_s in amounts if amount >= self._significant_growth)
         ongoing = (growth for growth in windows if growth.is_ongoing)
@@ -147,9 +147,9 @@ class Reserve:
         """Return how much a task's growth counts against it.
 
         A return to an earlier peak has a low weight, since the usage of many programs oscillates. The weight is not
-        zero, since a leak may follow a peak. Growth that may have ended is never significant. A task with data needs
-        crash recovery after an eviction, so its growth counts half, and its usual swings count no more than the
-        tolerance.
+        zero, since a leak may follow a peak. Growth that may have ended is never significant. A task that stores data
+        needs crash recovery after an eviction, so its growth counts half. Its return to an earlier peak counts no more
+        than the tolerance.
         """
         swing = growth.regained * regained_weight
         amount = growth.amount - growth.regained + (min(swing, self._tolerance) if task.has_data else swing)

@@ -116,7 +116,7 @@ class TaskSecretAndConfigFiles:
                     raise SwarmError(Code.RESOURCE_EXHAUSTED, message) from error
             return copies.paths(writable) | self._store.write_trees(assignment.id, trees, owner)
 
-        # Finish even if cancelled: the task is released next, and the release must not race with the thread.
+        # Finish even if cancelled: the task's files are deleted next, and that must not race with the thread.
         return await run_to_completion(asyncio.to_thread(write))
 
     def _render_template(self, assignment: Assignment, template: FileReference) -> bytes:
@@ -148,7 +148,7 @@ class TaskSecretAndConfigFiles:
         return self._store.directory(task_id)
 
     async def delete_unpacked(self, task_id: str) -> None:
-        """Delete a stopped task's unpacked files in a thread. In `release`, that could block the event loop."""
+        """Delete a stopped task's unpacked files in a thread. Leaving that to `release` could block the event loop."""
         if self._store.has_trees(task_id):
             await run_to_completion(asyncio.to_thread(self._store.delete_trees, task_id))
 

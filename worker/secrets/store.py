@@ -34,8 +34,9 @@ _log = structlog.get_logger()
 
 
 class SecretAndConfigDataStore:
-    """Stores secret and config data on a node. Calls block, but most are fast: the files are in memory and at most 1 MB
-    each.
+    """Stores secret and config data on a node.
+
+    Calls block, but most are fast: the files are in memory and at most 1 MB each.
     """
 
     def __init__(self, root: Path, *, in_memory: bool) -> None:
@@ -174,7 +175,7 @@ class SecretAndConfigDataStore:
         return (self._trees / task_id).exists()
 
     def delete_trees(self, task_id: str) -> None:
-        """Delete what `write_trees` has created, even in part. Slow: use a thread."""
+        """Delete a task's unpacked archives, including partly unpacked ones. Slow: use a thread."""
         for name in (task_id, f".{task_id}"):
             shutil.rmtree(self._trees / name, ignore_errors=True)
 

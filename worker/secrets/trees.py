@@ -14,7 +14,7 @@ from swarmpy.trees import ignore_error, remove_tree
 
 
 class WritableTree(NamedTuple):
-    """The settings of a tree that a task may change. `unpacked_ns` becomes the modification time of its files."""
+    """The settings for unpacking an archive that a task may write to. `unpacked_ns` becomes the files' mtime."""
 
     target: str
     unpacked_ns: int
@@ -61,7 +61,8 @@ def write_tree(
 class WritableCopies:
     """A task's writable copies of its archives, in `tasks/<id>/files/`. They are on disk, since they can grow.
 
-    The directory has the same modification time as the unpacked files, so a file with another time has been changed.
+    The directory has the same modification time as the unpacked files, so a file with a different time was changed by
+    the task.
     """
 
     def __init__(self, task_directory: Path) -> None:
@@ -90,7 +91,7 @@ class WritableCopies:
 
 
 def create_mount_point(root: Path, relative: str, *, is_directory: bool) -> None:
-    """Create a mount point in a tree, since the runtime cannot once the tree is mounted read-only.
+    """Create a mount point in an unpacked file tree. The OCI runtime cannot do so, because the tree is read-only.
 
     A path that leaves the tree through a symbolic link is left to the runtime, which resolves it in the container.
     """

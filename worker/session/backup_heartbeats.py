@@ -33,10 +33,13 @@ from swarmpy.rpc.status import TO_ANY_LEADER
 SILENT_AFTER_PERIODS: Final = 1.5
 SILENT_AFTER_PERIODS_IN_FAILOVER: Final = 2.5
 """During a failover, backup heartbeats start after this many periods without an acknowledgement. That is still within
-the timeout of the old leader, in case it has not changed after all.
+the old leader's timeout, in case the leader has not changed after all.
 """
 LEAD_TIME_S: Final = 3.0
-"""With a long period, backup heartbeats start only this long before the timeout, to spare a slow leader the load."""
+"""With a long heartbeat period, backup heartbeats start only this long before the node would be marked down.
+
+Starting earlier would add load to a leader that is already slow.
+"""
 _ROUND_TRIP_STEPS: Final = 10
 """About how many iterations of the event loop it takes to send a heartbeat and to read its acknowledgement."""
 
@@ -63,7 +66,10 @@ class BackupHeartbeats:
         return self.period_s > ClusterSpec().heartbeat_period_s and silent_s > MAX_MISSED_IN_PARTITION * self.period_s
 
     def on_session_start(self, period_s: float, *, acks_heartbeats: bool) -> None:
-        """Record a new session. If its leader is too old to acknowledge heartbeats, none are needed until it ends."""
+        """Record a new session.
+
+        If the leader's version does not acknowledge heartbeats, no backup heartbeats are sent during the session.
+        """
         self.period_s, self._expects_acks = period_s, acks_heartbeats
         self.on_ack()
 
@@ -82,7 +88,10 @@ class BackupHeartbeats:
             self.on_ack()
 
     def on_ack(self, period_s: float = 0.0) -> None:
-        """Record an acknowledgement. It carries a longer period if the swarm has grown since the session began."""
+        """Record a heartbeat's acknowledgement.
+
+        `period_s` is the new, longer heartbeat period if the swarm has grown.
+        """
         self._changed.set()  # restart the wait now, so that it does not wake the process later
         self.period_s = period_s or self.period_s
         self._silent_after_periods = SILENT_AFTER_PERIODS
@@ -100,7 +109,7 @@ class BackupHeartbeats:
                 await self._send_while_silent(dial)
 
     async def _wait_for_silence(self, duration_s: float) -> None:
-        """Wait, and allow more time if this process is busy: the acknowledgement may be waiting unread.
+        """Wait for a heartbeat's acknowledgement. Wait longer if this process is busy, since it may just be unread.
 
         Opening backup connections would only add to the load of this process.
         """
@@ -115,7 +124,7 @@ class BackupHeartbeats:
         return self._acknowledged_s + silence_s - self._clock.monotonic()
 
     async def _send_while_silent(self, dial: Callable[[str], grpc.aio.Channel]) -> None:
-        """Send through all managers, then only through one that works, so that the leader gets no duplicates."""
+        """Send heartbeats through all managers, then only through one that works, to spare the leader duplicates."""
         channels: dict[str, grpc.aio.Channel] = {}
         working: list[str] = []
         async with AsyncExitStack() as stack:

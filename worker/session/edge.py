@@ -38,7 +38,7 @@ STATE_FILE: Final = "worker/routes.msgpack"
 
 
 class RouteUpdateForwarder:
-    """Passes updates of routes to the controllers, and their combined status and counters to the session.
+    """Passes route updates to the HAProxy controllers, and the controllers' status and counters to the session.
 
     The first controller stores the routes. A second controller serves them on the PROXY protocol ports, if the swarm
     has such ports. A node whose HAProxy is unusable gets no routes, but reports that problem.
@@ -141,7 +141,8 @@ class RouteUpdateForwarder:
     def _share_state(self, revision: int) -> None:
         """Pass the routes to the second controller, which serves the PROXY protocol ports.
 
-        That controller is created only if it has ports to open, or an HAProxy to stop.
+        The second controller is created only if there are such ports to open, or its HAProxy is left over and must be
+        stopped.
         """
         if (state := self._controllers[0].state) is None:
             return

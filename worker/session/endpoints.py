@@ -6,7 +6,8 @@ new session fetches them: the manager sends everything after the revision in the
 On nodes with task networks, the kernel tables receive the same updates, and a revision counts as applied only when it
 is active in both. A newly started worker then has no endpoints, so it reports revision 0 and receives them all.
 
-The nodes that this node cannot reach go to the same receivers. They have no revision, and need no manager.
+The set of nodes that this node cannot reach is also sent to the data plane and the kernel tables. That set has no
+revision, and needs no manager.
 """
 
 from __future__ import annotations
@@ -80,7 +81,10 @@ class PublishedPortForwarding(Protocol):
 
 
 class DataPlaneStateListener(Protocol):
-    """Follows the state of the data plane. It is stale if it missed updates, which only a new session resends."""
+    """Receives notifications about the data plane (the node's load balancer and DNS process).
+
+    The data plane's endpoints are stale if it has missed updates. Only a new session resends them.
+    """
 
     def on_endpoints_applied(self, revision: int, busy: tuple[str, ...]) -> None: ...
     def on_endpoints_stale(self, reason: str) -> None: ...
@@ -126,7 +130,7 @@ class EndpointUpdateForwarder:
         self._tables = tables
         self.applied: tuple[int, tuple[str, ...]] = (0, ())
         self.problems: dict[tuple[str, str, int], str] = {}
-        self._unconfirmed_problems: set[tuple[str, str, int]] = set()  # problems not repeated since the last hello
+        self._unconfirmed_problems: set[tuple[str, str, int]] = set()  # not reported again since the reconnect
         self._publishing = publishing
         self._listeners: list[DataPlaneStateListener] = []
         self._unreachable_nodes: frozenset[str] = frozenset()
@@ -140,7 +144,10 @@ class EndpointUpdateForwarder:
         self._listeners.append(listener)
 
     def add_table(self, table: KernelEndpointState) -> None:
-        """Send updates to one more table. It starts at revision 0, so a new session fetches all endpoints."""
+        """Send endpoint updates to another kernel table too.
+
+        It starts at revision 0, so a new session fetches them all.
+        """
         self._tables = (*self._tables, table)
         table.reset(self._report_if_changed)
         table.set_unreachable_nodes(self._unreachable_nodes)

@@ -68,7 +68,10 @@ class HeartbeatThread:
 
     @property
     def next_check_s(self) -> float:
-        """How long the thread may sleep: until a stall is possible, or for half a period during one."""
+        """How long the thread may sleep: until the event loop could count as stalled.
+
+        During a stall, this is half a heartbeat period.
+        """
         remaining_s = self._last_tick_s + STALLED_AFTER_PERIODS * self._period_s - self._monotonic()
         return remaining_s if remaining_s > 0 else self._period_s / 2
 

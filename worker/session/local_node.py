@@ -42,8 +42,8 @@ class SessionHelloInfo:
 class DesiredRootCaDigests:
     """Digests of the root CA that must issue the node's certificate, and of the root CA that it must trust.
 
-    A node that does not match renews at a random time within `within_s` seconds. `unlock_key` encrypts its manager's
-    data on disk; it is empty if autolock is off.
+    A node whose CAs differ renews its certificate at a random time within `within_s` seconds. `unlock_key` encrypts a
+    manager's data on disk, and is empty if autolock is off.
     """
 
     issuer: str
@@ -65,7 +65,7 @@ class SessionCallbacks:
         opened: a session was opened, possibly with another manager that has older state.
         managers: the list of manager addresses (`host:port`) changed and should be persisted.
         role: the node's role according to the leader.
-        network_keys: the keys of encrypted networks; sent once the node is on one and whenever they change.
+        network_keys: the keys of encrypted networks; sent when the node joins such a network, and on changes.
         data_path_port: the port for tunnels between nodes, 0 for the default; sent before any task.
         security: the desired state of the node's certificate and keys; respond with `Session.report_security`.
         tunnel: a manager requests a tunnel; respond with `Session.report_tunnel`.

@@ -32,7 +32,7 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True)
 class _OpenRequest:
-    """A log request in progress. `replies` holds its next reply, and `wanted` is set while the leader waits for one."""
+    """A log request in progress. `replies` holds the next reply, and `wanted` is set while the leader awaits it."""
 
     replies: asyncio.Queue[pb.LogReply] = field(default_factory=lambda: asyncio.Queue(1))
     wanted: asyncio.Event = field(default_factory=asyncio.Event)
@@ -40,7 +40,7 @@ class _OpenRequest:
 
 
 class SessionLogRequests:
-    """Serves `LogRequest`s. `send` queues a reply; there is at most one for each open request."""
+    """Serves the leader's log searches and purges. `send` queues a reply; each request has at most one queued."""
 
     def __init__(
         self,

@@ -28,7 +28,7 @@ from swarmpy.worker.session.local_node import DesiredRootCaDigests
 from swarmpy.worker.session.role import AssignedRole
 
 MAX_VOLUME_NAMES: Final = 10_000
-"""This many names of 255 characters fit in one message."""
+"""The limit on volume names in a report. This many names of 255 characters fit in one gRPC message."""
 
 PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 1

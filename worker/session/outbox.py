@@ -20,7 +20,10 @@ MAX_QUEUED_CHUNKS: Final = 8
 
 
 class Outbox:
-    """The outgoing messages of one session. Only the latest value of each state is sent; logs use a short queue."""
+    """The outgoing messages of one session.
+
+    A new state report replaces an unsent report of the same kind. Logs use a short queue.
+    """
 
     def __init__(self, reports: TaskStatusOutbox, timers: Timers, *, heartbeat_s: float) -> None:
         """
@@ -109,12 +112,12 @@ class Outbox:
         self._wake.set()
 
     def put_log_reply(self, reply: pb.LogReply) -> None:
-        """Queue the reply to a log request. The leader waits for each, which bounds this queue."""
+        """Queue the reply to a log request. The leader asks for one reply at a time, which bounds this queue."""
         self._responses.append(pb.WorkerMessage(log_reply=reply))
         self._wake.set()
 
     async def put_stats(self, report: bytes) -> None:
-        """Send a stats report. Waits for the previous one instead of replacing it, because reports hold increments."""
+        """Send a stats report. Reports hold increments, so wait for an unsent report instead of replacing it."""
         await self._stats.put(pb.WorkerMessage(stats=pb.StatsSample(report=report)))
         self._wake.set()
 

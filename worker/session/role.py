@@ -36,7 +36,7 @@ class AssignedRole:
 def is_removed_member(own_id: int, assigned: AssignedRole) -> bool:
     """Return whether Raft member `own_id` was removed from the group.
 
-    An ID of `next_member_id` or higher was not removed: that member joined after the leader sent `assigned`.
+    A member whose ID is `next_member_id` or higher was not removed: it joined after the leader sent `assigned`.
     """
     return 0 < own_id < assigned.next_member_id and own_id != assigned.member_id
 
@@ -52,11 +52,14 @@ class NodeRemovalDetector:
 
     @property
     def is_reported(self) -> bool:
-        """Whether a manager has reported the removal since the last open session."""
+        """Whether a manager has said that this node was removed from the cluster, since the last open session."""
         return self._since_s < math.inf
 
     def record_end(self, error: SwarmError, now_s: float, *, was_open: bool) -> bool:
-        """Record how a connection attempt ended. Return whether the removal has stood for `REMOVAL_CONFIRMATION_S`."""
+        """Record how a connection attempt ended.
+
+        Return whether managers have been reporting this node as removed for `REMOVAL_CONFIRMATION_S`.
+        """
         if was_open:
             self._since_s = math.inf
         if error.code is Code.NODE_REMOVED:

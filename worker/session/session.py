@@ -65,9 +65,12 @@ A thousand simultaneous handshakes would make the leader miss its Raft heartbeat
 OPEN_TIMEOUT_S: Final = 15.0
 SETTLED_AFTER_S: Final = 1.0
 DIRECT_PROBE_INTERVAL_S: Final = 10.0
-"""The mean time between a relayed node's attempts to reach the leader."""
+"""The mean time between attempts to reach the leader directly, while a follower relays this node's session."""
 MAX_PING_INTERVAL_S: Final = 20.0
-"""Longest ping interval. A new leader may use a shorter heartbeat period, and must be found before it expires."""
+"""The longest keepalive ping interval.
+
+A new leader may use a shorter heartbeat period, and the node must find that leader before it is marked down.
+"""
 _log = structlog.get_logger()
 
 SessionCall = grpc.aio.StreamStreamCall[pb.WorkerMessage, pb.ManagerMessage]
@@ -133,9 +136,9 @@ class ManagerSelector:
         return self._current
 
     def record_end(self, error: SwarmError, managers: Sequence[str], *, settled: bool) -> int:
-        """Record how a session ended. Return 0 to retry at once, or after a failed round, the number of such rounds.
+        """Record how a session ended. Return the number of failed rounds if one just ended, or 0 to retry at once.
 
-        A round is one attempt per candidate; only consecutive failures count.
+        A round is one connection attempt per manager; only consecutive failures count.
 
         Args:
             settled: the session stayed open for a while. One that ends immediately counts as a failed attempt.
@@ -260,7 +263,7 @@ class Session:
                 await self._clock.sleep(delay_s)
 
     def on_move_notice(self, notice: MoveNotice) -> None:
-        """Also try the new address of one of this node's managers, until a session is open."""
+        """Handle a known manager's notice that its address has changed: try the new address until a session is open."""
         if not self.connected_to and not set(notice.former_addrs).isdisjoint(self.managers):
             self._moved_to = (notice.addr,)
 
@@ -406,7 +409,7 @@ class Session:
         self._outbox = outbox
         if self._is_outdated:
             outbox.end()
-        if self._endpoints.applied != self._reported_applied:  # changed while the session was opening
+        if self._endpoints.applied != self._reported_applied:  # the revision changed while the session opened
             outbox.applied(*self._endpoints.applied)
         self.on_unserved_ports_change()
         if self._volumes is not None:

@@ -68,7 +68,7 @@ class ContainerApi:
         self.clock = clock
         self.runner = runner
         self.list_cache = ContainerListCache()
-        self.pauses_recovered = asyncio.Event()  # set once freezes left by a crashed worker's `commit` are undone
+        self.pauses_recovered = asyncio.Event()  # set once containers left paused by a crashed `commit` are resumed
         self._pause_locks: WeakValueDictionary[str, SharedLock] = WeakValueDictionary()
 
     def pause_lock(self, container_id: str) -> SharedLock:
@@ -102,7 +102,8 @@ class ContainerApi:
         """
         names_by_id = {record.id: record.name for record in self.manager.records.values()}
         names_by_id.update((task.id, task.name) for task in self._service_tasks().values())
-        # Programs look up their own container by hostname. A replica's tasks share one, so choose the running task.
+        # Programs look up their own container by hostname. Successive tasks of a replica have the same hostname, so
+        # choose the running task.
         named = (task.id for task in self._service_tasks().values() if ref and task.hostname == ref)
         running = [task_id for task_id in named if (status := self.runner.status(task_id)) and status.pid]
         return resolve_container_ref(ref, names_by_id, running)
@@ -131,7 +132,7 @@ class ContainerApi:
         """Return the record of a standalone container. `what` names the operation in the error message.
 
         Raises:
-            SwarmError: NOT_FOUND; FAILED_PRECONDITION if it belongs to a service, which would just replace it.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if the container belongs to a service.
         """
         container_id = self.find(ref)
         record = self.manager.records.get(container_id)
@@ -250,7 +251,7 @@ class ContainerApi:
             SwarmError: FAILED_PRECONDITION if it cannot be started; the message gives the reason.
         """
         record = self.get_standalone(ref, "start")
-        if self.manager.is_active(record.id):  # may still be starting, if the first caller's worker died
+        if self.manager.is_active(record.id):  # it may still be starting, if a worker died during an earlier start
             return await self._wait_until_started(record, record.run)
         await self.containers.executor.check_programs(record.config.task)
         await self._allocate_addresses(record)
@@ -294,7 +295,7 @@ class ContainerApi:
         return bool(self._program_fault(container_id))
 
     def _program_fault(self, container_id: str) -> str:
-        """Return why a start waits for the repair of one of the node's programs; empty if it does not."""
+        """Return the fault in a host program, such as containerd, that blocks a container's start; empty if none."""
         status = self.manager.status(container_id)
         return status.not_ready_reason if status is not None and status.reason == Reason.PROGRAM_FAULT else ""
 
@@ -355,7 +356,7 @@ class ContainerApi:
             raise precondition(f"container {ref} is not running")
         if record.paused:
             raise precondition(f"container {ref} is already paused")
-        self.manager.update(record, paused=True)  # first: the next worker thaws any freeze that is not recorded
+        self.manager.update(record, paused=True)  # save first: a restarted worker resumes any unrecorded pause
         self.runner.freeze(record.id)
         try:
             await self.containers.client.tasks.pause(record.id)

@@ -34,7 +34,10 @@ _details_cache: Final[OrderedDict[str, tuple[object, RuntimeDetails]]] = Ordered
 
 
 class ContainerListCache:
-    """Caches standalone containers by id. Entries are checked against their inputs, so need no invalidation."""
+    """Caches standalone containers by id.
+
+    An entry is reused only if the data that it was built from is unchanged, so no invalidation is needed.
+    """
 
     def __init__(self) -> None:
         self._views: OrderedDict[str, tuple[tuple[ContainerRecord, TaskStatus | None, RuntimeDetails], Container]] = (
@@ -72,9 +75,10 @@ def read_details(driver: LogDriver, logs: Path) -> RuntimeDetails:
         logs: the container's log directory; its other files are in sibling directories.
     """
     task, logs_path = str(logs.parent), str(logs)
-    # The image file is replaced, which changes the directory's mtime; attachment.json is written in place.
+    # The directory's mtime changes when the image file in it is replaced. attachment.json is written in place, so its
+    # own mtime is needed too.
     mtimes_ns = _mtime_ns(f"{task}/container"), _mtime_ns(f"{task}/container/attachment.json")
-    key = (driver, mtimes_ns, os.path.isdir(logs_path))  # noqa: PTH112 (a list asks it of each container)
+    key = (driver, mtimes_ns, os.path.isdir(logs_path))  # noqa: PTH112 (faster, and runs per container)
     cached = _details_cache.get(task)
     if cached is not None and cached[0] == key:
         _details_cache.move_to_end(task)

@@ -29,7 +29,7 @@ NO_NETWORKS: Final[Networks] = {}
 
 @dataclass(frozen=True, slots=True)
 class StopDetails:
-    """Details of a stop that the record does not hold.
+    """Details of a container's stop that its events need, but that its stored record lacks.
 
     `signal` is the stop signal, empty for the container's default. `removes` and `restarts` say whether the stop is
     part of a removal or of a user-requested restart.

@@ -286,7 +286,7 @@ async def _handle_pipe_handoff(
 ) -> AsyncIterator[SessionEvent]:
     """Yield a session's events, except the client's report on whether it could open the exec's output FIFOs.
 
-    That report goes to `output`, which leaves the FIFOs to a client that has opened them, and otherwise reads them.
+    That report is passed to `output`. If the client could not open the FIFOs, `output` reads them itself.
     """
     async for event in events:
         if isinstance(event, ExecFifoOpenReport):

@@ -217,7 +217,7 @@ def time_until_restart_s(next_run_at: float, now: float) -> float:
 
 
 def retry_delay_s(overdue_s: float) -> float:
-    """Return the delay before retrying a restart that could not begin: `overdue_s`, clamped to 1 to 30 s."""
+    """Return the delay before retrying a restart that could not begin: as long as it is overdue, but 1 to 30 s."""
     return min(_MAX_DELAY_S, max(_MIN_DELAY_S, overdue_s))
 
 

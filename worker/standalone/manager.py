@@ -41,7 +41,7 @@ class ContainerListener(Protocol):
 
 
 class ContainerManager:
-    """Holds all standalone containers by id. Updates go through `update`, which persists them first."""
+    """Holds all standalone containers by id. All changes go through `update`, which saves them to disk first."""
 
     def __init__(
         self,
@@ -147,7 +147,7 @@ class ContainerManager:
         """Submit a container's current run to the task runner, or with `stop` ask it to stop the run.
 
         If the runner does not know the run, a worker died while starting it. The previous run must then be cleaned up
-        first, after which `_advance` submits it.
+        first, and `_advance` submits the current run afterwards.
         """
         if self._runner.local_run(record.id) == record.run or self._runner.is_released(record.id):
             put = to_assignment(record, stop=stop or self._shutting_down, grace_s=grace_s, stop_signal=stop_signal)
@@ -367,7 +367,7 @@ class ContainerManager:
             return
         changed = apply_status(record, status, self._clock.now())
         if changed is not record:
-            self.update_best_effort(changed)  # if unsaved, the next worker replays it from the runner's journal
+            self.update_best_effort(changed)  # if this save fails, the runner's journal still has the status
             if changed.started_run > record.started_run:
                 for listener in self._listeners:
                     listener.on_container_start(container_id)
@@ -375,7 +375,7 @@ class ContainerManager:
             self._notify(container_id)
 
     def on_task_released(self, container_id: str) -> None:
-        """Handle the task runner having cleaned up a container's last run, or having removed the container."""
+        """Handle the task runner's notice that it has cleaned up a container's last run or removed the container."""
         record = self._records_by_id.get(container_id)
         if record is not None and record.removing and not self._runner.local_run(container_id):
             self._delete_record(container_id)

@@ -110,7 +110,7 @@ class NetworkAttacher:
                 await self._try_sync_interfaces(container_id)
 
     async def run(self, managers: AttachmentClient) -> None:
-        """Keep containers attached and the managers informed, for as long as the node is in the cluster."""
+        """Keep containers attached to cluster networks and report that to the managers, while the node is a member."""
         await self._container_manager.ready.wait()
         self._managers = managers
         self.resend_attachments()
@@ -239,8 +239,8 @@ class NetworkAttacher:
 
     async def _report_if_changed(self, managers: AttachmentClient) -> bool:
         """Report the attached containers if they have changed. Return True if there was nothing to report."""
-        # Holding the lock ensures that no address allocation is in flight and missing from the list. The RPC needs no
-        # lock: whatever the managers write after it starts is newer than its revision.
+        # Holding the lock ensures that no address allocation is in flight and missing from the list. The RPC itself
+        # needs no lock: any attachment that the managers store later is newer than the revision that the RPC carries.
         async with self._lock:
             attachments = self._current_attachments()
         if attachments == self._reported:
@@ -303,7 +303,8 @@ class NetworkAttacher:
             raise invalid(f"{what} can only be set on local networks, and {with_local_options.target} is not one")
         try:
             # The managers may still reserve a static address for a container that was just removed. Send the current
-            # attachments first. The background loop cannot, because the lock is held here.
+            # attachments first, to free that address. The background loop cannot send them, because the lock is held
+            # here.
             while (
                 any(attachment.address for attachment in wanted)
                 and (attachments := self._current_attachments()) != self._reported
@@ -355,7 +356,10 @@ class NetworkAttacher:
             self._container_manager.update_best_effort(networks.detach_from_cluster(record))
 
     async def _sync_interfaces(self, container_id: str) -> None:
-        """Update a running container's network interfaces to match its record. Deferred while it is starting."""
+        """Update a running container's network interfaces to match its record.
+
+        If the container is still starting, the update is queued for later.
+        """
         if self._is_starting(container_id):
             self._pending_sync.add(container_id)
             return
@@ -370,7 +374,7 @@ class NetworkAttacher:
             if current is not None and current.is_running and current.run == record.run:
                 self._pending_sync.add(container_id)
                 raise
-            # It exited in the meantime; its next run gets the right interfaces.
+            # The container exited in the meantime; its next run gets the right interfaces.
 
     async def _try_sync_interfaces(self, container_id: str) -> None:
         try:

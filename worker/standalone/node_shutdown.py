@@ -1,6 +1,6 @@
 """Stops standalone containers at node shutdown, while the worker can still record their exit.
 
-A worker imports this module only then, which may be after an upgrade has replaced the files: do not move it.
+Do not move this module. A worker imports it only at shutdown, when an upgrade may already have replaced the files.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ async def stop_containers(api: ContainerApi) -> tuple[str, ...]:
     try:
         async with asyncio.timeout(MAX_GRACE_S + KILL_TIMEOUT_S):
             for container in stopping:
-                await manager.wait_until(container.id, lambda container=container: manager.is_idle(container.id))  # type: ignore[misc]  # bound at once
+                await manager.wait_until(container.id, lambda container=container: manager.is_idle(container.id))  # type: ignore[misc]  # the default argument binds the loop variable
     except TimeoutError:
         return tuple(container.name for container in stopping if not manager.is_idle(container.id))
     return ()

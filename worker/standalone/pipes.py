@@ -55,7 +55,7 @@ class StdinWriter:
         return self._descriptor
 
     def close(self) -> None:
-        """Close our write end. The shim keeps its own open until it is told to close it."""
+        """Close our write end. containerd's shim keeps its own write end open until it is told to close stdin."""
         self._closed = True
         if self._descriptor is not None:
             os.close(self._descriptor)
@@ -114,8 +114,8 @@ async def _wait_until_ready(
 class OutputReader:
     """Reads an exec's output FIFOs into an `AttachOutputBuffer`, or discards the output once the client has gone.
 
-    With `lent`, the client may read the FIFOs directly. They stay open here, so that no output is lost before the
-    client opens them and the command can continue after it disconnects.
+    With `lent`, the client may read the FIFOs directly. This reader still keeps them open, so that no output is lost
+    before the client opens them, and the command can continue after the client disconnects.
     """
 
     def __init__(self, fifos: Mapping[Stream, Path | int], *, lent: bool = False) -> None:
@@ -148,7 +148,7 @@ class OutputReader:
                 self._start_reading()
 
     async def wait_for_handoff(self) -> None:
-        """Wait until it is known who reads the FIFOs. They must not be closed before that."""
+        """Wait until it is known whether the client reads the FIFOs directly. Do not close the FIFOs before that."""
         await self._handoff_resolved.wait()
 
     def discard(self) -> None:

@@ -108,7 +108,7 @@ class ContainerRecordStore:
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def load(self) -> list[ContainerRecord]:
-        """Load all records. An unreadable one is logged and left in place, since a later release may read it."""
+        """Load all records. An unreadable file is logged and kept, since a newer swarmpy may be able to read it."""
         records = []
         for path in sorted(self._directory.glob(f"*{_SUFFIX}")):
             try:
@@ -122,7 +122,7 @@ class ContainerRecordStore:
         return records
 
     def exists(self, container_id: str) -> bool:
-        """Return whether a container has a record file, even an unreadable one. If so, its data must be kept."""
+        """Return whether a container has a record file, even an unreadable one. If so, keep the container's data."""
         return self._path(container_id).exists()
 
     def save(self, record: ContainerRecord) -> None:

@@ -41,7 +41,7 @@ def has_node_restarted(state_dir: Path, boot_id: str) -> bool:
 async def save_boot_marker(state_dir: Path, boot_id: str, recovered: asyncio.Event) -> None:
     """Save the boot id and swarmpyd's identity once the containers are recovered.
 
-    If the worker dies before that, the next one still sees a node restart.
+    If the worker dies before that, the next worker still detects that the node has restarted.
     """
     await recovered.wait()
     path = state_dir / _MARKER_PATH

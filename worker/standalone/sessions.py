@@ -74,7 +74,7 @@ class AttachSessionResult:
 
 @dataclass(frozen=True, slots=True)
 class AttachParams:
-    """Parameters of an attach. With `awaits`, attach to a stopped container and wait for another call to start it."""
+    """Parameters of an attach. With `awaits`, attach to a stopped container and wait until a client starts it."""
 
     ref: str
     start: bool = False

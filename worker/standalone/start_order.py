@@ -30,6 +30,6 @@ async def wait_for_dependencies(manager: ContainerManager, config: ContainerConf
     for other in sorted(others):
         try:
             async with asyncio.timeout(START_TIMEOUT_S):
-                await manager.wait_until(other, lambda other=other: not is_starting(manager.records.get(other)))  # type: ignore[misc]  # bound at once
+                await manager.wait_until(other, lambda other=other: not is_starting(manager.records.get(other)))  # type: ignore[misc]  # the default argument binds the loop variable
         except TimeoutError:
             return  # the subsequent start reports the error

@@ -56,7 +56,7 @@ def build_container_api(
         being_removed = {record.id for record in manager.records.values() if record.removing and not record.is_live}
         catalog = containers.volume_catalog
         await catalog.remove_unused(volumes_to_remove(record, image.volumes if image else ()), ignoring=being_removed)
-        await catalog.retain_task_volumes(record.id)  # earlier releases marked them for deletion with the container
+        await catalog.retain_task_volumes(record.id)  # older versions marked its volumes for deletion with it
 
     manager = ContainerManager(
         records=records,

@@ -1,8 +1,8 @@
 """Connection draining for tasks that were removed from load balancing but have not been sent their stop signal yet.
 
-Data planes report the connections that they proxy through the managers. Clients connect directly to tasks on networks
-and to containers with host-mode ports, and only the task's own node can see those connections. It starts polling them
-once every node has stopped routing new connections to the task.
+Each node's load balancer reports its connections to the managers, which pass that on to the task's node. Clients
+connect directly to tasks on networks and to containers with host-mode ports, and only the task's own node can see those
+connections. That node starts polling them once every node has stopped routing new connections to the task.
 """
 
 from __future__ import annotations
@@ -52,9 +52,7 @@ class ConnectionDrainTracker:
             tracked.quiet = False
 
     def update(self, settled: int, busy: Iterable[str]) -> None:
-        """Record the endpoints revision that all data planes have applied, and the tasks that still
-        have connections.
-        """
+        """Record the endpoints revision that all nodes have applied, and the tasks that still have connections."""
         self.settled = settled
         self.busy = frozenset(busy)
         for tracked in list(self._tasks.values()):

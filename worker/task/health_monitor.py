@@ -159,8 +159,8 @@ class HealthMonitor:
             if wait.ready and (due := _due_smoke_test(tracked, wait)):
                 tracked.closed_ports = (*wait.closed, due[1].target_port)
                 await self._pass_smoke_test(tracked, executor, *due, has_check=False)
-            # During probation, the ports stay reported as closed. The task then gets no traffic, but its DNS names
-            # resolve.
+            # A task whose ports are all open may have to stay up for a probation period before it is ready. Until then
+            # its ports are still reported as closed, so it gets no traffic, but its DNS names resolve.
             if wait.closed or wait.ready:
                 tracked.closed_ports = wait.closed
             verdict = HealthCheckStatus.HEALTHY if wait.ready else HealthCheckStatus.STARTING
@@ -243,9 +243,7 @@ class HealthMonitor:
     async def _probe_with_retry(
         self, executor: Executor, tracked: TrackedTask, check: HealthCheckConfig
     ) -> ProbeResult:
-        """Probe until there is a valid result. Retry if the executor was unavailable or the task
-        was paused meanwhile.
-        """
+        """Probe until there is a valid result. Retry if the executor was unavailable or the task was paused."""
         while True:
             thawed = tracked.thawed
             if thawed is not None:
@@ -288,7 +286,7 @@ class HealthMonitor:
 
 
 def _due_smoke_test(tracked: TrackedTask, wait: ListeningPortTracker) -> tuple[SmokeTest, HostPort] | None:
-    """Return the task's smoke test once its port is open. A closed port may only be a slow start."""
+    """Return the task's smoke test if the tested port is open, else None. The task may just be slow to start."""
     return tracked.smoke_test if tracked.smoke_test and tracked.smoke_test[1].target_port not in wait.closed else None
 
 

@@ -28,7 +28,10 @@ _log = structlog.get_logger()
 
 
 class PendingRestart(Model, frozen=True):
-    """A planned in-place restart of an exited task at the Unix time `due_at`. If cancelled, it ends with `outcome`."""
+    """A planned in-place restart of an exited task at the Unix time `due_at`.
+
+    If the restart is cancelled, the task ends with `outcome`.
+    """
 
     outcome: TaskOutcome
     history: LocalRestarts

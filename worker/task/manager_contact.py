@@ -1,6 +1,7 @@
 """Tracks a node's contact with its managers.
 
-It decides how long an exited task waits for the managers' acknowledgement, and what users are told without them.
+This module decides how long an exited task waits for the managers to acknowledge its exit, and what users are told
+while no manager is reachable.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from swarmpy.model.task import TaskStatus
 from swarmpy.worker.task.state import NEVER
 
 FIRST_SESSION_WAIT_S: Final = 10.0
-"""How long a restarted worker waits for its first session, if it had one before. Its manager may be starting too."""
+"""How long a restarted worker that was connected before waits for a manager, which may be starting too."""
 
 RECONNECT_ADVICE: Final = "start or unlock the managers, or repair this node's connection to them"
 WAITS_AFTER_REBOOT: Final = (
@@ -32,7 +33,10 @@ _log = structlog.get_logger()
 
 
 def describe_ended_tasks(statuses: Mapping[str, TaskStatus]) -> str:
-    """Return a message about the tasks, by name, that a node without managers has not restarted; empty if none."""
+    """Return a message that lists the ended tasks that were not restarted while no manager was reachable.
+
+    `statuses` is keyed by task name. The message is empty if there are no such tasks.
+    """
     causes = [
         f"{name} ({'; '.join(filter(None, (status.message, status.error)))})"
         for name, status in sorted(statuses.items())
@@ -43,7 +47,7 @@ def describe_ended_tasks(statuses: Mapping[str, TaskStatus]) -> str:
 
 
 class ManagerContact:
-    """Tracks whether the worker has a session. Marker files in `run_dir`, if given, pass that to a restarted worker."""
+    """Tracks whether the worker is connected to a manager. Files in `run_dir` keep this state across restarts."""
 
     def __init__(self, clock: Clock, run_dir: Path | None = None) -> None:
         self._clock, self._run_dir = clock, run_dir

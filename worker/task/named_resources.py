@@ -30,8 +30,8 @@ class NamedResourceAllocator:
     def allocate(self, assignment: Assignment) -> Assignment:
         """Return the assignment with named resources allocated for its reservations. An existing allocation is kept.
 
-        A task that reserves 0 of a kind shares all of them with other tasks. A task that starts only after its
-        predecessor in the same slot has stopped may reuse the predecessor's resources.
+        A task that reserves 0 of a kind gets all resources of that kind, shared with other tasks. A task that starts
+        only after its predecessor in the same slot has stopped may reuse the predecessor's resources.
 
         Raises:
             SwarmError: UNAVAILABLE if other tasks still hold too many of them.

@@ -1,4 +1,4 @@
-"""Detection of OOM kills in running tasks, such as of a server's child process, which no exit reports."""
+"""Detection of OOM kills that do not end a task, such as the kill of a server's child process."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ async def watch_oom_kills(
     """Call `scan` at the start and after each OOM kill on the machine while the node has tasks, until cancelled.
 
     One counter for the whole machine costs the same however many tasks there are, and works with both cgroup versions.
-    Each change causes two scans, because the kernel updates that counter before the cgroup's.
+    Each change causes two scans, because the kernel updates the machine's counter before the cgroup's counter.
     """
     earlier = deque[int | None]([None, None], maxlen=2)
     while await has_tasks.wait():

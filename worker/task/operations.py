@@ -152,7 +152,8 @@ class TaskOperations:
     def save(self, held: TrackedTask) -> None:
         """Write the task's journal record. From STARTING on, a write failure is logged and retried later.
 
-        The task host also tracks running processes, so a stale record is enough to reattach to the task.
+        A stale record is enough to reattach to the task, because the task host (the tasks' parent process) also tracks
+        running processes.
         """
         try:
             self._journal.save(held.to_record())
@@ -182,7 +183,7 @@ class TaskOperations:
             tracked.ended = TaskExitResult(None, self._clock.now(), problem=error.message)
             return False
         tracked.process = Process.ABSENT
-        # Missing data counts as temporary, because the task's successor waits for the data.
+        # Missing volume data counts as a temporary error, because the replacement task waits for that data.
         may_pass = error.retryable or error.reason is Reason.DATA_MISSING
         gave_up = is_nodes_fault or (may_pass and operation is TaskOperationKind.PREPARE)
         self._set_final_state(tracked, outcome_from_error(error, tracked.status.state), gave_up=gave_up)
@@ -214,8 +215,9 @@ class TaskOperations:
     def _should_give_up(self, operation: TaskOperationKind, tracked: TrackedTask) -> bool:
         """Return whether to stop retrying, so that the task can be rescheduled, possibly on another node.
 
-        Local tasks never give up, because a user is waiting for them here. Neither does the start of a plain process,
-        which may already be running. A container's start may give up, as releasing the container stops it.
+        Standalone containers are always retried, because a user is waiting for them on this node. So is the start of a
+        plain process, which may already be running. A service container's start can be abandoned, because the cleanup
+        stops the container.
         """
         is_container = tracked.assignment.version.task.runtime is Runtime.CONTAINER
         can_reschedule = operation is TaskOperationKind.PREPARE or (
@@ -258,7 +260,7 @@ class TaskOperations:
             raise SwarmError(Code.UNAVAILABLE, tracked.status.not_ready_reason) from None
         finally:
             tracked.preparation = None
-        tracked.status = msgspec.structs.replace(tracked.status, host_ports=ports)  # so that they are always released
+        tracked.status = msgspec.structs.replace(tracked.status, host_ports=ports)  # so that cleanup frees the ports
         executor.health_plan(tracked.assignment, ports)  # reject a malformed check before starting
         await self._probe_previous_version(tracked, executor)
         self.publish(
@@ -286,7 +288,10 @@ class TaskOperations:
         tracked.retry_at_s = self._clock.monotonic() + RETRY_TIMEOUT_S
 
     async def name_image_volumes(self, tracked: TrackedTask) -> None:
-        """Name the anonymous volumes of a running task, as after an upgrade, so that its data is kept."""
+        """Turn a running task's anonymous volumes into named ones, so that their data outlives the task.
+
+        This is needed, for example, after an upgrade of swarmpy.
+        """
         executor = self.executor(tracked)
         for _ in range(_NAMING_ATTEMPTS):  # if all attempts fail, releasing the task tries once more
             try:
@@ -314,7 +319,7 @@ class TaskOperations:
         started = await executor.start(tracked.assignment, tracked.status.host_ports)
         self.started += 1
         tracked.start_time = started.start_time
-        if tracked.is_restart_requested:  # the request arrived during this start, which satisfies it
+        if tracked.is_restart_requested:  # a restart requested during this start needs no further start
             tracked.is_restart_requested = tracked.is_interrupted = False
         if tracked.process is not Process.EXITED:
             tracked.process = Process.RUNNING
@@ -406,7 +411,7 @@ class TaskOperations:
         return False
 
     async def _has_unreported_process(self, tracked: TrackedTask) -> bool:
-        """Return whether a start whose response was lost in a crash has created the task's process.
+        """Return whether the task's process is running although a crash lost the response to its start request.
 
         Only plain processes are checked: releasing a container stops whatever an interrupted start has left.
         """
@@ -443,7 +448,10 @@ class TaskOperations:
             self.await_restart(tracked, pending)
 
     def _plan_restart(self, tracked: TrackedTask, outcome: TaskOutcome) -> PendingRestart | None:
-        """Plan an exited task's restart in place, in case no manager responds; None if it must not restart."""
+        """Plan to restart an exited task on this node in case no manager responds.
+
+        Return None if it must not restart.
+        """
         policy, ended, status = tracked.assignment.restart, tracked.ended, tracked.status
         if policy is None or ended is None or tracked.is_withdrawn or self._restart_obstacle(tracked):
             return None
@@ -490,7 +498,8 @@ class TaskOperations:
             return
         _log.info("task_restarted_in_place", task=tracked.id, count=pending.history.count, error=pending.outcome.error)
         if tracked.status.ready_since and tracked.assignment.port_history is not None:
-            # The task was ready before, so use its own ports as its history. It skips the probation and the smoke test.
+            # The task was ready before, so expect the same ports to open again. It is then ready without a probation
+            # period or a smoke test.
             ports = dict.fromkeys(port.target_port for port in tracked.status.host_ports)
             served = tuple(port for port in ports if port not in tracked.closed_ports)
             history = PortHistory(served, tracked.closed_ports)
@@ -537,13 +546,13 @@ class TaskOperations:
         )
 
     async def _release(self, tracked: TrackedTask) -> None:
-        # Releasing makes the executor forget the exit status, so it must be saved for the manager first. This is not
-        # required for a removed task. For a local task it is best effort, so that stopping a container does not block
-        # on a full disk.
+        # The cleanup makes the executor forget the exit status, so that status must be saved for the manager first.
+        # This is not required for a removed task. For a local task it is best effort, so that stopping a container does
+        # not block on a full disk.
         if tracked.unsaved and tracked.assignment.local:
             self.save(tracked)
         elif tracked.unsaved and tracked.acknowledged:
-            # The manager has the final status, so go ahead with the release, which may free disk space. Remove the
+            # The manager has the final status, so go ahead with the cleanup, which may free disk space. Remove the
             # outdated record, which could make the task run again.
             self._journal.remove(tracked.id)
         elif tracked.unsaved and not tracked.removed:

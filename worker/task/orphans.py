@@ -55,7 +55,8 @@ class OrphanProcessReaper:
                     _log.warning("orphan_process_stop_failed", task=task_id, error=error.message)
                     if not error.retryable:
                         return
-                # A request can time out without a reconnect, so there may be no other inventory to find it again.
+                # Retry here. The executor lists its processes again only after a reconnect, and a request can time out
+                # without one, so nothing else may find this orphan.
                 await self._clock.sleep(RETRY_DELAY_S)
         finally:
             del self._exit_events[task_id]

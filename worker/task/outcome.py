@@ -35,7 +35,7 @@ class TaskOutcome:
 
 @dataclass(frozen=True, slots=True)
 class Eviction:
-    """The cause for which the node has killed a task to protect its reserve."""
+    """Why the node killed a task in order to keep memory or process IDs free."""
 
     reason: Reason
     error: str
@@ -110,7 +110,10 @@ def _hint(output: str, command: Iterable[str], port: int) -> str:
 
 
 def outcome_from_error(error: SwarmError, state: TaskState) -> TaskOutcome:
-    """Return the final state for a permanent error: REJECTED before STARTING or for the node's fault, else FAILED."""
+    """Return a task's final state after a permanent error.
+
+    It is REJECTED if the task had not reached STARTING or one of the node's programs is faulty, and otherwise FAILED.
+    """
     is_rejected = state < TaskState.STARTING or error.reason is Reason.PROGRAM_FAULT
     final = TaskState.REJECTED if is_rejected else TaskState.FAILED
     return TaskOutcome(

@@ -37,7 +37,7 @@ class TaskStatusOutbox:
         self._wake: Callable[[], None] | None = None
 
     def set_sender(self, wake: Callable[[], None] | None) -> None:
-        """Call `wake` whenever a batch becomes due. Between sessions it is None, and statuses accumulate."""
+        """Call `wake` whenever a batch becomes due. Between sessions, `wake` is None and statuses accumulate."""
         self._wake = wake
 
     def put(self, task_id: str, status: TaskStatus, *, desired: TaskState = TaskState.RUNNING) -> None:

@@ -54,7 +54,7 @@ class TaskEvents(Protocol):
 
 
 class LocalTaskListener(Protocol):
-    """Receives status changes of standalone containers' tasks, and a notice once one is cleaned up or removed."""
+    """Is notified when a standalone container's task changes its status, is cleaned up or is removed."""
 
     def on_task_status(self, task_id: str, status: TaskStatus, /) -> None: ...
     def on_task_released(self, task_id: str, /) -> None: ...
@@ -119,7 +119,7 @@ class TaskRunner:
         self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health)
 
     def subscribe(self, listener: LocalTaskListener) -> None:
-        """Notify `listener` about local tasks from now on."""
+        """Notify `listener` about the tasks of standalone containers from now on."""
         self._local_listeners.append(listener)
 
     def follow_down_tasks(self, listener: Callable[[frozenset[str]], None]) -> None:
@@ -181,7 +181,7 @@ class TaskRunner:
 
     @contextmanager
     def frozen(self, task_id: str) -> Iterator[None]:
-        """Suspend a task's health checks, its stop and the stop's grace period while the caller has the task paused."""
+        """Mark a task as paused during the block. Its health checks, any stop and the stop's grace period all wait."""
         if (tracked := self._tasks.get(task_id)) is None:
             yield
             return
@@ -253,9 +253,7 @@ class TaskRunner:
             self._group.create_task(self._operations.name_image_volumes(tracked))
 
     def drain(self, settled: int, busy: Iterable[str]) -> None:
-        """Record the endpoints revision that all data planes have applied, and the tasks that still
-        have connections.
-        """
+        """Record the endpoints revision that all nodes have applied, and the tasks that still have connections."""
         self._draining.update(settled, busy)
 
     def _admit(self, assignment: Assignment) -> None:
@@ -289,8 +287,8 @@ class TaskRunner:
         try:
             self._operations.save(tracked)
         except SwarmError as error:
-            # The next complete assignment set repeats the desired state, and the task's next operation handles the full
-            # disk.
+            # A warning is enough. The manager repeats the desired state with its next full list of assignments, and the
+            # task's next operation handles the full disk.
             _log.warning("task_record_write_failed", task=tracked.id, error=error.message)
 
     def _recover(self) -> None:
@@ -330,7 +328,7 @@ class TaskRunner:
             with error_boundary("clean up task leftovers"):
                 await executor.sweep(self._is_known)
         except SwarmError as error:
-            # Retried after the next inventory.
+            # The cleanup is retried the next time an executor lists its processes.
             _log.warning("task_sweep_failed", error=error.message)
 
     def _is_known(self, task_id: str) -> bool:
@@ -387,7 +385,10 @@ class TaskRunner:
         return self._restart_obstacle(tracked) or await executor.find_shared_storage(tracked.assignment)
 
     def describe_waiting_tasks(self) -> str:
-        """Return which tasks stay down until this node reaches a manager, why, and what to do; usually empty."""
+        """Return a message about the tasks that stay down until this node reaches a manager; usually empty.
+
+        The message gives the reason and what the user can do.
+        """
         tasks = [tracked for tracked in self._tasks.values() if not tracked.assignment.local]
         if not tasks or not self.contact.is_lost:
             return ""
@@ -575,7 +576,7 @@ class TaskRunner:
 
     def _on_success(self, operation: TaskOperationKind, tracked: TrackedTask) -> None:
         if operation is TaskOperationKind.START and tracked.process is Process.RUNNING:
-            self.health_monitor.stop_watching(tracked)  # an inventory may have started monitors already
+            self.health_monitor.stop_watching(tracked)  # the executor's process list may have started the monitors
             self._watch(tracked)
         elif operation is TaskOperationKind.RELEASE and tracked.assignment.local:
             self._notify_released(tracked.id)

@@ -1,4 +1,4 @@
-"""Observation of a service container's start: whether it listens, and how far its first start on new data has got."""
+"""Monitoring of a service container's start: whether it listens on a port, and has initialized its new volumes."""
 
 from __future__ import annotations
 
@@ -28,13 +28,19 @@ FIRST_INTERVAL_S: Final = 0.25
 MAX_FIRST_START_INTERVAL_S: Final = 1.0
 MAX_INTERVAL_S: Final = 30.0
 _INTERVAL_PER_AGE: Final = 0.1
-"""The poll interval as a share of the task's age. A listener is then noticed while its version is being judged."""
+"""The poll interval as a share of the task's age.
+
+A young task is polled often, so that its listening port is noticed while the rollout still monitors the new version.
+"""
 _MAX_PORTS: Final = 8
 _log = structlog.get_logger()
 
 
 class StartMonitor:
-    """Sets `has_listened`, `listening_ports`, `is_initializing` and `half_initialized` for service containers."""
+    """Watches whether starting service containers listen on a port and finish initializing their new volumes.
+
+    It sets `has_listened`, `listening_ports`, `is_initializing` and `half_initialized` in their status.
+    """
 
     def __init__(
         self,
@@ -87,7 +93,10 @@ class StartMonitor:
             await self.refresh(tracked)
 
     async def refresh(self, tracked: TrackedTask) -> None:
-        """Set `tracked.half_initialized` from the volumes' records, after applying the user's acceptance."""
+        """Set `tracked.half_initialized` to the task's volumes whose initialization has failed.
+
+        If the user has accepted the data as it is, those failures are forgotten first.
+        """
         with _logging_errors(tracked):
             names, task = self._volumes(tracked), tracked.assignment
             if task.accepts_data:

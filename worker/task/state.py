@@ -58,7 +58,7 @@ class TaskOperationKind(enum.IntEnum):
     PREPARE = enum.auto()
     START = enum.auto()
     RUN = enum.auto()
-    STOP = enum.auto()  # refined by `stop_step`
+    STOP = enum.auto()  # `stop_step` chooses the actual step
     SIGNAL = enum.auto()
     KILL = enum.auto()
     FINISH = enum.auto()

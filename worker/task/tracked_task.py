@@ -28,8 +28,9 @@ MAX_CHECK_RESULTS: Final = 5
 
 @dataclass(slots=True)
 class HealthLog:
-    """The last `MAX_CHECK_RESULTS` results of a task's health check, as in Docker; `failures` are the
-    consecutive ones.
+    """The last `MAX_CHECK_RESULTS` results of a task's health check, as in Docker.
+
+    `failures` is the number of consecutive failed checks.
     """
 
     results: tuple[CheckResult, ...] = ()
@@ -72,9 +73,9 @@ class TrackedTask:
     smoke_test: tuple[SmokeTest, HostPort] | None = None  # the test and its port; None once it has passed
     awaits_smoke_test: bool = False  # not ready until the smoke test passes, even if its own checks pass
     smoke_test_failure: str = ""
-    has_checks: bool = False  # its own checks decide its readiness, and not its ports
+    has_checks: bool = False  # readiness depends on the task's own checks, not on its open ports
     port_check: HealthCheckConfig | None = None  # the port probe that starts once its own checks have passed
-    was_discoverable: bool = False  # if so, it may have connections
+    was_discoverable: bool = False  # clients could find the task, so it may have connections
 
     unused_volumes: frozenset[str] = frozenset()  # its volumes that were new before it was prepared
     first_start_until: float = 0.0  # Unix deadline of its first start on a new or empty volume; otherwise 0
@@ -95,7 +96,7 @@ class TrackedTask:
     signalled_s: float | None = None
     killed_s: float | None = None
 
-    failures: int = 0  # consecutive failures of the next operation
+    failures: int = 0  # consecutive failures of the operation that is being retried
     failing_since_s: float | None = None  # when that operation, or part of it, began failing
     preparation: asyncio.Timeout | None = None  # cancel scope of the running preparation
     retry_at_s: float = 0.0
@@ -117,7 +118,7 @@ class TrackedTask:
 
     @property
     def has_had_process(self) -> bool:
-        """Whether the executor should know a process of the task, running or exited. During a restart it has none."""
+        """Whether the executor should list a running or exited process for the task. False during a restart."""
         is_running = self.status.state == TaskState.RUNNING and bool(self.status.pid or not self.is_restarting)
         return is_running or self.process is Process.RUNNING or self.pending_restart is not None
 
@@ -128,7 +129,10 @@ class TrackedTask:
         return self.pending_restart is not None and not (self.acknowledged or self.is_withdrawn or is_stopped_by_user)
 
     def is_in_first_start(self, now: float) -> bool:
-        """Return whether a failed health check must not count, because a kill would leave new data half initialized."""
+        """Return whether the task is still initializing a new volume.
+
+        A failed health check must not count then, because killing the task would leave the data half initialized.
+        """
         is_unfinished = not self.healthy or self.status.is_initializing
         return self.has_new_data and is_unfinished and now < self.first_start_until
 

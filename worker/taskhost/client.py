@@ -78,8 +78,9 @@ class StartResponse:
 
 @dataclass(frozen=True, slots=True)
 class TaskExit:
-    """A task's exit. `status` is a wait status (see `os.waitstatus_to_exitcode`), None if `lost`;
-    `at_s` is wall time.
+    """A task's exit.
+
+    `status` is a wait status (see `os.waitstatus_to_exitcode`), or None if `lost` is set. `at_s` is wall time.
     """
 
     id: str
@@ -110,7 +111,10 @@ class ExecResult:
 
 
 class TaskHostClient(asyncio.Protocol):
-    """A connection that supports concurrent calls. After `subscribe`, `on_exit` is called for each exit, in order."""
+    """A connection to the task host, the parent process of the tasks. It supports concurrent calls.
+
+    After `subscribe`, `on_exit` is called for each exit, in order.
+    """
 
     def __init__(self, on_exit: Callable[[TaskExit], None], *, timeout_s: float) -> None:
         self._on_exit = on_exit
@@ -236,7 +240,10 @@ def _connection_closed_error() -> SwarmError:
 
 
 def _operation_name(name: str, request: StartRequest | ExecRequest) -> str:
-    """Return the operation name. Namespaced requests use their own, so an old task host cannot ignore `netns`."""
+    """Return the protocol's operation name for a request.
+
+    A request with `netns` has a different name, so that an older task host rejects it instead of ignoring `netns`.
+    """
     return f"{name}-in" if request.netns is not None else name
 
 

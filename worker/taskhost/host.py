@@ -180,7 +180,7 @@ class TaskParentProcess:
         request.respond_ok(delivered=self._deliver(task, signum))
 
     def _deliver(self, task: Task, signum: int) -> bool:
-        # As long as the leader exists, even as a zombie, its process group ID cannot be reused.
+        # As long as the process group's leader exists, even as a zombie, the group ID cannot be reused.
         return task.pidfd >= 0 and proc.exists(task.pidfd) and proc.kill_group(task.pid, signum)
 
     def _forget(self, request: Request) -> None:
@@ -218,7 +218,7 @@ class TaskParentProcess:
             self._deliver(task, signum)
 
     def _flush(self) -> None:
-        """Journal this loop iteration's changes, then act on them. This order is safe against crashes."""
+        """Write this loop iteration's changes to the journal before acting on them, so that a crash loses none."""
         forked, self._forked = self._forked, []
         ended, self._ended = self._ended, []
         responses, self._pending_responses = self._pending_responses, []

@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 
 Record = dict[str, object]
 
-UNSYNCED_KINDS = ("probe", "probed")  # irrelevant after a reboot, so the page cache is enough
+UNSYNCED_KINDS = ("probe", "probed")  # these records need no fsync: they are irrelevant after a reboot
 COMPACT_MIN_LINES = 1000
 COMPACT_RATIO = 4
 
 
 class Journal:
-    """An open journal. Pending ("owed") records are written first by the next successful commit."""
+    """The task host's open journal file. The next successful commit writes any queued records first."""
 
     def __init__(
         self,

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from swarmpy.linux.spawn import ForkedChild, Spawner
     from swarmpy.worker.taskhost.journal import Journal, Record
 
-MAX_RUNNING = 1024  # high because most are blocked; the worker limits the CPU-bound ones
+MAX_RUNNING = 1024  # high because most probes only wait; the worker limits the CPU-bound probes
 MAX_OUTPUT_BYTES = 1 << 17
 MAX_TIMEOUT_S = 3600.0
 _READ_BYTES = 1 << 16
@@ -201,6 +201,6 @@ class ProbeRunner:
 
 
 def _kill(probe: Probe) -> None:
-    """Kill an unreaped probe's group and its PID, since it has no group of its own right after the fork."""
+    """Kill an unreaped probe's process group. Also kill its PID, since right after the fork it has no group yet."""
     proc.kill_group(probe.held.pid, signal.SIGKILL)
     proc.kill(probe.held.pid)

@@ -61,7 +61,7 @@ async def unpack_release(installation: Installation, archive: UpgradeArchive, pa
         partial.mkdir()
         partial.chmod(0o755)
         tar = ("tar", "-xzf", str(path), "-C", str(partial), "--strip-components=1", "--no-same-owner")
-        await _run("unpacking the archive", *tar, "--warning=none", cause_line=0)  # its last line is only a summary
+        await _run("unpacking the archive", *tar, "--warning=none", cause_line=0)  # tar's last line is a summary
         await self_test(installation.daemon_of(_PARTIAL), archive.version, state_dir)
         await asyncio.to_thread(sync_file_system, partial)
         partial.rename(releases / archive.release)
@@ -89,7 +89,7 @@ def prune_releases(installation: Installation) -> None:
     shutil.rmtree(releases / _PARTIAL, ignore_errors=True)
     for release in [path for path in releases.iterdir() if path.is_dir() and not path.is_symlink()]:
         if release.name not in (installation.running, installation.current) and bytes(release) + b"/" not in commands:
-            # Renamed first, so that an interruption cannot leave half a release under its name.
+            # Rename first, so that an interruption cannot leave a half-deleted directory that looks like a release.
             shutil.rmtree(release.rename(releases / _PARTIAL))
 
 

@@ -36,7 +36,10 @@ _log: Final = structlog.get_logger()
 
 
 class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
-    """Serves one call at a time. `installation` is None unless the node runs from a release archive."""
+    """The gRPC service that uploads, unpacks and switches to swarmpy releases on this node, one call at a time.
+
+    `installation` is None unless the node runs from a release archive.
+    """
 
     def __init__(self, state_dir: Path, installation: Installation | None, clock: Clock) -> None:
         self._state_dir, self._installation, self._clock = state_dir, installation, clock
@@ -59,7 +62,7 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
             async with self._exclusively("store the archive"):
                 await files.receive_archive(path, first.sha256, first.size_bytes, chunks)
         except SwarmError:
-            async for _ in chunks:  # a caller that is still sending may not get the status
+            async for _ in chunks:  # read the rest, or a caller that is still sending may miss the error
                 pass
             raise
         return pb.NodeReleasesResponse()
@@ -131,7 +134,10 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
         await self._call_supervisor("switch", release=request.release)
 
     def _has_settled(self, processes: dict[str, Any]) -> bool:
-        """Return whether the node's processes stay up. The leader cannot tell, since it only hears from the worker."""
+        """Return whether the node's processes have stayed up for `SETTLE_S`.
+
+        The leader cannot check this, since it hears only from the worker process.
+        """
         now_s = self._clock.now()
         is_settled = all(abs(now_s - processes[name]["since"]) >= SETTLE_S for name in (WORKER, DATAPLANE))
         is_running = all(report["state"] in ("running", "stopped") for report in processes.values())

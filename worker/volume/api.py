@@ -159,7 +159,7 @@ class VolumeApi:
                 continue
             size_bytes = await run_tree_operation(disk_usage_bytes, Path(volume.mountpoint))
             try:
-                await self._catalog.remove(volume.name, gives_up_data=False)  # checks for users again
+                await self._catalog.remove(volume.name, gives_up_data=False)  # rechecks that no container uses it
             except SwarmError as error:
                 if error.code not in (Code.NOT_FOUND, Code.FAILED_PRECONDITION):
                     raise

@@ -66,7 +66,10 @@ class VolumeCatalog:
             done.set()
 
     async def wait_for_expected(self, stack: str) -> None:
-        """Wait for the volumes that rescue the files of a stack's stopped tasks. The caller sets the deadline."""
+        """Wait for any new volumes in which the files of a stack's stopped tasks are being saved.
+
+        There is no timeout.
+        """
         for done in [done for done, owner in self._expected.items() if owner == stack]:
             await done.wait()
 
@@ -119,7 +122,7 @@ class VolumeCatalog:
             update: whether to store changed options, so that later mounts without options use them too.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION, the volume exists and cannot be what is asked for; UNAVAILABLE, a plugin
+            SwarmError: FAILED_PRECONDITION, the existing volume conflicts with `wanted`; UNAVAILABLE, a plugin
                 that may have it does not respond; NOT_FOUND, the node has no such driver.
         """
         async with self.lock(wanted.name):
@@ -190,14 +193,14 @@ class VolumeCatalog:
             return new
         if record is None:
             return await self._save_record(new)
-        if wanted.options and not record.options:  # this node sees its options for the first time
+        if wanted.options and not record.options:  # this node sees the volume's options for the first time
             record = replace(record, options=wanted.options)
             await asyncio.to_thread(self.records.save, record)
         return record
 
     async def _create_in_plugin(self, plugin: VolumePlugin, volume: Volume, previous: Volume | None) -> None:
         if previous is None and volume.task_id:
-            await asyncio.to_thread(self.records.save, volume)  # first, so that a sweep finds it after a crash
+            await asyncio.to_thread(self.records.save, volume)  # save first, so that cleanup finds it after a crash
         await plugin.create(volume.name, volume.options)
         await asyncio.to_thread(self.records.save, volume)
 
@@ -211,7 +214,8 @@ class VolumeCatalog:
         if wanted.options == found.options:
             return found
         if not wanted.options:
-            # Most mounts without options refer to the volume by name. Only the stack that declared it can drop them.
+            # Most mounts without options refer to the volume by name. Only the stack that declared the volume can be
+            # asking to remove its options.
             if update and found.labels.get(STACK_LABEL, "") == wanted.labels.get(STACK_LABEL):
                 raise precondition(
                     f"volume {found.name} mounts {found.options['device']} on this node, but the stack no longer "
@@ -317,7 +321,10 @@ class VolumeCatalog:
         return [volume for volume in volumes if volume.task_id == task_id and not volume.shared]
 
     def lock(self, name: str) -> asyncio.Lock:
-        """Return the lock of a name. While it is held, no container gets the volume, and it is not removed."""
+        """Return the lock for a volume name.
+
+        While it is held, the volume is neither given to a container nor removed.
+        """
         return self._locks.setdefault(name, asyncio.Lock())
 
 

@@ -19,7 +19,7 @@ from swarmpy.worker.volume import programs
 from swarmpy.worker.volume.programs import Sink, read_program, run_program
 
 _CLOCK_MARGIN_S: Final = 1.0
-"""File times come from a coarser clock than ours."""
+"""A safety margin, because the kernel takes file timestamps from a coarser clock than the one that we read."""
 _MAX_PATH_BYTES: Final = 512 * 1024
 _RELIABLE_FILE_SYSTEMS: Final = (b"ext2/ext3", b"xfs", b"btrfs")
 """File systems that update ctime on a write through a memory map, as `stat` names them.
@@ -62,7 +62,8 @@ class ChangeTracker:
     async def send(self, name: str, directory: Path, since: float, until: float, sink: Sink, *, is_final: bool) -> None:
         """Send the NUL-terminated paths of the changed files, and of the directories that are new or were replaced.
 
-        Every directory counts as new, unless `since` equals the `until` of the previous call.
+        A volume move calls this once for each rsync pass. Every directory counts as new, unless `since` equals the
+        `until` of the previous call.
         """
         action = f"read volume {name}"
         # `find` exits with 1 if a file vanishes. A later pass covers what it missed.

@@ -48,7 +48,7 @@ class VolumeContents(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class StartObservations:
-    """What the node has seen of a task. `has_succeeded`: it has listened on the network, or finished its work."""
+    """What the node has observed of a task. `has_succeeded` means that it listened on the network or finished."""
 
     has_succeeded: bool = False
     was_ready: bool = False
@@ -62,7 +62,11 @@ class FirstStartVerdict(enum.Enum):
 
 
 class FirstStartProgress(NamedTuple):
-    """The state of a running task's first starts. `has_new_data` is false if a reused volume is still empty."""
+    """A running task's progress in initializing its new volumes.
+
+    `unfinished` names the volumes that are not initialized yet. `has_new_data` is false if a reused volume is still
+    empty.
+    """
 
     unfinished: tuple[str, ...] = ()
     has_new_data: bool = False
@@ -70,7 +74,7 @@ class FirstStartProgress(NamedTuple):
 
 
 def judge(start: FirstStart, contents: VolumeContents, seen: StartObservations) -> FirstStartVerdict:
-    """Return the state of a volume whose first task has ended. The module's docstring has the table."""
+    """Return whether a new volume's first task has initialized it. The module's docstring has the table."""
     if seen.has_succeeded:
         return FirstStartVerdict.INITIALIZED
     has_written = _has_written(start, contents)
@@ -104,16 +108,17 @@ def read_contents(root: Path) -> VolumeContents:
 
 
 class FirstStartRecords:
-    """Reads and writes the `first_start` of local volumes. Calls block, and may raise OSError.
+    """Records whether the first task on each new local volume has initialized it. Calls block, and may raise OSError.
 
-    If several tasks share a new volume, the first task owns its record. The success of any of them clears the record.
+    If several tasks share a new volume, the volume's `first_start` record names the first task. The record is cleared
+    when any of the tasks succeeds.
     """
 
     def __init__(self, volumes: VolumeStore) -> None:
         self._volumes = volumes
 
     def find_unused(self, names: Iterable[str]) -> frozenset[str]:
-        """Return the volumes that are new, before the image's files are copied into them."""
+        """Return the volumes that are missing, or unused and empty. Call this before copying the image's files in."""
         found = ((name, self._volumes.find(name)) for name in names)
         return frozenset(
             name for name, volume in found if volume is None or (not volume.used_at and self._is_empty(volume))
@@ -134,7 +139,7 @@ class FirstStartRecords:
             if earlier is not None and not earlier.has_failed:
                 if is_live(earlier.task_id):
                     continue
-                earlier = self._end(volume, earlier, StartObservations())  # a power cut may have lost its task's record
+                earlier = self._end(volume, earlier, StartObservations())  # a power cut may have hidden the task's end
             is_new = volume.name in unused if earlier is None else not earlier.has_failed
             if is_new or self._is_empty(volume):
                 contents = self._read(volume)
@@ -143,7 +148,7 @@ class FirstStartRecords:
                 self._volumes.replace_first_start(volume.name, earlier, begun)
 
     def advance(self, names: Collection[str], task_id: str, seen: StartObservations) -> FirstStartProgress:
-        """Update the first starts on a running task's volumes from `seen`, and return which are still unfinished."""
+        """Record a running task's progress in initializing its new volumes, and return which are still unfinished."""
         unfinished, has_new_data, has_database = [], False, False
         for volume, start in self._find(names, has_failed=False):
             if seen.has_succeeded:
@@ -164,12 +169,12 @@ class FirstStartRecords:
                 self._end(volume, start, seen)
 
     def half_initialized(self, names: Collection[str], service: str) -> tuple[str, ...]:
-        """Return the volumes on which the first start of this service has failed."""
+        """Return the volumes that this service began to initialize, but failed to finish."""
         found = self._find(names, has_failed=True)
         return tuple(sorted(volume.name for volume, start in found if start.service == service))
 
     def accept(self, names: Collection[str]) -> None:
-        """Forget the failed first starts on these volumes."""
+        """Accept these volumes' data as it is, by forgetting that their initialization failed."""
         for volume, start in self._find(names, has_failed=True):
             self._volumes.replace_first_start(volume.name, start, None)
 
@@ -184,7 +189,7 @@ class FirstStartRecords:
                 is_repeat=start.is_repeat or start.was_ready or seen.was_ready,
             ),
         }[judge(start, contents, seen)]
-        # No task has run on the volume, so its files are a user's and it is not half initialized.
+        # No task has run on the volume, so a user put the files there, and the volume is not half initialized.
         if not start.task_id and ended is not None and ended.has_failed:
             ended = None
         self._volumes.replace_first_start(volume.name, start, ended)

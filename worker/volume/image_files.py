@@ -75,7 +75,7 @@ class VolumeFiles(NamedTuple):
 
     @property
     def stamp(self) -> Path:
-        """The file with the ID of the last image whose files were all up to date in the volume."""
+        """The path of the file that holds the ID of the last image with which the volume was fully up to date."""
         return self.origin.with_suffix(".image")
 
     def is_current(self) -> bool:
@@ -105,10 +105,10 @@ def list_directory(directory: str, output: int) -> None:
 
 
 def find_copied_directory(target: str, names: Collection[str]) -> str:
-    """Return the directory in the current root whose entries are mostly among a volume's `names`; empty if none is.
+    """Return the image's directory from which a volume seems to have been copied; empty if there is none.
 
-    Entrypoints such as WordPress's copy such a directory into the empty volume at `target`. Only the top levels are
-    searched.
+    That is a directory under the current root whose entries are mostly among the volume's `names`. Entrypoints such as
+    WordPress's copy such a directory into the empty volume at `target`. Only the top levels are searched.
     """
     best, pending = (0, ""), deque(["/"])
     for _ in range(_MAX_SEARCHED_DIRECTORIES):
@@ -123,16 +123,20 @@ def find_copied_directory(target: str, names: Collection[str]) -> str:
 
 
 def compare(files: VolumeFiles, *, merges: bool) -> Comparison:
-    """Compare a volume with an image's listing. If the volume hides no file, the listing becomes its origin.
+    """Compare a volume with the list of an image's files.
+
+    If the volume hides none of the image's files, that list is recorded as the origin of the volume's files.
 
     Args:
-        merges: allow a refill even if the replica has changed or added files that the new image does not touch.
+        merges: allow updating the volume from the image even if the replica has changed or added files that the new
+            image does not touch.
     """
     data, new, origins = files.data, _read(files.listing), _read_origins(files.origin)
     changed = _changed_paths(origins, new) if origins else new.keys()
     found = _inspect(data, changed)
     hidden = sorted(key for key in changed if _content(found, key) != _content(new, key))
-    # The origin is unknown, as after a move. A file newer than the image's cannot be from an earlier image.
+    # It is not known which image filled the volume, for example after a move to another node. A file that is newer than
+    # this image's copy cannot be from an earlier image.
     if not origins:
         hidden = [key for key in hidden if key in found and found[key].modified_at <= new[key].modified_at]
     # A directory that the new image lacks stays if the replica has files in it.
@@ -179,7 +183,7 @@ def refill(files: VolumeFiles, staged: Path) -> None:
 
 
 def record_origin(files: VolumeFiles) -> None:
-    """Record that the listed image has populated a volume."""
+    """Record that a volume was populated from the image that `files` describes."""
     _write_origins(files, [_read(files.listing)])
 
 
@@ -209,7 +213,7 @@ def _changed_paths(origins: list[Listing], new: Listing) -> set[str]:
 
 
 def _with_old_access(data: Path, origins: list[Listing], new: Listing) -> list[str]:
-    """Return the files and directories that still have an earlier image's owner and mode, which the new one changes."""
+    """Return the paths that still have an earlier image's owner and mode, where the new image has different ones."""
     old = {(key, entry.access) for origin in origins for key, entry in origin.items() if key in new}
     found = _inspect(data, (key for key, access in old if access != new[key].access))
     outdated = (key for key, entry in found.items() if entry.access != new[key].access and (key, entry.access) in old)
@@ -217,7 +221,10 @@ def _with_old_access(data: Path, origins: list[Listing], new: Listing) -> list[s
 
 
 def _has_database(data: Path, keys: Collection[str], listings: list[Listing]) -> bool:
-    """Return whether any of the files belongs to a database, whose writes so far may all be in its journal or log."""
+    """Return whether any of the files belongs to a database.
+
+    Such a file can look unmodified, because all writes so far may be in the database's journal or log.
+    """
     known = {key for listing in listings for key in listing}
     roots = tuple(key.removesuffix(name) for key in known if (name := posixpath.basename(key)) in DATABASE_MARKERS)
     journals = (key + suffix for key in keys for suffix in JOURNAL_SUFFIXES)
@@ -235,7 +242,7 @@ def _is_bytecode(key: str) -> bool:
 def _is_in_the_way(data: Path, origins: list[Listing], new: Listing, key: str) -> bool:
     """Return whether the replica's own files block the new image's file `key`.
 
-    They do if the replica has replaced one of its parent directories, or has files in a directory at its path.
+    That is so if the replica has replaced a parent directory of `key`, or has files in a directory at `key`.
     """
     parents = _inspect(data, _parents(key))
     if any(entry.content != _DIRECTORY and not _is_from(origins, parents, name) for name, entry in parents.items()):

@@ -21,7 +21,7 @@ RETRY_DELAY_S: Final = 1.0
 SCAN_INTERVAL_S: Final = 15.0
 """How often all volumes are read, to notice a disk that has been mounted or unmounted."""
 USE_INTERVAL_S: Final = 300.0
-"""How often the use of a running replica's volumes is recorded. Each record costs the managers a write."""
+"""How often the last-used time of a running replica's volumes is updated. Each update costs the managers a write."""
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 
 _log = structlog.get_logger()

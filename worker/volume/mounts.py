@@ -77,7 +77,7 @@ class VolumeMounts:
     def __init__(
         self, volumes: VolumeStore, mounter: Mounter | None = None, *, plugin_mounts: PluginMounts | None = None
     ) -> None:
-        """`plugin_mounts` handles plugin volumes, which are released together with the same tasks."""
+        """`plugin_mounts` handles plugin volumes. `release` and `sweep` unmount those volumes too."""
         self.volumes = volumes
         self.plugin_mounts = plugin_mounts or PluginMounts(volumes.mounts_dir.parent, VolumeDrivers((), SystemClock()))
         self._mounter = mounter or HostMounter()

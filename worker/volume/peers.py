@@ -43,7 +43,7 @@ RunSender: TypeAlias = Callable[[AsyncIterator[bytes], Sink], Awaitable[None]]
 
 METHOD: Final = f"{PACKAGE}VolumePeer/ReadVolume"
 REQUEST_BYTES: Final = 60 * 1024
-"""The most data in a message from the receiver. The port limits the size of requests."""
+"""The maximum data in one message from the receiving node, because the sender's gRPC server limits request sizes."""
 _PASS_ID_BYTES: Final = 16
 _MAX_REMEMBERED_TRANSFERS: Final = 64
 
@@ -113,7 +113,8 @@ class VolumePeerServicer(grpc.GenericRpcHandler):
             await context.write(b"")
             await offered.run_sender(chunks(), context.write)
             await context.write(b"")
-            # The receiver ends the call. If it wrote to a call that had ended, it would lose rsync's last messages.
+            # Let the receiver end the call. If it wrote to a call that had already ended, it would lose rsync's last
+            # messages.
             while True:
                 await received.get()
 
@@ -130,7 +131,10 @@ class VolumePeerServicer(grpc.GenericRpcHandler):
 
 
 class DirectStream:
-    """rsync's stream at the receiver. If the connection fails, the methods raise what `on_failure` returns."""
+    """The receiving node's direct connection to the sender of a volume, which carries rsync's data.
+
+    If the connection fails, the methods raise the error that `on_failure` returns.
+    """
 
     def __init__(self, call: Any, on_failure: Callable[[str], SwarmError]) -> None:
         self._call, self._on_failure = call, on_failure
@@ -167,9 +171,9 @@ class DirectStream:
 class SenderDialer:
     """The receiving node's end of a direct volume move. `identity` returns None while this node is in no swarm.
 
-    After a direct connection has failed, the leader relays the rest of that transfer. The rsync passes during which the
-    tasks are stopped then do not wait for a blocked port, and a path that drops only large packets does not fail every
-    attempt.
+    After a direct connection has failed, the leader relays the rest of that transfer. Later rsync passes, which may run
+    while the tasks are stopped, then lose no time on a blocked port. A path that drops only large packets also cannot
+    fail every attempt.
     """
 
     def __init__(self, identity: Callable[[], Identity | None]) -> None:

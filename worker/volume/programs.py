@@ -25,7 +25,7 @@ Sink: TypeAlias = Callable[[bytes], Awaitable[object]]
 
 PIPE_BYTES: Final = 1024 * 1024
 CHUNK_BYTES: Final = 512 * 1024
-"""The default size limit of a chunk of output. Larger protobuf messages cost more in page faults than they save."""
+"""The default size limit of a chunk of output. Larger protobuf messages are slower, because of page faults."""
 _BATCH_DELAY_S: Final = 0.002
 """A delay that merges a program's small writes. Each chunk becomes a gRPC message, which has a high fixed cost."""
 _MAX_BATCH_DELAYS: Final = 4
@@ -107,7 +107,8 @@ class RsyncReceiver:
     def _command(self, stdin: str, stdout: str, *options: str) -> tuple[str, ...]:
         has_stderr_option = min(self.version, self.sender_version) >= _MIN_STDERR_VERSION
         return (
-            # rsync reaches its peer only through a remote shell. This one connects it to our standard input and output.
+            # rsync reaches its peer only through a remote shell. This fake shell connects rsync to our stdin and
+            # stdout.
             *("sh", "-c", 'exec 3<&0 4>&1 <"$1" >"$2"; shift 2; exec "$@"', "sh", stdin, stdout),
             *("rsync", "--rsh=sh -c 'exec 5<&0; cat <&5 >&4 & exec cat <&3'", "--blocking-io"),
             *(("--stderr=client",) if has_stderr_option else ()),
@@ -223,9 +224,9 @@ async def _process(
 
 
 async def _write_input(process: asyncio.subprocess.Process, source: AsyncIterator[bytes] | None) -> bytes:
-    """Pass `source` to the program. This never returns, since only the program's exit ends a run."""
+    """Pass `source` to the program. This never returns, so the caller keeps waiting until the program exits."""
     assert process.stdin is not None
-    with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # its exit status explains that
+    with contextlib.suppress(BrokenPipeError, ConnectionResetError):  # the program's exit status reports the cause
         if source is not None:
             async for chunk in source:
                 process.stdin.write(chunk)
@@ -264,7 +265,7 @@ async def _read_first_errors(process: asyncio.subprocess.Process) -> bytes:
 
 
 def _failure(action: str, errors: str, status: int | None) -> SwarmError:
-    """Return the error for a failed program. Its first message has the cause, and later ones the consequences."""
+    """Return the error for a failed program. Only the first line of `errors` is used, since it has the root cause."""
     if "No space left on device" in errors or "Disk quota exceeded" in errors:
         return SwarmError(Code.RESOURCE_EXHAUSTED, f"cannot {action}: the disk is full; free some space")
     cause = errors.strip().partition("\n")[0] or f"the program ended with status {status}"

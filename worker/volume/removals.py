@@ -17,9 +17,9 @@ _log = structlog.get_logger()
 
 
 class RemovalLog:
-    """The latest removals, as the keys of `VolumeReport.removed`, oldest first.
+    """The volumes that users most recently removed, oldest first, in the format of `VolumeReport.removed`.
 
-    They are saved to a file, in case the worker restarts before the managers have the report. Without its entry, a
+    The list is saved to a file, in case the worker restarts before the managers have the report. Without its entry, a
     removed volume counts as lost, and its replica waits for the data.
     """
 

@@ -38,7 +38,7 @@ class StagingVolume:
         self._splitter = PathSplitter()
 
     async def invalidate(self, paths: bytes) -> None:
-        """Make the next pass compare the contents of some files, given a part of a list of NUL-terminated paths.
+        """Make the next rsync pass compare these files by content. `paths` is a chunk of a NUL-terminated list.
 
         A directory stands for the files directly in it.
         """
@@ -56,7 +56,7 @@ class StagingVolume:
     async def receive(
         self, command: Sequence[str], source: AsyncIterator[bytes], sink: Sink, *, is_final: bool
     ) -> None:
-        """Run a command of `RsyncReceiver`. Until the final pass, the sender's files may change while it runs."""
+        """Run the receiving rsync. Except in the final pass, tolerate errors from files that change at the sender."""
         accepted = (0,) if is_final else (0, *programs.RSYNC_INCOMPLETE)
         action = f"copy volume {self._name}"
         await run_program(
@@ -118,7 +118,10 @@ class StagingVolume:
         return _first_directory(head) if len(names) == 1 else ""
 
     def _mark_for_repair(self, report: IO[bytes], *, is_final: bool) -> tuple[int, bytes]:
-        """Have the next pass copy the files in a check's report. Return their count and the first path."""
+        """Make the next rsync pass copy the files that `report` lists as different.
+
+        Return their count and first path.
+        """
         count, first = 0, b""
         for path in programs.reported_files(report):
             (self._remove if is_final else self._touch)([path])

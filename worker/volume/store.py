@@ -48,12 +48,12 @@ _RECORD_FILE: Final = "volume.json"
 _REMOVED_PREFIX: Final = ".removed-"
 _MAX_DIRECTORIES: Final = 8
 _HASH_DIGITS: Final = 16
-_PRIVATE_MODE: Final = 0o700  # containers may leave setuid-root programs there
+_PRIVATE_MODE: Final = 0o700  # containers may leave setuid-root programs in volumes
 _log = structlog.get_logger()
 
 
 class DataDirectory(Model, frozen=True):
-    """The identity of a directory, as far as it stays the same across reboots.
+    """Identifies a directory by those of its properties that stay the same across reboots.
 
     Attributes:
         is_mounted: it is on another file system than the volume's record.
@@ -66,7 +66,7 @@ class DataDirectory(Model, frozen=True):
 
 
 class FirstStart(Model, frozen=True):
-    """A start on a new volume that has not succeeded. See `swarmpy.worker.volume.first_start`.
+    """A task's unfinished or failed attempt to initialize a new volume. See `swarmpy.worker.volume.first_start`.
 
     Attributes:
         task_id: empty between two attempts.
@@ -113,7 +113,7 @@ class Volume(Model, frozen=True):
     first_start: FirstStart | None = None
 
     def has_left(self, directory: DataDirectory) -> bool:
-        """Return whether a directory has outdated data, such as the mount point of a disk that is now unmounted."""
+        """Return whether the volume's data has left `directory`, as with the mount point of an unmounted disk."""
         was_mounted = bool(self.directories) and self.directories[0].is_mounted
         return directory in self.directories[1:] or (was_mounted and not directory.is_mounted)
 
@@ -124,7 +124,10 @@ class Volume(Model, frozen=True):
 
     @property
     def mount_name(self) -> str:
-        """The name of its mount point. Each set of options has its own, so old and new tasks can run side by side."""
+        """The name of the volume's mount point.
+
+        It differs by options, so that old and new tasks can run side by side.
+        """
         if self.options == (self.first_options or self.options):
             return self.name
         key = msgspec.json.encode([self.name, sorted(self.options.items())])
@@ -154,11 +157,11 @@ class VolumeStore:
         self._unsettled: dict[tuple[str, float], float] = {}
         self.removals = RemovalLog(state_dir)
         with contextlib.suppress(FileNotFoundError):
-            self._root.chmod(_PRIVATE_MODE)  # earlier releases let other users traverse it
+            self._root.chmod(_PRIVATE_MODE)  # older versions let other users enter this directory
 
     @contextlib.contextmanager
     def watched(self, listener: Callable[[str], None]) -> Iterator[None]:
-        """Call `listener`, from any thread, with the name of each volume whose `identify` may have changed."""
+        """Call `listener`, from any thread, with the name of each volume whose data identity may have changed."""
         self._listeners.add(listener)
         try:
             yield
@@ -201,7 +204,7 @@ class VolumeStore:
         return copy, directory
 
     def require_copy(self, name: str, required: VolumeCopy) -> None:
-        """Raise FAILED_PRECONDITION, with the reason DATA_MISSING, unless the volume has this data."""
+        """Raise FAILED_PRECONDITION, with the reason DATA_MISSING, unless the volume has the `required` data."""
         volume = self.find(name)
         if volume is None or not self.identify(volume).continues(required):
             self._notify(name)
@@ -221,8 +224,8 @@ class VolumeStore:
     def advance_uses(self, volumes: Iterable[Volume]) -> None:
         """Record that replicas are still writing to these local volumes.
 
-        `identify` reports the new `used_at` only after the next call of this method. So the managers never know of a
-        later time than the disk has, even if a power cut loses its latest synced writes.
+        `identify` reports the new `used_at` only after the next call of this method. The time that the managers know is
+        thus never later than the time on disk, even if a power cut loses the disk's latest synced writes.
         """
         self._unsettled = {}
         for volume in volumes:

@@ -23,7 +23,10 @@ from swarmpy.worker.volume.transfers import VolumeTransfers
 
 
 class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
-    """`pull_image` gets a missing image as a task would, given its reference, the credentials and the stack."""
+    """The gRPC service that sends, receives, imports and exports the data of this node's volumes.
+
+    `pull_image` pulls a missing image as a task would. It takes the image reference, the credentials and the stack.
+    """
 
     def __init__(
         self,
@@ -65,7 +68,8 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
                     async for _ in requests:  # keep the offer's connection open until the leader ends the pass
                         pass
                     return
-            # The receiver runs 0.4.0. A newer leader would have refused it, but a 0.4.0 leader does not.
+            # The receiving node runs swarmpy 0.4.0, which is unsafe as a receiver. Newer leaders refuse such a move,
+            # but a 0.4.0 leader does not.
             if not greeting.is_version_checked:
                 raise precondition(f"cannot send volume {name}: the new node {UNSAFE_RECEIVER}")
             received = _data(greeting.data, requests)

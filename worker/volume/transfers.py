@@ -42,7 +42,7 @@ RESERVED_BYTES: Final = 64 * 1024 * 1024
 
 @dataclass(frozen=True, slots=True)
 class SourceHeader:
-    """What the receiver of a volume learns before its files. `RsyncHeader` in `transfers.proto` explains it."""
+    """The metadata that is sent to a volume's receiver before the files. See `RsyncHeader` in `transfers.proto`."""
 
     labels: Mapping[str, str]
     size_bytes: int
@@ -53,7 +53,7 @@ class SourceHeader:
 
 
 class VolumeTransfers:
-    """The operations of transfers on a node's volumes.
+    """This node's side of moving, importing and exporting volumes.
 
     Args:
         processes: returns the main process of each container.
@@ -95,7 +95,7 @@ class VolumeTransfers:
             yield SourceHeader(volume.labels, size_bytes, started_at, lists_all_changes, version, has_no_holes)
 
     async def list_changed(self, name: str, since: float, until: float, sink: Sink, *, is_final: bool) -> None:
-        """Send the NUL-terminated paths of the files that changed between the checkpoints of two passes."""
+        """Send the NUL-terminated paths of the files that changed between two rsync passes, at `since` and `until`."""
         if not is_final:
             await self._sync(name)  # from now on, a write through a memory map changes the file's times again
         await self._changes.send(name, self._store.data_dir(name), since, until, sink, is_final=is_final)
@@ -152,7 +152,7 @@ class VolumeTransfers:
         """
         existing, staged = await self._find_plain(name), staging_name(name, transfer_id)
         if await asyncio.to_thread(self._store.find, staged) is not None:
-            raise precondition(f"volume {staged} exists already: run the command again")  # tar would follow its links
+            raise precondition(f"volume {staged} exists already: run the command again")  # tar would follow symlinks
         try:
             async with self.open_staging(transfer_id, name, existing.labels if existing else labels or {}) as staging:
                 if existing is not None:  # the archive may have no entry for its root

@@ -26,7 +26,11 @@ class ContainerRecords(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class VolumeUsage:
-    """Container ids indexed by mount source path and by requested volume name, plus all ids and the standalone ones."""
+    """A snapshot of which containers use which volumes.
+
+    It has container ids by mount source path and by volume name, the ids of all containers, and the ids of the
+    standalone containers.
+    """
 
     by_path: Mapping[str, Collection[str]]
     by_name: Mapping[str, Collection[str]]

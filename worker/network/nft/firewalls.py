@@ -63,7 +63,10 @@ def detect_conflicts(sock: Netfilter, *, legacy: bool, careful: bool, ignores_uf
 
 
 def has_ufw(sock: Netfilter) -> bool:
-    """Return whether ufw's rules are loaded. Its user chain is checked, since the others outlast `ufw disable`."""
+    """Return whether ufw's rules are loaded.
+
+    Only ufw's chain of user rules is checked, because its other chains remain after `ufw disable`.
+    """
     return any((row.table, row.name) == (TABLE, _UFW_USER_CHAIN) for row in dump.chains(sock))
 
 

@@ -125,7 +125,7 @@ class ForwardChainRules:
                 rules = dump.rules(self._sock, row.table, row.name, number)
                 reachable = [*takewhile(lambda rule: not rule.drops_all, rules)]
                 has_final_drop = len(reachable) < len(rules)
-                is_firewalld = row.table == firewalld.TABLE  # `Firewalld` reports on that one
+                is_firewalld = row.table == firewalld.TABLE  # the `Firewalld` class reports on firewalld's table
                 drops = row.policy == POLICY_DROP or (has_final_drop and not is_firewalld)
                 if drops and sum(map(self._matches_our_links, reachable)) < len(keywords):
                     yield (
@@ -134,7 +134,7 @@ class ForwardChainRules:
                     )
 
     def _matches_our_links(self, rule: dump.NftRuleInfo) -> bool:
-        """Return whether a rule matches this node's interfaces, by their own prefix or a shorter one such as `sp*`."""
+        """Return whether a rule matches this node's interfaces, by their name prefix or a shorter one (`sp*`)."""
         compared = (value.rstrip(b"\0") for value in rule.compared)
         return any(
             name.startswith(COMMON_PREFIX.encode()) and self._prefix.encode().startswith(name) for name in compared

@@ -128,7 +128,7 @@ HostPortKey = tuple[Transport, IPv4Address, int]
 
 @dataclass(frozen=True)
 class EgressConfig:
-    """The description of the tasks' egress links and of the host that the table is built from.
+    """The settings from which the host's nftables table is built. An egress link connects a task to the host.
 
     Args:
         prefix: the name prefix of the links.
@@ -206,7 +206,7 @@ def _add_raw(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: b
     for port in links.tunnel_ports:
         to_tunnel = (destination_port(FIRST_REGISTER), CompareRegister(port.to_bytes(2, "big")))
         batch.add_rule(table, "raw", *from_task, *protocol(UDP), *to_tunnel, DROP)
-        # Other programs' tunnels may share the port, such as Docker's during a migration.
+        # Match only our VXLAN IDs, because other programs may use the same port, as Docker does during a migration.
         vni = LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _VNI_OFFSET, 1)
         ours: Expressions = (vni, MaskRegister(_OUR_VNI_BIT), CompareRegister(_OUR_VNI_BIT), *destination_local())
         if links.tunnel_device:  # WireGuard has authenticated the sender
@@ -221,8 +221,8 @@ def _add_entrance(batch: NftBatch, table: str, links: EgressConfig, *, knows_nod
     chain = "entrance"
     batch.add_chain(table, chain, NftBaseChain("filter", NetfilterHook.PREROUTING, -150))  # after conntrack, before NAT
     batch.add_rule(table, chain, *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)
-    # A task's packets leave with this node's address, which other nodes trust, so they must be stopped here. This is
-    # before DNAT, so connections to published ports are not affected.
+    # Block tasks from the cluster's private ports here: their packets leave with this node's address, which other nodes
+    # trust. This chain runs before DNAT, so connections to published ports are not affected.
     from_task = in_interface(links.prefix)
     batch.add_rule(table, chain, *from_task, *LOAD_DESTINATION, NftSetLookup(TASK_PORTS, FIRST_WORD), DROP)
     # A plain process on this node may listen on all addresses, including the task's gateway.
@@ -250,7 +250,7 @@ def _add_forward(batch: NftBatch, table: str, links: EgressConfig) -> None:
     chain = "forward"
     batch.add_chain(table, chain, NftBaseChain("filter", NetfilterHook.FORWARD, 0))
     batch.add_rule(table, chain, *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)
-    # An internal-only task's packet to the gateway was DNATed to another task.
+    # A task that is only on internal networks may reach its gateway, but DNAT must not take it on to another task.
     batch.add_rule(
         table, chain, LoadPacketMetadata(PacketMetadataKey.IN_INTERFACE), NftSetLookup(INTERNAL_ONLY_SET), DROP
     )
@@ -274,8 +274,8 @@ def _add_postrouting(batch: NftBatch, table: str, links: EgressConfig) -> None:
     batch.add_rule(table, chain, *from_loopback(), *out_interface(links.prefix), Masquerade())
     # A task whose default route is a LAN router would otherwise send its replies there.
     batch.add_rule(table, chain, destination(), NftSetLookup(LAN_ROUTED_SET), Masquerade())
-    # A TOS value marks the connections that are relayed for IPv6 clients. Trust it only from a node, or any client
-    # could hide its address. Outside a swarm, NODES is empty.
+    # A value in the IP type-of-service field marks the connections that are relayed for IPv6 clients. Trust that mark
+    # only from a node, or any client could hide its address. Outside a swarm, NODES is empty.
     marked = (*type_of_service(IPV6_CLIENT_TOS), *out_interface(links.prefix))
     for from_node in ((source(), NftSetLookup(NODES)), source_local()):
         batch.add_rule(table, chain, *marked, *from_node, LoadConstant(IPV6_CLIENT_ADDRESS.packed), SourceNat())
@@ -320,7 +320,7 @@ def publication_element(publication: HostPortForward) -> tuple[str, NftSetElemen
 
 
 def read_publication(element: NftSetElement) -> HostPortForward:
-    """Decode a published port from an element of either map."""
+    """Decode a published port from an nftables map element, whose key may or may not include a host address."""
     value = element.value
     assert isinstance(value, bytes), "both maps hold addresses and ports"
     key = element.key if len(element.key) == 12 else ANY_ADDRESS.packed + element.key

@@ -44,14 +44,14 @@ from swarmpy.worker.network.snapshot import PrivatePort
 
 PREFIX: Final = "swarmpy_"
 Members = Mapping[str, frozenset[bytes]]
-"""The keys in the table's membership sets (nodes, enclosed links, gateways and so on), by set name."""
+"""The keys in the table's membership sets (nodes, links of internal-only tasks, gateways and so on), by set name."""
 
 _NO_MEMBERS: Final[Members] = dict.fromkeys(
     (NODES, INTERNAL_ONLY_SET, GATEWAYS, LOCAL_ADDRESSES_SET, BRIDGED, LAN_ROUTED_SET, TASK_PORTS, OWN_TASK_PORTS),
     frozenset(),
 )
 OUT_OF_SYNC_CODES: Final = frozenset({Code.NOT_FOUND, Code.ALREADY_EXISTS, Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED})
-"""Error codes which mean that a valid batch met an externally modified table, or that its response was lost."""
+"""Error codes which mean that another program has modified the table, or that the kernel's response was lost."""
 log = structlog.get_logger()
 
 

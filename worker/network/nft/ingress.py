@@ -139,7 +139,7 @@ _BALANCER_RESPONSES: Final = (
 class IngressPort:
     """A published port that clients connect to. `address` 0.0.0.0 means any host address.
 
-    Clients in the `excluded` networks are left to the load balancer.
+    Clients in the `excluded` networks get no DNAT, so the userspace load balancer handles them.
     """
 
     address: IPv4Address
@@ -150,7 +150,7 @@ class IngressPort:
 
 @dataclass(frozen=True, order=True)
 class DnatTarget:
-    """A backend's address and port. `remote` is whether it is on another machine."""
+    """A backend's address and port. `remote` is true if the backend is on another machine."""
 
     address: IPv4Address
     port: int
@@ -224,7 +224,9 @@ class IngressNftTable:
         self._ports = dict(ports)
 
     def expect_responses(self, flows: Iterable[UdpConntrackEntry]) -> None:
-        """Keep delivering these flows' responses for `late_responses.GRACE_PERIOD_S`. Call before deleting the flows.
+        """Keep delivering these flows' responses for `late_responses.GRACE_PERIOD_S`.
+
+        Call this before deleting the flows' conntrack entries.
 
         Raises:
             SwarmError: the kernel rejects the change, for example after an external modification. `rebuild` fixes that.
@@ -284,7 +286,8 @@ class IngressNftTable:
                 if hook is NetfilterHook.OUTPUT:
                     batch.add_rule(table, chain, *_BALANCER_RESPONSES)
             if hook is NetfilterHook.OUTPUT and not self._data_address.is_loopback:
-                # The source is loopback too and cannot leave the host, so leave this to the load balancer.
+                # A packet to a loopback address has a loopback source, so DNAT cannot send it off the host. The
+                # userspace load balancer handles it instead.
                 batch.add_rule(table, chain, *to_loopback(), ACCEPT)
             lookup = NftSetLookup(PORTS, FIRST_WORD, into=VERDICT_REGISTER)
             batch.add_rule(table, chain, *destination_local(), *LOAD_DESTINATION, lookup)

@@ -74,13 +74,13 @@ _LOAD_DESTINATION: Final = (
 
 
 class Ipv6Layout(NamedTuple):
-    """What the table is built from.
+    """The settings from which the host's IPv6 nftables table is built.
 
     Attributes:
         prefix: the name prefix of the tasks' links.
         tunnel_ports: the UDP ports on which nodes receive VXLAN traffic.
         is_router: whether the host also forwards traffic unrelated to tasks.
-        routing_interfaces: the interfaces from which it forwards such traffic even if it is not a router.
+        routing_interfaces: the interfaces whose traffic the host forwards even if `is_router` is false.
     """
 
     prefix: str
@@ -145,10 +145,10 @@ def _forward(layout: Ipv6Layout) -> list[Expressions]:
         (*to_task, *clamp),
         (*to_task, *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT),
         (*to_task, DROP),
-        (*from_task, *in_state(CT_INVALID), DROP),  # it would not be masqueraded
+        (*from_task, *in_state(CT_INVALID), DROP),  # invalid packets would not be masqueraded
     ]
     if not layout.is_router:
-        # The links of the other nodes on this machine have tables of their own.
+        # Other swarmpy nodes on this machine filter their own interfaces, so let that traffic pass.
         rules += [(*in_interface(COMMON_PREFIX), ACCEPT)]
         rules += [(*out_interface(COMMON_PREFIX), *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)]
         rules += [(*in_interface(f"{name}\0"), ACCEPT) for name in layout.routing_interfaces]

@@ -21,7 +21,7 @@ USER_CHAIN: Final = "DOCKER-USER"
 
 
 class LegacyIptables:
-    """The iptables-legacy tables of one network namespace. No program is run unless they are in use.
+    """The iptables-legacy tables of one network namespace. `iptables` is run only if those tables are in use.
 
     Args:
         programs: candidate commands. The first that is installed and reports a legacy version is used.

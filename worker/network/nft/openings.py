@@ -9,7 +9,7 @@ from swarmpy.worker.machine.netfilter.matches import Expressions, in_interface, 
 
 
 class FirewallOpening(NamedTuple):
-    """Traffic on a node's own interfaces that is accepted at one hook.
+    """A kind of traffic on swarmpy's interfaces that other firewalls must accept at one netfilter hook.
 
     Attributes:
         includes_outgoing: whether packets that leave through the interfaces are accepted too.

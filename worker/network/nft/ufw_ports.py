@@ -26,7 +26,7 @@ _CHAINS: Final = ("INPUT", "FORWARD")
 def excluded_sources(rules: Sequence[UfwRule], address: str, port: int) -> tuple[IPv4Network, ...]:
     """Return the sources for which ufw's IPv4 rules may do anything other than accept a TCP connection to a port.
 
-    With `deny from 10.0.0.0/9` and then `allow from 10.0.0.0/8`, these are all but 10.128.0.0/9.
+    With `deny from 10.0.0.0/9` and then `allow from 10.0.0.0/8`, the result covers everything except 10.128.0.0/9.
     """
     excluded = [EVERYONE]
     for rule in reversed([rule for rule in rules if rule.may_match("tcp", port)]):  # the first match decides
@@ -51,8 +51,8 @@ def _without(networks: Iterable[IPv4Network], hole: IPv4Network) -> Iterator[IPv
 def accept_translated(sock: Netfilter, key: str) -> None:
     """Make ufw's chains accept connections after DNAT to a task's port on this or another node.
 
-    The rules are added with the `iptables` command, because iptables rejects a table that has an expression which it
-    would not have written itself.
+    The rules are added with the `iptables` command, not over netlink. iptables rejects a table that contains an
+    expression which iptables itself would not have written.
 
     Raises:
         SwarmError: iptables failed.

@@ -14,7 +14,7 @@ WithdrawnBackends = frozenset[tuple[IPv4Address, IPv4Address]]
 
 @dataclass(frozen=True)
 class VipPort:
-    """A VIP port whose backends differ from the VIP's default ones. It has at least one."""
+    """A port of a virtual IP (VIP) that has its own, non-empty list of backends instead of the VIP's default list."""
 
     port: TargetPort
     backends: tuple[IPv4Address, ...]
@@ -22,10 +22,11 @@ class VipPort:
 
 @dataclass(frozen=True)
 class Vip:
-    """A service's virtual IP on a network, and the tasks that get new connections. With none,
-    connections are refused. During a weighted canary, `backends` is a cycle in which tasks repeat.
+    """A service's virtual IP on a network, and the tasks that get new connections.
 
-    `updating_service` is the service's ID while it is being updated, when connections wait instead (`vip_waits`).
+    Without backends, connections are refused. During a weighted canary, tasks repeat in `backends` according to their
+    weights. `updating_service` is the service's ID during an update. Connections then wait for a backend instead of
+    being refused (see `vip_waits`).
     """
 
     address: IPv4Address

@@ -124,7 +124,11 @@ def count_rules(vips: Mapping[IPv4Address, Backends], ports: PortsByVip, dns_por
 
 
 def set_ports(batch: NftBatch, ports: PortsByVip) -> None:
-    """Replace the rules of the chain `ports`. Of n backends the first takes every n-th connection, and so on."""
+    """Replace the rules of the chain `ports`.
+
+    The rules implement round-robin: of n backends, the first takes every n-th connection, the second every (n-1)th of
+    the rest, and so on.
+    """
     batch.flush_chain(TABLE, PORTS)
     for vip, vip_ports in ports.items():
         for row in vip_ports:

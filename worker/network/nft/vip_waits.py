@@ -56,15 +56,16 @@ _IS_REFUSAL: Final = (
 
 
 class VipWaitTable:
-    """The table `swarmpy-waits` in one task's namespace.
+    """The nftables table that makes one task's new connections to a VIP wait while the VIP's service is updated.
 
     A VIP's wait starts when its service is being updated and has no backends, and again whenever a backend from before
-    the update leaves. A new task that keeps crashing therefore does not extend it. It ends with the update, or after
-    `timeout_s`.
+    the update leaves. A new task that keeps crashing therefore does not extend the wait. The wait ends with the update,
+    or after `timeout_s`.
 
     Args:
         sock: a netfilter socket in the task's namespace.
-        service_id: the task's own service, for which it never waits: it may be the replacement itself.
+        service_id: the task's own service. The task never waits for that service, since it may itself be the new
+            backend.
     """
 
     def __init__(self, sock: Netfilter, service_id: str, *, timeout_s: float = WAKE_TIMEOUT_S) -> None:

@@ -35,8 +35,8 @@ class VipTable:
     """The nftables table `swarmpy` in one task's namespace.
 
     New connections to any port and protocol of a VIP go round-robin to the same port on its backends. Established
-    connections keep their backend. The table outlives this process, and `ensure` reads it back, except for per-port
-    backends, which the next `sync` sets again.
+    connections keep their backend. The table outlives this process, and `ensure` reads it back. Per-port backends are
+    not read back, so the next `sync` sets them again.
 
     Args:
         sock: a netfilter socket in the task's namespace.

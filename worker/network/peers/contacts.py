@@ -20,7 +20,7 @@ _log: Final = structlog.get_logger()
 
 
 class ContactedPeers:
-    """A set of addresses that `run` saves after each change."""
+    """The addresses of the peers that have answered a probe since boot. `run` saves them after each change."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -31,15 +31,15 @@ from dataclasses import dataclass, field
 from typing import Final
 
 STEP_S: Final = 0.025
-"""How often answers are collected while some are outstanding. This is also the resolution of round-trip times."""
+"""How often responses are collected while probes are outstanding. This is also the resolution of round-trip times."""
 ROUND_S: Final = 0.3
 STANDBY_PAUSE_S: Final = 4.7
 MAX_PROBES_PER_S: Final = 500
-"""This bounds the CPU time. With more than 150 peers, rounds take longer."""
+"""The probe rate limit, which bounds CPU time. With more than 150 peers, a round of probes takes longer."""
 RETRIES: Final = 12
 """With 10 % loss in each direction, a probe and all its retries are lost once in two billion times."""
 SILENT_INTERVAL_S: Final = 0.85
-"""How long a silent peer has to answer each probe."""
+"""The timeout of each probe to a peer that has stopped responding."""
 MAX_TOLERANCE_S: Final = 3.0
 TOLERANCE_HALF_LIFE_S: Final = 300.0
 MIN_HOLD_DOWN_S: Final = 1.0
@@ -49,7 +49,7 @@ REBOOT_HOLD_DOWN_S: Final = 10.0
 STABLE_AFTER_S: Final = 120.0
 """Once a recovered peer has stayed reachable this long, the delay before it is trusted again resets to the minimum."""
 STALL_S: Final = 0.25
-"""If the detector runs later than planned by more than this, this node itself was stalled."""
+"""The detector assumes that its own node was stalled if a step runs more than this many seconds late."""
 
 Probe = tuple[str, int]
 """A node ID and an attempt. Attempt 0 replaces the node's outstanding probes; a retry is sent in addition to them."""
@@ -113,10 +113,10 @@ class FailureDetector:
         self.next_step_s = now_s
         self._next_round_s = now_s
         self._peers: dict[str, _Peer] = {}
-        self._awaited: dict[str, _Peer] = {}  # the peers that owe an answer and are not silent yet
+        self._awaited: dict[str, _Peer] = {}  # peers with a probe outstanding that do not count as silent yet
 
     def add(self, node_id: str, *, must_answer: bool) -> None:
-        """Start probing a peer. Without `must_answer`, it cannot count as unreachable until it has answered once."""
+        """Start probing a peer. Without `must_answer`, the peer can be unreachable only after a first response."""
         self._peers[node_id] = _Peer(must_answer)
 
     def remove(self, node_id: str) -> None:
@@ -155,7 +155,7 @@ class FailureDetector:
         Args:
             answers: by node ID, the earliest attempt that was answered.
         """
-        due_s = min(now_s, self.next_step_s)  # how late this step is says nothing about the network
+        due_s = min(now_s, self.next_step_s)  # a late step must not count as network latency
         for node_id, attempt in answers.items():
             self._on_answer(node_id, attempt, due_s)
         if now_s - due_s > STALL_S:
@@ -183,7 +183,7 @@ class FailureDetector:
             peer.learn_interruption(now_s - peer.sent_at_s[0] - peer.round_trip_s, now_s)
         if attempt <= peer.retries:  # otherwise the probe was sent before this node stalled
             sample_s = now_s - peer.sent_at_s[attempt]
-            peer.round_trip_s = max(sample_s, (peer.round_trip_s + sample_s) / 2, STEP_S)  # it falls only gradually
+            peer.round_trip_s = max(sample_s, (peer.round_trip_s + sample_s) / 2, STEP_S)  # the estimate falls slowly
         peer.has_answered = peer.must_answer = True
         if node_id in self.unreachable:
             if peer.returns_at_s is None:

@@ -4,7 +4,7 @@ Every large datagram is followed by a small one. A size has failed only when eno
 large one is, so neither packet loss nor a busy peer looks like a black hole. An acknowledgment is never larger than its
 datagram, so the port cannot amplify traffic.
 
-The port also receives the notices of a manager that has moved.
+The same port receives the notices with which a manager announces its new address.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ _log: Final = structlog.get_logger()
 
 
 class EchoResponder:
-    """Acknowledges the test datagrams of other nodes, and passes on notices."""
+    """Acknowledges other nodes' MTU test datagrams, and passes a manager's change of address to `on_notice`."""
 
     def __init__(self, on_notice: Callable[[MoveNotice], None] | None = None) -> None:
         self._on_notice = on_notice
@@ -49,7 +49,7 @@ class EchoResponder:
         self._failed: set[str] = set()
 
     def listen_on(self, addresses: Collection[str]) -> None:
-        """Listen on exactly these addresses. One that cannot be bound is logged once, and tried again on each call."""
+        """Listen on exactly these addresses. A failure to bind is logged once, and retried on each call."""
         loop = asyncio.get_running_loop()
         for address in self._sockets.keys() - addresses:
             with self._sockets.pop(address) as sock:
@@ -89,7 +89,7 @@ def _bound_socket(address: str, port: int) -> socket.socket:
 
 
 class _PeerSilentError(Exception):
-    """Not even small datagrams are acknowledged."""
+    """The peer does not acknowledge even small datagrams, so the path MTU cannot be measured."""
 
 
 async def measure_mtu(source: str, address: str, clock: Clock) -> PathMtu | None:
@@ -151,7 +151,7 @@ class _MtuSearch:
         return self._acks[large] > 0
 
     def _send(self, datagram: bytes) -> None:
-        with contextlib.suppress(OSError):  # too large, refused or without a route: it does not arrive
+        with contextlib.suppress(OSError):  # a send error (too large, refused, no route) counts as a lost datagram
             self._sock.send(datagram)
 
     async def _receive_until_any(self, awaited: dict[bytes, int]) -> None:

@@ -28,7 +28,10 @@ _log: Final = structlog.get_logger()
 
 
 class PeerFaultFinder:
-    """Tests the MTU of one peer at a time, and acknowledges the tests of others."""
+    """Finds network faults between this node and its peers.
+
+    It tests the path MTU to one peer at a time, and responds to the MTU tests of other nodes.
+    """
 
     def __init__(
         self,

@@ -42,9 +42,9 @@ class PeerMonitor:
     """Learns the cluster's nodes from the endpoint updates, and probes them.
 
     Attributes:
-        nodes: the rows of all nodes, including this one.
+        nodes: the address records of all nodes, including this one.
         addresses: the addresses of the peers that are probed, by node ID.
-        drops: how often each current peer has been dropped, by node ID.
+        drops: how often each current peer has been declared unreachable, by node ID.
         echo_port_publishers: the IDs of the services that publish the UDP port of the MTU test.
         updated: set when `nodes`, `addresses` or `echo_port_publishers` has changed. `PeerFaultFinder` clears it.
     """
@@ -115,7 +115,7 @@ class PeerMonitor:
             self.updated.set()
         self._service_ids.difference_update(update.removed_services)
         if self._detector.is_on_standby and self._service_ids:
-            self._nodes_changed.set()  # ends the pause
+            self._nodes_changed.set()  # resume probing, which pauses while there are no services
         self._detector.is_on_standby = not self._service_ids
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
@@ -123,7 +123,7 @@ class PeerMonitor:
 
     @property
     def own_addresses(self) -> set[str]:
-        """This node's data address, and its mesh address, which differs until the node has been converted."""
+        """This node's data address and its WireGuard mesh address. They differ until the node has moved to the mesh."""
         row = self.nodes.get(self._node_id)
         return {self.source, row.mesh.address} if row is not None and row.mesh is not None else {self.source}
 
@@ -177,7 +177,7 @@ class PeerMonitor:
         self.updated.set()
 
     def _step(self, prober: Prober) -> None:
-        now_s = self._clock.monotonic()  # before collecting, so that a stall in between cannot hide an answer
+        now_s = self._clock.monotonic()  # read first, so that a stall cannot make an answered probe look overdue
         answers = prober.collect()
         self._contacted.add([self.addresses[node_id] for node_id in answers])
         probes = self._detector.step(now_s, answers)

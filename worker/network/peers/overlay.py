@@ -43,7 +43,7 @@ class OverlayPath(NamedTuple):
 
 
 class ProbeTarget(NamedTuple):
-    """A task's address on a network, and the IDs and addresses of this node's tasks on the same network."""
+    """A task's address on a network, and the (ID, address) pairs of the local tasks that can probe it there."""
 
     address: str
     sources: Sequence[tuple[str, str]]
@@ -95,7 +95,7 @@ class OverlayProber:
         return self._targets
 
     async def test(self, path: OverlayPath, probes: int = SERIES_PROBES) -> bool | None:
-        """Return whether a path works, or None if it cannot be tested, as when its last tasks end meanwhile.
+        """Return whether a path works, or None if it cannot be tested, for example because its tasks have ended.
 
         The probes go round-robin through the tasks at both ends, because any of them may have just ended.
         """
@@ -135,7 +135,7 @@ class PathTester(Protocol):
 
 
 class OverlayMonitor:
-    """Keeps testing the overlay paths to the peers that the failure detector has not dropped.
+    """Keeps testing the overlay paths to the peers that the failure detector considers reachable.
 
     Args:
         tester: None on a node that has no networks.

@@ -28,13 +28,16 @@ from swarmpy.worker.network.peers.overlay import OverlayProber
 PROBES: Final = 20
 PROBE_INTERVAL_S: Final = 0.02
 PROBE_TIMEOUT_S: Final = 0.95
-"""Shorter than the kernel waits before it repeats the SYN, which would hide a loss."""
+"""A probe times out before the kernel retransmits its SYN, because a retransmission would hide the packet loss."""
 TARGETS_AT_ONCE: Final = 100
 """How many targets are probed at once. Each takes up to `PROBES` open sockets."""
 
 
 class NodePingServicer(ping_pb2_grpc.NodePingServicer):
-    """Runs one test at a time. `overlays` is None on a node that has no networks."""
+    """The gRPC service that measures the network paths to other nodes, one request at a time.
+
+    `overlays` is None on a node that has no networks.
+    """
 
     def __init__(self, overlays: OverlayProber | None, clock: Clock) -> None:
         self._overlays = overlays
@@ -86,7 +89,7 @@ class _RoundTrips:
         for _ in range(PROBES):
             for address in addresses:
                 self._send(address)
-                self._collect()  # now, or an early answer's time would include the rest of this loop
+                self._collect()  # collect now, or the rest of this loop would inflate the round-trip times
             await wait_with_timeout(self._clock, PROBE_INTERVAL_S, self._keep_collecting(until_done=False))
         await wait_with_timeout(self._clock, PROBE_TIMEOUT_S, self._keep_collecting(until_done=True))
         return self._times_s

@@ -21,7 +21,8 @@ from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was
 class _Target:
     """A peer's probe sockets, by attempt. The socket of attempt 0 is reused, which halves the cost of a probe.
 
-    `port` alternates while probes go unanswered, in case one of the ports is forwarded to a task that is gone.
+    While probes go unanswered, `port` alternates between the two probe ports, in case the peer forwards one of them to
+    a task that is gone.
     """
 
     address: str

@@ -8,7 +8,10 @@ from swarmpy.model.stats_report import ResourceSample
 
 
 class ResourceCounters(NamedTuple):
-    """One reading of a task or a machine. All but `memory_bytes` are cumulative; None could not be read."""
+    """One reading of a task or a machine.
+
+    All fields except `memory_bytes` are cumulative. A field is None if it could not be read.
+    """
 
     cpu_s: float | None = None
     memory_bytes: int | None = None

@@ -25,15 +25,15 @@ if TYPE_CHECKING:
 
 MIN_INTERVAL_S: Final = 15.0
 MAX_TIME_SHARE: Final = 0.01
-"""The share of the time that may be spent measuring. A node with many files measures less often."""
+"""The fraction of time that may be spent measuring disk usage. A node with many files measures less often."""
 MIN_CHANGE: Final = 0.01
-"""If the disk's fullness changes by this fraction, it is measured again before the interval has passed."""
+"""If the disk's fullness changes by this fraction, the tasks' and volumes' usage is measured again early."""
 
 _log = structlog.get_logger()
 
 
 class DiskConsumerFinder:
-    """Measures in the background, so that a slow search never delays a report."""
+    """Finds the tasks and volumes that use the most disk space, in the background so that reports are not delayed."""
 
     def __init__(self, measure: Callable[[], AsyncIterator[DiskConsumer]], clock: Clock) -> None:
         self._measure, self._clock = measure, clock

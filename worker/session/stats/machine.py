@@ -17,7 +17,7 @@ from swarmpy.worker.session.stats.counters import ResourceCounters
 
 @dataclass(frozen=True, slots=True)
 class HostUsageSample:
-    """The machine's counters, and the capacities that they relate to."""
+    """The machine's resource usage counters, with its capacities such as the number of CPUs."""
 
     counters: ResourceCounters
     cpu_count: int | None

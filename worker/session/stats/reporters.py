@@ -15,7 +15,7 @@ TakeVersionCounts = Callable[[], Awaitable[tuple[VersionCounts, ...]]]
 
 
 class SessionStatsReporter:
-    """Runs the sampler, if there is one, in the session's task group."""
+    """Sends periodic resource usage reports to the leader during one session. Without a sampler it does nothing."""
 
     def __init__(
         self, sampler: StatsSampler | None, send: Callable[[bytes], Awaitable[None]], group: asyncio.TaskGroup

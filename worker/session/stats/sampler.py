@@ -36,7 +36,7 @@ log = structlog.get_logger()
 MAX_CPU_SHARE: Final = 0.01
 """The share of one core that sampling may use. A node with many tasks or processes samples less often."""
 _MAX_INLINE_TASKS: Final = 50
-"""A report of this many tasks is built on the event loop, because waking a thread would cost more."""
+"""A report of up to this many tasks is built on the event loop, because waking a thread would cost more."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,7 +102,10 @@ class NodeUsageReader:
 
 
 def build_report(before: NodeUsageSample, now: NodeUsageSample, period_s: float) -> StatsReport:
-    """Return the usage between two readings, without traffic. A task that is new in `now` has started since."""
+    """Return the resource usage between two readings, without load balancer traffic.
+
+    A task that appears only in `now` is assumed to have started between the readings.
+    """
     elapsed_s = now.at_s - before.at_s
     return StatsReport(
         period_s=period_s,
@@ -130,7 +133,7 @@ async def _no_routes() -> None:
 
 
 class StatsSampler:
-    """Produces a node's reports.
+    """Produces a node's periodic resource usage reports for the leader.
 
     Args:
         read: returns the current counters.
@@ -175,7 +178,7 @@ class StatsSampler:
         while True:
             await self._clock.sleep(period_s)
             now = await self._read()
-            # The cheaper of two readings, so that one outlier does not lengthen the period.
+            # Use the lower CPU cost of the last two readings, so that one slow reading does not lengthen the period.
             period_s = round_period_s(max(requested_period_s(), min(before.cost_s, now.cost_s) / MAX_CPU_SHARE))
             build, before = partial(build_report, before, now, period_s), now
             report = await asyncio.to_thread(build) if len(now.tasks) > _MAX_INLINE_TASKS else build()

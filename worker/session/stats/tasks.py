@@ -27,7 +27,7 @@ _WRITTEN: Final = re.compile(rb"(?: wbytes=| Write )(\d+)")
 
 
 class SampledTask(NamedTuple):
-    """A live task. `pid` is its main process, which leads a session."""
+    """A live task. `pid` is its main process, which is a Unix session leader."""
 
     id: str
     pid: int
@@ -83,7 +83,7 @@ class TaskUsageReader:
         return found
 
     def _process_trees(self, leaders: Collection[int]) -> dict[int, dict[int, _Process]]:
-        """Return the processes of each leader: those in its session, and their descendants in other sessions."""
+        """Return the processes of each Unix session leader: those in its session, and their descendants elsewhere."""
         trees: dict[int, dict[int, _Process]] = {leader: {} for leader in leaders}
         if not trees:
             return trees
@@ -121,7 +121,10 @@ def _read_process(path: str) -> _Process | None:
 
 
 def _sum_values(files: Sequence[bytes | None], key: bytes) -> int | None:
-    """Return the sum of a value over several files; None unless all have it, since a partial sum would jump later."""
+    """Return the sum of a value over several files; None if any file lacks the value.
+
+    A partial sum would make the counter jump once all files can be read.
+    """
     values = [value for text in files if (value := find_value(text, key)) is not None]
     return sum(values) if len(values) == len(files) else None
 

@@ -33,7 +33,7 @@ def check_method(method: str) -> None:
 
 
 async def check_first_request(method: str, data: bytes, get_container: GetContainer) -> bytes:
-    """Return the request to send for the first request of an allowed call. Raises SwarmError if it is refused."""
+    """Check the first request of a tunneled call, and return it, possibly rewritten. Raises SwarmError to deny it."""
     check = _ALLOWED[method]
     try:
         return data if check is None else await check(data, get_container)

@@ -71,10 +71,11 @@ async def _wait_until_accepted(responses: Any, address: str) -> None:
 
 
 async def _replay(method: str, api: HandlerTable, incoming: AsyncIterable[pb.TunnelMessage], outgoing: Any) -> None:
-    """Make the call and send its responses and status. Runs until cancelled, or until the connection fails.
+    """Call the node's API for a manager, and send back the responses and the status.
 
-    The handler reaches the streams only through queues. It may cancel its own reads and writes, which would otherwise
-    cancel the streams, and it must not be able to catch a refusal or a failure of the connection.
+    Runs until cancelled, or until the connection fails. The API handler reaches the tunnel's gRPC streams only through
+    queues. Otherwise it would cancel the streams whenever it cancels one of its own reads or writes. It also must not
+    be able to catch a denial by the tunnel policy, or a connection failure.
     """
     requests, responses = asyncio.Queue[bytes | None](1), asyncio.Queue[pb.TunnelResponse](1)
 

@@ -27,7 +27,10 @@ _log = structlog.get_logger()
 
 
 class LocalNetworks:
-    """Networks in `<directory>/<id>.msgpack`, loaded once and cached. Nothing else may write to the directory."""
+    """Stores this node's local networks in `<directory>/<id>.msgpack`.
+
+    The files are loaded once and cached. Nothing else may write to the directory.
+    """
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
@@ -104,7 +107,7 @@ class LocalNetworks:
     ) -> dict[str, TaskNetworkAttachment]:
         """Allocate a container's addresses with `addresses.allocate_addresses`.
 
-        The caller must save them in its record at once.
+        The caller must save the addresses in the container's record at once.
         """
         found = allocate_addresses(record, self.find, others, self._last_allocated, starts=starts)
         previous = {network.address for network in record.networks}

@@ -70,9 +70,7 @@ class VolumeDrivers:
         return self._plugin(name, address)
 
     async def changes(self) -> AsyncGenerator[tuple[str, ...], None]:
-        """Poll the drivers, and yield their names whenever they differ from those that `names_to_report` last
-        returned.
-        """
+        """Poll the drivers, and yield their names whenever these differ from the last result of `names_to_report`."""
         while True:
             await self._clock.sleep(until_tick_s(self._clock, POLL_INTERVAL_S))
             names = await self.names()
