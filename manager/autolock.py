@@ -72,7 +72,7 @@ class AutolockKeyEncryptor:
             if await self._sync_log_key():
                 await watch.next()
             else:
-                await self._clock.sleep(POLL_INTERVAL_S)  # the worker is about to make the key
+                await self._clock.sleep(POLL_INTERVAL_S)  # the worker is about to generate the node key
 
     async def _sync_log_key(self) -> bool:
         if not self.node_key:

@@ -43,7 +43,7 @@ class LogCompactor:
     """
 
     def __init__(self, store: Store, raft: RaftLog, clock: Clock, applied_bytes: Callable[[], int] = lambda: 0) -> None:
-        """`applied_bytes` returns the size of all entries that were applied since this process began."""
+        """`applied_bytes` returns the size of all entries that were applied since this process started."""
         self._store = store
         self._raft = raft
         self._clock = clock

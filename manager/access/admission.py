@@ -1,4 +1,4 @@
-"""Admission of the writes of callers other than admins: the allow-list, applied to the rows that they change.
+"""Admission control for callers other than admins: checks the rows that they write against the allow-list.
 
 `check_changes` decides, at the end of every transaction. `check_spec` and the `confine` functions run earlier, in the
 service API, and `review` gives the same result for a dry run.
@@ -48,7 +48,8 @@ Spec: TypeAlias = ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec
 Row: TypeAlias = Service | Network | Secret | Config
 
 MAX_REPORTED: Final = 5
-"""An error travels in gRPC metadata, which is limited to a few kilobytes."""
+"""The most missing permissions that an error lists. The error travels in gRPC metadata, which is limited to a few
+kilobytes."""
 _MAX_REPORTED_LENGTH: Final = 400
 _MAX_LISTED_LENGTH: Final = 1000
 _TABLES: Final[Mapping[ExceptionKind, Table[Any]]] = {
@@ -61,7 +62,10 @@ _KEPT_BY_ROLLBACK: Final = (*SCALING_FIELDS, "mode")
 
 
 def check_changes(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
-    """Raise PERMISSION_DENIED if a created or updated row needs more than the caller's exceptions. A `WriteHook`."""
+    """Raise PERMISSION_DENIED if a created or updated row needs a privilege that the caller lacks.
+
+    This runs as a hook at the end of a write transaction.
+    """
     for change in changes:
         before, after = change.before, change.after
         if change.table not in _CHECKED_TABLES or after is None or (before is not None and before.spec == after.spec):
@@ -102,9 +106,10 @@ def review(
 
 
 def check_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> None:
-    """Raise PERMISSION_DENIED for what a requested spec adds beyond the current caller's exceptions.
+    """Raise PERMISSION_DENIED if a requested spec adds a privilege that the current caller has not been granted.
 
-    This runs before names are resolved and conflicts are checked, whose errors would reveal other stacks' objects.
+    This runs before names are resolved and conflicts are checked, because the errors of those steps would reveal other
+    stacks' objects.
     """
     caller = current_caller()
     if caller.is_admin:
@@ -129,7 +134,7 @@ def may_bind(view: StoreView, caller: Principal, stack: str, path: str) -> bool:
 def check_creation(view: StoreView, table: Table[Any], spec: Spec) -> None:
     """Raise PERMISSION_DENIED unless the current caller may create a network, secret or config.
 
-    This runs before conflicts are checked, whose errors would reveal other stacks' names and subnets.
+    This runs before conflicts are checked, because a conflict error would reveal other stacks' names and subnets.
     """
     caller = current_caller()
     if caller.is_admin:
@@ -145,7 +150,8 @@ def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> 
     """Return the spec to store for the current caller; see `confine`.
 
     Raises:
-        SwarmError: PERMISSION_DENIED if its tasks would have no node, or be separated from their data.
+        SwarmError: PERMISSION_DENIED if the service's tasks would have no node to run on, or be separated from their
+            data.
     """
     caller = current_caller()
     confined, needs = confine(view, caller, spec, before)
@@ -157,7 +163,7 @@ def confine_spec(view: StoreView, spec: ServiceSpec, before: Service | None) -> 
 def confine_rollback(view: StoreView, spec: ServiceSpec, service: Service) -> ServiceSpec:
     """Return the spec to store for a rollback by the current caller.
 
-    Unless the caller may run tasks on manager nodes, the result keeps any constraint that excludes them.
+    Unless the caller may run tasks on manager nodes, the result keeps any constraint that excludes managers.
 
     Raises:
         SwarmError: PERMISSION_DENIED if that constraint would separate a task from its data.
@@ -212,7 +218,10 @@ def confine(
 
 
 def _data_needs(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[NeededException]:
-    """Return the permission to run on managers as needed, if only excluding them separates tasks from their data."""
+    """Return the missing permission to run on managers if tasks have their data on a manager; otherwise nothing.
+
+    `confined` is `spec` with the constraint that keeps the tasks off manager nodes.
+    """
     data = data_ruled_out(view, spec, confined)
     if not data:
         return []
@@ -222,9 +231,10 @@ def _data_needs(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> li
 
 
 def check_exec(view: StoreView, caller: Principal, task: Task) -> None:
-    """Raise PERMISSION_DENIED if a task has more access than the caller could give it. `view` must be unfiltered.
+    """Raise PERMISSION_DENIED if a task has more access than the caller could give it.
 
-    The task's own version counts: it may still be running after the service has got a harmless spec.
+    The check uses the spec that the task runs, since an old task may outlive an update to a harmless spec. `view` must
+    include the rows that are hidden from the caller.
     """
     if caller.is_admin:
         return
@@ -243,7 +253,7 @@ def check_exec(view: StoreView, caller: Principal, task: Task) -> None:
 
 
 def describe(need: NeededException) -> str:
-    """Return a refusal with the grant that is missing, and the way to do without it."""
+    """Return a message that names the missing permission and, if there is one, an alternative that avoids it."""
     grant = f"the exception `--allow {need.exception}`" if need.is_grantable else "the admin role"
     return f"{need.what} needs {grant}" + (f" (or {need.hint})" if need.hint else "")
 
@@ -277,7 +287,7 @@ def _excess(access: StackAccess, spec: ServiceSpec) -> list[NeededException]:
 
 
 def _except_name(needs: Iterable[NeededException]) -> list[NeededException]:
-    """Names cannot change, so they matter only when an object is created."""
+    """Leave out the permissions that an object's name requires. Names cannot change, so only creation checks them."""
     return [need for need in needs if need.path != "name"]
 
 
@@ -315,8 +325,8 @@ def _is_rollback(
 def _adds_files_to_job(before: ServiceSpec, spec: ServiceSpec) -> bool:
     """Return whether a job would mount a secret or config that it does not mount now.
 
-    A job's next run gets the latest data of its files, and a change of that data is checked only against the jobs that
-    mount the file at that time.
+    A job's next run gets the latest data of its secrets and configs. When that data changed, permissions were checked
+    only for the jobs that mounted it then.
     """
     return spec.mode.kind.is_job and not _mounted_ids(spec) <= _mounted_ids(before)
 
@@ -328,13 +338,14 @@ def _mounted_ids(spec: ServiceSpec) -> set[str]:
 def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator[NeededException]:
     """Yield the permissions that the caller lacks for the stack's services that use a secret or config.
 
-    Changing its data needs them, since a file can control a program, and a route's passwords decide who can use it.
+    The caller needs these permissions to change the data. A mounted file can control a program, and the passwords in a
+    secret decide who can use a route.
     """
     for service in (service for service in view.all(SERVICES) if service.stack == access.stack):
         in_routes = {name.casefold() for route in service.spec.routes for name in route.secret_names}
         if row.id in _mounted_ids(service.spec) or (isinstance(row, Secret) and row.name.casefold() in in_routes):
-            # Other services get a deployer's restrictions together with the new data. A job gets the data with any
-            # restart, so its spec is checked as it is.
+            # A service that is not a job gets the new data in an update, which also adds a deployer's restrictions. A
+            # job gets the data with any restart, so its spec is checked as it is.
             is_job = service.spec.mode.kind.is_job
             needs = _except_name(access.refusals(service.spec)) if is_job else _excess(access, service.spec)
             for need in needs or _data_needs(view, service.spec, access.confine(service.spec)):
@@ -372,7 +383,7 @@ class _StoredNeighbors:
         return False
 
     def _volume_prefixes(self, stack: str) -> Iterator[str]:
-        """Yield the names, up to any placeholder, of a stack's volumes that also have this stack's prefix."""
+        """Yield the names, up to any placeholder, of the volumes of `stack` that have the prefix of `self._stack`."""
         for service in self._view.find(SERVICES, "stack", stack):
             for mount in service.spec.task.container.mounts:
                 if mount.source.startswith(f"{self._stack}_"):

@@ -37,9 +37,9 @@ def authenticate(view: StoreView, credential: str, now_s: float, *, source: str 
 
 
 def deploy_author(view: StoreView, deploy: StackDeploy, method: str) -> Principal:
-    """Return the user who started a deploy, with that user's current grants. The leader acts as this caller.
+    """Return the user who started a deploy, with that user's current grants. The leader deploys as this user.
 
-    The deploy continues even if the user's credential has expired since.
+    The deploy continues even if the user's credential expires in the meantime.
 
     Raises:
         SwarmError: UNAUTHENTICATED if the user's credential was revoked.
@@ -83,7 +83,7 @@ def check_unchanged(view: StoreView, caller: Principal, now_s: float | None = No
 
 
 def grants_of(view: StoreView, token: Token) -> tuple[Grant, ...]:
-    """Return a token's current grants. `view` must not be filtered."""
+    """Return a token's current grants. `view` must include the rows that are hidden from the caller."""
     if token.issuer_id:
         issuer = view.get(SSO_ISSUERS, token.issuer_id)
         rules = issuer.spec.rules if issuer else ()

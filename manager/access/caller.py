@@ -34,13 +34,13 @@ class Principal:
     in_deploy: str = ""
     _roles: dict[str, Role | None] = field(default_factory=dict, init=False, repr=False, compare=False)
 
-    @cached_property  # a list asks once for each row
+    @cached_property  # a list request reads this once for each row
     def is_admin(self) -> bool:
         return any(grant.role is Role.ADMIN for grant in self.grants)
 
     def role_on(self, stack: str) -> Role | None:
         """Return the caller's highest role on a stack ("": objects outside any stack), or None."""
-        if stack not in self._roles:  # a list asks once for each row
+        if stack not in self._roles:  # cached, since a list request calls this once for each row
             granted = {grant.role for grant in self.grants if grant.covers(stack)}
             self._roles[stack] = next((role for role in reversed(Role) if role in granted), None)
         return self._roles[stack]
@@ -65,7 +65,7 @@ class Principal:
     def denied_creation(self, noun: str, name: str, stack: str) -> SwarmError:
         """Return the error for creating an object without the deployer role on its stack.
 
-        If a deployer has only left out the stack's label, the error gives that option instead of a wider role.
+        If a deployer has only left out the stack's label, the error suggests adding the label, not a wider role.
         """
         patterns = [stack for grant in self.grants if grant.role is Role.DEPLOYER for stack in grant.stacks]
         if stack or not patterns:
@@ -82,7 +82,7 @@ class Principal:
 
 LOCAL_ADMIN: Final = Principal(LOCAL_USER, (Grant(role=Role.ADMIN),))
 ANONYMOUS_USER: Final = "(anonymous)"
-"""The caller of a login. It has no grants, and no user can have this name."""
+"""The user name of a caller who is still logging in. That caller has no grants, and no user can have this name."""
 
 _current: Final[ContextVar[Principal]] = ContextVar("caller", default=LOCAL_ADMIN)
 

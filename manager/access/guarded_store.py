@@ -101,7 +101,7 @@ class GuardedStore:
 
 
 def _check_levels(view: StoreView, changes: Sequence[RowChange[Any]]) -> None:
-    """Refuse new rows in a table that some manager's release lacks, since that manager could not apply them."""
+    """Refuse new rows in a table that some manager is too old to know, since that manager could not apply them."""
     for table in dict.fromkeys(change.table for change in changes if change.before is None):
         if table.level > cluster_level(view):
             require_feature_level(get_cluster(view), f"{table.noun}s", table.level)

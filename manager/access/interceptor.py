@@ -40,7 +40,7 @@ _Handle = Callable[[Principal, Any, Any], Awaitable[Any]]
 class CallerInterceptor(grpc.aio.ServerInterceptor):
     """Runs each call as the user whose credential it carries, or as the local admin if it has none.
 
-    It goes inside `AuthAndErrorInterceptor`, which has already admitted the peer, and outside the forwarding.
+    It runs after `AuthAndErrorInterceptor` has admitted the peer, and before a call is forwarded to the leader.
 
     Args:
         read_barrier: waits until the store is up to date.
@@ -126,8 +126,8 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
 
     async def _unary(self, inner: Any, caller: Principal, request: Any, context: Any) -> Any:
         response = await inner(request, context)
-        # A read has caught up with the leader by now, which may have revoked the token. Writes are checked in their
-        # transaction.
+        # For a read, the store has now caught up with the leader, so it may show that the token was revoked. Writes are
+        # checked in their transaction.
         if caller.token_id and not hasattr(request, "request_id"):
             check_unchanged(self._store.view(), caller)
         return response
@@ -136,7 +136,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
         if caller.token_id:
             if inspect.isasyncgenfunction(inner):
                 # The first write includes the headers. If it were cancelled, gRPC would send them again with the
-                # status, which then never reaches the client.
+                # status, and the status would never reach the client.
                 await context.send_initial_metadata(())
             serve = self._write_responses(inner, caller, request, context)
             await race(serve, self._raise_when_changed(caller), self._raise_when_cut_off())
@@ -167,7 +167,7 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
     async def _raise_when_cut_off(self) -> NoReturn:
         """Raise once this manager has not reached a leader for `MAX_CUT_OFF_S`, and so may have missed a revocation.
 
-        One successful read barrier counts for all streams.
+        All open streams share the time of the last contact with a leader, so one successful check serves them all.
         """
         started_s = self._clock.monotonic()
         while True:

@@ -18,9 +18,10 @@ from swarmpy.rpc.policy import policy_of
 
 
 def check_quotas(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
-    """Raise PERMISSION_DENIED if the changes take a stack over the caller's quota. A `WriteHook`.
+    """Raise PERMISSION_DENIED if the changes take a stack over the caller's quota.
 
-    It compares rows, so it covers every call that can raise a stack's usage. `view` includes the changes.
+    This hook compares the rows of each write transaction, so it covers every call that can raise a stack's usage.
+    `view` includes the changes.
     """
     changed: list[RowChange[Service]] = [change for change in changes if change.table is SERVICES]
     changed_ids = {change.id for change in changed}

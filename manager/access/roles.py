@@ -26,7 +26,8 @@ from swarmpy.rpc.policy import policy_of
 
 def check_roles(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
     """Raise PERMISSION_DENIED unless the caller's roles cover every change. `view` includes the changes."""
-    # Labeled rows come first, because their messages name the object that the user asked to change.
+    # Check the rows with a stack label first, because their error messages name the object that the user asked to
+    # change.
     labeled = [change for change in changes if change.table.scope is Scope.STACK]
     for change in labeled:
         _check_labeled(caller, change)
@@ -61,7 +62,7 @@ def _check_other(view: StoreView, caller: Principal, change: RowChange[Any], cha
     table, before, after = change.table, change.before, change.after
     if table is tables.CLUSTERS and before is not None and after is not None:
         if not before.data_key and replace(after, data_key=b"", version=before.version) == before:
-            return  # the cluster's first secret creates the key
+            return  # the cluster's first secret creates the encryption key for secrets
     elif table is tables.TOKENS and before is not None and after is None and caller.owns(before):
         return
     elif table is tables.CERTIFICATES and after is not None:
@@ -105,7 +106,10 @@ def _check_certificate(view: StoreView, caller: Principal, host: str) -> None:
 def _has_known_credentials(
     view: StoreView, change: RowChange[ServiceVersion], changes: Sequence[RowChange[Any]]
 ) -> bool:
-    """Return whether a version keeps its registry credentials or, if it is new, inherits them."""
+    """Return whether a changed service version brings no new registry credentials.
+
+    An existing version must keep its credentials. A new version may reuse those of another version of the service.
+    """
     version = change.after
     if version is None or version.pull_auth is None:
         return True
@@ -120,7 +124,8 @@ def _has_known_credentials(
 def _is_amendment(before: DeployRecord | None, after: DeployRecord | None) -> bool:
     """Return whether only the spec and digest in a deploy's record change.
 
-    That happens when a service's live settings change, and the role is then checked on the service itself.
+    That happens when a service changes without replacing its tasks. The caller's role is then checked on the service
+    itself.
     """
     if before is None or after is None:
         return False

@@ -23,7 +23,10 @@ def stack_of(row: Service | Network | Config | Secret) -> str:
 
 
 def stack_of_service(view: StoreView, service_id: str) -> str | None:
-    """Return a service's stack, also while the tasks of a removed service stop. None if nothing is left of it."""
+    """Return a service's stack, even if the service was removed and its tasks are still stopping.
+
+    Return None if the store has no trace of the service.
+    """
     service = view.get(tables.SERVICES, service_id)
     if service is not None:
         return stack_of(service)

@@ -151,7 +151,7 @@ def may_see(service: Service) -> bool:
 
 
 def require_role(view: StoreView, table: Table[T], row: T) -> T:
-    """Return a row that the current call names, if the caller has the method's role on the row's stack.
+    """Return `row` if the caller has, on the row's stack, the role that the current RPC requires.
 
     Raises:
         SwarmError: PERMISSION_DENIED.

@@ -50,7 +50,7 @@ _PENDING_FIXES: Final[Mapping[str, str]] = {
     Reason.NODE_NOT_READY: "have an admin start the nodes that are down, or add a node for {}",
     Reason.NO_FREE_ADDRESS: "scale down the network's largest service, or move {} to a network with a larger subnet",
 }
-"""Fixes by pending cause, most specific first. `{}` is the service's name."""
+"""The suggested fix for each reason why a task is pending, most specific first. `{}` is the service's name."""
 
 
 class IssueAdvice(NamedTuple):
@@ -229,11 +229,11 @@ def for_pending_task(service: Service, task: Task) -> IssueAdvice:
 def for_awaited_node(
     view: StoreView, service: Service, task: Task, found: IssueAdvice, node: Node, eligible: Sequence[Node]
 ) -> IssueAdvice:
-    """Explain a pending task by the node that it waits for.
+    """Return advice for a pending task that names the node that the task waits for.
 
     Args:
-        found: the advice from the scheduler's reasons, which count nodes but name none.
-        eligible: the nodes that meet its constraints, if all of them are away.
+        found: the advice based on the scheduler's message, which counts the unsuitable nodes but does not name them.
+        eligible: the nodes that meet the task's constraints, if all of them are down or not active.
     """
     steps = [f"bring back node {node.name}"] if node.state is NodeState.DOWN else []
     activate = () if node.spec.availability is Availability.ACTIVE else (remedies.activate_node(view, node),)

@@ -16,7 +16,11 @@ from swarmpy.units import human_duration
 
 
 def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
-    """Yield the issues of each volume, which belong to its service, and those of the swarm's state in each target."""
+    """Yield the issues of all backups.
+
+    An issue with a volume's backup belongs to the volume's service. An issue with a backup of the swarm's state belongs
+    to the backup target.
+    """
     for status in view.all(BACKUPS):
         kind, name = ("service", status.service) if status.volume else ("target", status.target)
         table: Table[Any] = SERVICES if status.volume else BACKUP_TARGETS
@@ -51,7 +55,7 @@ def restore_advice(view: StoreView, volumes: Iterable[str], now: float) -> Issue
 
 
 def _problems(view: StoreView, status: BackupStatus, now: float) -> Iterator[tuple[Condition, str, IssueAdvice, float]]:
-    """Yield the condition, the summary, the advice and the start of each of a status's issues."""
+    """Yield each issue of a backup status as a tuple of its condition, summary, advice and start time."""
     label, ended_at = status.label, status.backup.ended_at
     last = "there is no backup yet"
     if status.latest:

@@ -1,4 +1,5 @@
-"""Delivery to each receiver, at its encrypted URL: its queued messages in order, or its heartbeats."""
+"""Delivery of queued alert messages, in order, and of heartbeats to each receiver. Receivers' URLs are stored
+encrypted."""
 
 from __future__ import annotations
 
@@ -55,9 +56,9 @@ class NetworkSender:
 
 
 class AlertDelivery:
-    """The control loop that runs an `AlertSender` for each receiver. It can be run again.
+    """The control loop that runs an `AlertSender` for each receiver. It can be restarted.
 
-    It is separate from the alert loop so that it can deliver the alert about that loop's failure.
+    It is separate from the loop that creates alerts, so that an alert about that loop's failure is still delivered.
 
     Args:
         read_barrier: returns once a quorum has confirmed the leader; raises SwarmError otherwise.
@@ -137,7 +138,8 @@ class AlertSender:
         self.last_success_at = 0.0
         self._errors = dict.fromkeys(receiver.queues, "")
         self._dropped_at: dict[str, float] = {}
-        self._refused_login: tuple[DeliveryError, float] | None = None  # and the monotonic time of the next attempt
+        # The login error, and the monotonic time of the next attempt.
+        self._refused_login: tuple[DeliveryError, float] | None = None
         self._sending = asyncio.Lock()  # mail servers limit the concurrent connections of an account
 
     @property
@@ -185,7 +187,8 @@ class AlertSender:
             # A retry would fail too, and would block the messages behind this one.
             _log.warning("alert_message_dropped", receiver=self._receiver.name, id=message.id, reason=error.reason)
             self._errors[recipient] = f"{error.reason}; message {message.id} was dropped"
-            if alert.issue.condition != Condition.ALERTS_UNDELIVERED:  # otherwise that issue could renew itself forever
+            # Otherwise a dropped alert about undelivered alerts would raise the same alert again, forever.
+            if alert.issue.condition != Condition.ALERTS_UNDELIVERED:
                 self._dropped_at.setdefault(recipient, self._clock.now())
         await self._record_sent(alert)
         if self._receiver.kind is ReceiverKind.SLACK:
@@ -247,7 +250,9 @@ def _headers_purpose(receiver_id: str) -> str:
 
 
 def _mark_sent(sent: Alert, tx: Transaction) -> None:
-    """Record that an alert's next message was delivered: mark the start as sent, or delete the alert after its end.
+    """Record that an alert's next message was delivered.
+
+    After the "firing" message the alert is marked as sent, and after the "resolved" message it is deleted.
 
     `sent` is the alert as it was when the message was built. The stored alert may have ended since then.
     """

@@ -74,11 +74,12 @@ class LoopFailure:
 
 
 LoopFailures: TypeAlias = Mapping[AuxiliaryLoop, LoopFailure | None]
-"""The loops that are not known to be healthy. The value is None if a loop has not failed, but has not run long yet."""
+"""The control loops that are not known to be healthy. None marks a loop that has not failed, but has only just
+started."""
 
 
 def loop_issues(view: StoreView, failures: LoopFailures) -> list[ClusterIssue]:
-    """Return an issue for each failing loop, which belongs to the node that runs it."""
+    """Return an issue for each failing control loop. The issue belongs to the node that runs the loop."""
     return [_loop_issue(view, loop, failure) for loop, failure in failures.items() if failure is not None]
 
 

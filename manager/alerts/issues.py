@@ -79,8 +79,8 @@ class DetectedIssues:
     `undecided` has the keys of conditions that are neither an issue nor known to be over, such as the disk usage of a
     node that has not reported yet. An alert neither starts nor ends on them.
 
-    `outages` has the services that each node affects, by node id, if it is down or cannot use a program.
-    `awaited_nodes` has, by the key of a service's issue, the node that causes it.
+    `outages` maps the id of each node that is down, or lacks a working program, to the services that this affects.
+    `awaited_nodes` maps the key of a service's issue to the node that causes the issue.
     """
 
     issues: list[ClusterIssue] = field(default_factory=list)
@@ -102,7 +102,7 @@ class _IssueDetails:
 
 
 _Checks = Iterator[_IssueDetails | Condition]
-"""The results of checking one object. A bare `Condition` means that it is not known whether the object has it."""
+"""The results of checking one object. A bare `Condition` marks a condition that may or may not apply to the object."""
 
 
 def find_issues(
@@ -125,7 +125,7 @@ def find_issues(
         route_problems: the problems of each node that has reported on its routes, by node id.
         silent_nodes: for how many seconds the autoscaler has lacked stats that it needs, by node id.
         loop_failures: the state of this manager's auxiliary loops.
-        peer_faults, clock_offsets: by node id, its broken network paths, and its clock's lead in seconds.
+        peer_faults, clock_offsets: each node's broken network paths, and how many seconds its clock is ahead.
         denied_pulls, vanished_images: see `RegistryLoginMonitor`'s methods of these names.
         delivery_errors: why the last attempt to send to an alert receiver failed, by receiver id.
     """
@@ -144,7 +144,7 @@ def find_issues(
         _record_serving_nodes(findings, view, route_problems or {}, has_edge=has_edge)
     waits: list[TaskWait] = []
     for service in view.all(SERVICES):
-        if is_helper(service.name):  # a helper's failure is reported with its service's update or restore
+        if is_helper(service.name):  # a helper service's failure is reported with the update or restore that started it
             continue
         _record(findings, "service", service, _check_data(view, service, now))
         _record(findings, "service", service, _check_starts(view, service))
@@ -175,7 +175,7 @@ def _record_receivers(
             continue
         if issue.cause:
             findings.issues.append(issue)
-        else:  # a new leader has not tried yet, or the queue is being emptied
+        else:  # a new leader has not tried to deliver yet, or the queued messages are being sent
             findings.undecided.add(issue.key)
 
 
@@ -208,7 +208,10 @@ def _with_stack(view: StoreView, issue: ClusterIssue) -> ClusterIssue:
 
 
 def _record_outages(findings: DetectedIssues, view: StoreView, down: Mapping[str, Node]) -> None:
-    """Add the affected services to each failed node's issue, and raise its severity to that of the issues it causes."""
+    """Add the affected services to each failed node's issue.
+
+    The node's issue also becomes as severe as the worst service issue that the node causes.
+    """
     caused: dict[str, list[ClusterIssue]] = {}
     for issue in findings.issues:
         if (awaited := findings.awaited_nodes.get(issue.key)) is not None:
@@ -383,7 +386,7 @@ def _check_replicas(
 
 
 def _check_failure_patterns(service: Service, tasks: Collection[Task], now: float) -> _Checks:
-    """Report repeated failures. A pattern is over only when its window has no failure left."""
+    """Report repeated crashes and OOM kills. Such an issue ends only when no recent failure of its kind is left."""
     recent = recent_failures(tasks, now)
     if recent.keeps_crashing:
         found = advice.for_repeated_crashes(service, recent.crashes, last_failure(filter(is_crash, tasks)))
@@ -400,7 +403,7 @@ def _check_failure_patterns(service: Service, tasks: Collection[Task], now: floa
 def _explain_stuck(
     view: StoreView, service: Service, task: Task, found: advice.IssueAdvice, now: float
 ) -> tuple[advice.IssueAdvice, Node | None]:
-    """Return the advice for a stuck task, which names the node that it waits for, and that node."""
+    """Return the advice for a stuck task, and the node that the task waits for, if any."""
     if (repair := programs.find_awaited_repair(view, service, task)) is not None:
         return repair[1], repair[0]
     awaited = find_awaited_node(view, service, task)
@@ -412,7 +415,7 @@ def _explain_stuck(
 def _mind_data(
     view: StoreView, service: Service, task: Task, found: advice.IssueAdvice, now: float
 ) -> advice.IssueAdvice:
-    """Return the advice for a stuck task, changed if following it could start the task without its data."""
+    """Return the advice for a stuck task, replacing `found` if that fix could start the task without its data."""
     own = view.get(NODES, task.node_id)
     is_placed = own is not None and own.state is not NodeState.DOWN and (task.is_wanted or not task.desired_reason)
     if is_placed or task.has_program_fault or (task.state is TaskState.NEW and task.is_wanted):
@@ -544,7 +547,7 @@ def _was_rolled_back_automatically(service: Service) -> bool:
 
 
 def _check_job(view: StoreView, service: Service, now: float) -> _Checks:
-    # A failure lasts until a later run completes, not just until one starts.
+    # A job counts as failed until a later run completes, not just until that run starts.
     ended = next((run for run in reversed(service.runs) if run.state in (RunState.COMPLETE, RunState.FAILED)), None)
     if ended is None:
         yield Condition.JOB_FAILED

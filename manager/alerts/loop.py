@@ -32,7 +32,7 @@ _log = structlog.get_logger()
 
 
 class AlertLoop:
-    """The control loop that starts and ends alerts. It is idle without receivers and mutes, and can be run again.
+    """The control loop that starts and ends alerts. It is idle without receivers and mutes. It can be restarted.
 
     Args:
         reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets, denied_pulls,
@@ -99,7 +99,7 @@ class AlertLoop:
         return dataclasses.replace(findings, issues=apply_mutes(self._store.view(), findings, self._clock.now()))
 
     async def _reconcile(self, timers: IssueTimers) -> None:
-        """Start and end alerts, and delete those of removed receivers, and expired mutes."""
+        """Start and end alerts, and delete expired mutes and the alerts of removed receivers."""
         alerts, receivers, now = self._store.view().all(ALERTS), self._receivers(), self._clock.now()
         firing = {alert.issue.key for alert in alerts if alert.is_firing}
         findings = self._find_issues()

@@ -1,4 +1,4 @@
-"""Issues of nodes that cannot use the mesh, and of a conversion to it that does not advance. Pure."""
+"""Issues about the encrypted mesh between nodes: a node cannot use it, or the cluster's switch to it is stuck. Pure."""
 
 from __future__ import annotations
 
@@ -39,7 +39,8 @@ def mesh_issues(view: StoreView, now_s: float) -> Iterator[ClusterIssue]:
         cause = problems[0] + (f"; and {len(problems) - 1} more" if len(problems) > 1 else "")
         fix = "fix that, and the conversion continues; `swarmpy swarm update --mesh` lists all problems"
         issue = _stuck_conversion(leader, "cannot start the switch to the mesh", cause, fix)
-        yield replace(issue, key=issue_key(Condition.MESH_CONVERSION_STUCK, cluster.id))  # the same under any leader
+        # The key names no node, so it survives a leader change.
+        yield replace(issue, key=issue_key(Condition.MESH_CONVERSION_STUCK, cluster.id))
 
 
 def _node_issues(node: Node, mesh: NodeMesh, now_s: float) -> Iterator[ClusterIssue]:

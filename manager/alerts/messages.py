@@ -25,7 +25,7 @@ from swarmpy.model.task import sanitize_text
 _MENTION: Final = re.compile(r"(?<![A-Za-z0-9])@(?=\w)|@(?=everyone|here)")
 """The start of a mention in Mattermost or Discord, which accept Slack's format but act on plain text."""
 _MARKDOWN: Final = re.compile(r"\]\(|`|\*\*|__|~~|\|\||(?<!\S)[*_]\S")
-"""The start of a link, an image or formatting, which those services render even if told not to."""
+"""The start of a link, an image or formatting, which Mattermost and Discord render even if told not to."""
 _MAX_PLAIN_SUBJECT_LENGTH: Final = 900
 """A longer subject is encoded. An email's line has at most 998 characters, and only an encoded subject can be folded
 within a word."""
@@ -95,7 +95,10 @@ def _json_document(message_id: str, alert: Alert, status: str, cluster: Cluster)
 
 
 def _lines(message_id: str, alert: Alert, status: str, cluster: Cluster, quote: Callable[[str], str]) -> list[str]:
-    """Return a message for people. `quote` is applied to the cause, which may contain a task's output."""
+    """Return the lines of a human-readable alert.
+
+    `quote` is applied to the cause, which may contain a task's output.
+    """
     issue = alert.issue
     lines = [f"[{(issue.severity if status == 'firing' else status).upper()}] {issue.summary}"]
     if status == "firing":
@@ -107,7 +110,7 @@ def _lines(message_id: str, alert: Alert, status: str, cluster: Cluster, quote: 
 
 
 def _mail(message_id: str, alert: Alert, status: str, receiver: AlertReceiver, cluster: Cluster) -> MailMessage:
-    """Return a plain-text email in 7-bit ASCII. A test goes to all recipients, and an alert to its own recipient."""
+    """Return a plain-text email in 7-bit ASCII. A test message goes to all recipients, and a real alert to only one."""
     lines, (name, sender) = _lines(message_id, alert, status, cluster, str), parse_sender(receiver.sender)
     recipients = (alert.recipient,) if alert.recipient else receiver.recipients
     subject, domain = sanitize_text(lines[0]), sender.partition("@")[2]

@@ -20,7 +20,8 @@ from swarmpy.reasons import Reason
 
 
 def for_missing_data(view: StoreView, service: Service, now: float) -> IssueAdvice | None:
-    """Explain the first replica of a service that waits for data which its node lacks; None if there is none.
+    """Return advice for the first replica that waits because its data is missing from its node; None if no replica
+    does.
 
     A replica that only reads a shared volume is skipped, since the issue of the volume's writers covers it.
     """

@@ -74,7 +74,10 @@ def _issue(view: StoreView, operation: Operation) -> ClusterIssue:
 
 
 def _owner(view: StoreView, operation: Operation) -> tuple[str, str, str]:
-    """Return the kind, id and name of the object that an operation's issue belongs to, for visibility and mutes."""
+    """Return the kind, id and name of the object that an operation's issue belongs to.
+
+    That object decides who can see the issue and which mutes apply to it.
+    """
     for service in view.find(SERVICES, "name", operation.service):
         return "service", service.id, service.name
     if (node := view.get(NODES, operation.node_id)) is not None:

@@ -1,4 +1,4 @@
-"""The link between a node that is away and the services that it affects. Pure."""
+"""The link between an unavailable node and the services that it affects. Pure."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarmpy.model.task_waits import TaskWait, find_waits
 
 MAX_AFFECTED_SERVICES: Final = 500
 OUTAGE_CONDITIONS: Final = (Condition.NODE_DOWN, Condition.PROGRAM_UNUSABLE)
-"""The node conditions whose issues list the affected services. Their alerts replace the services' own alerts."""
+"""The node conditions whose issues list the affected services. The node's alert replaces the services' alerts."""
 
 
 def services_on(view: StoreView, node: Node) -> list[Service]:
@@ -47,13 +47,13 @@ def waits_of(view: StoreView, service: Service, now: float) -> list[TaskWait]:
 
 
 def has_data_on_node(view: StoreView, task: Task) -> bool:
-    """Return whether a task's slot must wait for data on the task's node."""
+    """Return whether a replica is tied to its task's node because its data is there."""
     binding = placement_affinity(view, task).binding
     return bool(binding) and binding[0].node_id == task.node_id
 
 
 def waits_on(view: StoreView, node: Node, now: float) -> list[TaskWait]:
-    """Return the tasks that wait for a node, by name."""
+    """Return the tasks that wait for a node, sorted by task name."""
     waits = (wait for service in services_on(view, node) for wait in waits_of(view, service, now))
     return sorted((wait for wait in waits if wait.node.id == node.id), key=lambda wait: wait.task_name)
 
@@ -89,7 +89,7 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
 
 
 def only_eligible_nodes(view: StoreView, service: Service) -> list[Node]:
-    """Return the nodes that meet a service's constraints, by name, if none of them takes tasks now."""
+    """Return the nodes that meet a service's constraints, sorted by name, if none of them accepts tasks now."""
     eligible = []
     for node in view.all(NODES):
         if explain_placement_mismatch(service.spec.task.placement, node) is None:

@@ -91,7 +91,8 @@ def _broken_paths(
             if source is None or target is None or source is target:
                 continue
             reported_at = now - report.age_s
-            # A node's row changes when it joins, comes back or restarts; a fault counts only from then on.
+            # A node's row changes when it joins, comes back or restarts; a fault counts only from the latest such
+            # change.
             while_up_s = min(fault.duration_s, reported_at - max(source.updated_at, target.updated_at))
             is_certain = while_up_s >= BROKEN_AFTER_S and not (source.is_restarting or target.is_restarting)
             pair = NodePair.between_data_addresses(source, target, spec)
@@ -116,7 +117,10 @@ def _connected(paths: Sequence[_BrokenPath]) -> Iterator[list[_BrokenPath]]:
 
 
 def _most_affected(group: Sequence[_BrokenPath]) -> str:
-    """Return the node that is in most paths. Of two, prefer the one that does not answer, whose port may be closed."""
+    """Return the node that is in the most broken paths.
+
+    In a tie, prefer the node that does not respond, since its port may be closed.
+    """
     counts = Counter(node_id for path in group for node_id in path.node_ids)
     as_target = Counter(path.pair.target.id for path in group)
     return max(counts, key=lambda node_id: (counts[node_id], as_target[node_id], node_id))

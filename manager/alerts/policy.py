@@ -18,7 +18,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.CLOCK_WRONG: 120.0,
     Condition.STATS_MISSING: 300.0 - STATS_GRACE_S,
     Condition.REPLICAS_MISSING: 120.0,
-    Condition.CONFIRMATION_AWAITED: 30.0,  # a brief network outage needs no admin
+    Condition.CONFIRMATION_AWAITED: 30.0,  # a brief network outage should not alert an admin
     Condition.REPEATED_CRASHES: 0.0,
     Condition.REPEATED_OOM_KILLS: 0.0,
     Condition.UPDATE_FAILED: 0.0,
@@ -50,7 +50,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_OVERDUE: 0.0,
     Condition.BACKUP_SHRUNK: 0.0,
     Condition.BACKUP_UNVERIFIED: 0.0,
-    Condition.IMAGE_COPIES_MISSING: 600.0,  # longer than a copy or a reboot takes
+    Condition.IMAGE_COPIES_MISSING: 600.0,  # longer than copying an image or rebooting a node takes
     Condition.IMAGE_VANISHED: 0.0,
     Condition.REGISTRY_LOGIN_REJECTED: 0.0,
     Condition.TOKEN_EXPIRING: 0.0,
@@ -89,7 +89,10 @@ class IssueTimers:
 
 
 def issues_to_start(due: Iterable[ClusterIssue], alerts: Collection[Alert]) -> list[ClusterIssue]:
-    """Return the due issues that a receiver with these alerts does not have yet, as far as its queue has capacity."""
+    """Return the issues in `due` that have no firing alert yet among a receiver's `alerts`.
+
+    The result is limited to the free capacity of the receiver's message queue.
+    """
     firing = {alert.issue.key for alert in alerts if alert.is_firing}
     capacity = max(0, MAX_QUEUED_MESSAGES - sum(alert.queued_messages for alert in alerts))
     return [issue for issue in due if issue.key not in firing][:capacity]

@@ -1,4 +1,4 @@
-"""The issues of a node whose programs are missing, broken or waiting for a restart. Pure."""
+"""The issues of a node whose external programs, such as HAProxy, are missing, broken or waiting for a restart. Pure."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ CONDITIONS: Final = (Condition.PROGRAM_UNUSABLE, Condition.PROGRAM_NEEDS_ATTENTI
 
 
 def find_program_issues(view: StoreView, node: Node) -> Iterator[tuple[Condition, Severity, str, IssueAdvice]]:
-    """Yield one issue for the programs that the node needs and cannot use, and one for faults that stop nothing."""
+    """Yield one issue for the programs that the node needs and cannot use, and one for harmless program faults."""
     faults = node.description.program_faults
     uses = _uses_on(view, node) if faults else set()
     if unusable := faults_for(faults, uses):
@@ -45,7 +45,7 @@ def find_program_issues(view: StoreView, node: Node) -> Iterator[tuple[Condition
 def has_fault(node: Node, use: ProgramUse) -> bool:
     """Return whether a node's program for this use is unusable.
 
-    The problems that this causes get no separate issues.
+    Callers use this to avoid separate issues for the problems that the unusable program causes.
     """
     return bool(faults_for(node.description.program_faults, (use,)))
 

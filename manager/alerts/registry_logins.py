@@ -45,10 +45,12 @@ class _Pull(NamedTuple):
 
 
 class RegistryLoginMonitor:
-    """Checks each stored login and each digest once for all services that share it. The results are only in memory.
+    """Checks that services' registry logins still work and that their image digests still exist.
 
-    Only current versions count. Where a pipeline pushes to one tag, the previous digest vanishes after every deploy,
-    and the nodes that ran it keep it for a rollback.
+    A login or digest that several services share is checked once. The results are kept only in memory.
+
+    Only each service's current version is checked. If a pipeline always pushes to one tag, the previous digest vanishes
+    after every deploy, but the nodes that ran that image keep it for a rollback.
 
     Args:
         find_denied, has_vanished: see `find_denied_images` and `has_vanished`.
@@ -152,7 +154,8 @@ async def _registry_client(state_dir: Path, auth: RegistryAuth | None = None) ->
     from swarmpy.registry.node_settings import read_registry_settings
     from swarmpy.registry.transport import RegistryRetryPolicy
 
-    # Deployers choose the registry's address, so do not let it reach plain HTTP ports on the leader's loopback.
+    # Deployers choose the registry's address, so do not let the request reach plain HTTP ports on the leader's
+    # loopback.
     settings = replace(await asyncio.to_thread(read_registry_settings, state_dir), trusts_loopback=False)
     keychain = FixedKeychain({auth.registry: _credentials(auth)} if auth else {})
     return RegistryClient(settings, keychain, retry_policy=RegistryRetryPolicy(attempts=2))

@@ -27,8 +27,8 @@ _SLOT_THEN_AGE: Final = attrgetter("slot", "pinned_to", "created_at", "restarts"
 class StuckSlot:
     """A slot without a stable, ready task.
 
-    `task` is its newest task, and `crashed` the one that stopped by itself just before, which may be `task`
-    itself. `since` is a Unix time, or 0 if unknown.
+    `task` is the slot's newest task. `crashed` is the task that most recently stopped by itself, and may be `task`.
+    `since` is a Unix time, or 0 if unknown.
     """
 
     task: Task
@@ -110,10 +110,11 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
 
 
 def _unhealthy_predecessor(task: Task, history: Sequence[Task]) -> Task | None:
-    """Return the task that `task` replaces, if that one failed and shows that the slot is stuck.
+    """Return the task that `task` replaces, if its failure shows that the replica is stuck.
 
-    That is so if it never became ready, or if it and the task before it both failed their health checks. A task that
-    takes over a minute to fail resets the count of restarts, so that count does not show such a loop.
+    The replica is stuck if the replaced task never became ready, or if that task and the task before it both failed
+    their health checks. A task that takes over a minute to fail resets the count of restarts, so that count does not
+    show such a loop.
     """
     earlier = [other for other in history if other.slot_id == task.slot_id and other.created_at < task.created_at][-2:]
     if not earlier or earlier[-1].state is not TaskState.FAILED or earlier[-1].spec_version != task.spec_version:
@@ -135,5 +136,5 @@ def _was_evicted(service: Service, task: Task) -> bool:
 
 
 def _is_in_crash_loop(task: Task, now: float) -> bool:
-    # Both times are the managers'. The worker's timestamps are from another clock.
+    # Use only timestamps set by the managers, since the worker's clock may differ.
     return task.restarts >= CRASH_LOOP_RESTARTS and now - max(task.created_at, task.hold_until) < STABLE_AFTER_S

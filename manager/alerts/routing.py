@@ -29,18 +29,19 @@ def _muted_until(view: StoreView, issue: ClusterIssue, awaited: Node | None, now
     targets = [(MuteKind.CLUSTER, "")]
     if issue.kind == "service":
         targets += [(MuteKind.STACK, issue.stack), (MuteKind.SERVICE, issue.name)]
-    elif issue.kind == "node" and issue.condition != Condition.CONTROL_LOOP_FAILED:  # a loop fails on any leader
+    # Muting a node does not mute a failing control loop, which would fail on any leader.
+    elif issue.kind == "node" and issue.condition != Condition.CONTROL_LOOP_FAILED:
         targets.append((MuteKind.NODE, issue.name))
     if awaited is not None:
         targets.append((MuteKind.NODE, awaited.name))
     mutes = filter(None, (view.get(ALERT_MUTES, mute_id(kind, name)) for kind, name in targets))
-    # A service's name can be reused in another stack, over which the author of the mute has no say.
+    # A service's name can be reused in another stack, where the author of the mute may have no permissions.
     ends = (mute.expires_at for mute in mutes if mute.kind is not MuteKind.SERVICE or mute.stack == issue.stack)
     return max((end for end in ends if end > now), default=0.0)
 
 
 def alerts_in_queue(view: StoreView, receiver_id: str, recipient: str) -> list[Alert]:
-    """Return the alerts in one of a receiver's `queues`."""
+    """Return the alerts that are queued for one recipient of a receiver."""
     return [alert for alert in view.find(ALERTS, "receiver_id", receiver_id) if alert.recipient == recipient]
 
 
@@ -49,7 +50,7 @@ def issues_for(
 ) -> Iterator[ClusterIssue]:
     """Yield the due issues that a receiver with these alerts should be told about.
 
-    A service that waits for a node is left out if the receiver's alert about that node already says as much.
+    A service that waits for a node is left out if the receiver's alert about that node already covers the service.
     """
     wanted = [limited for issue in due if not issue.muted_until and (limited := _limit_to(receiver, issue, findings))]
     reported = {issue.key: issue for issue in (*wanted, *(alert.issue for alert in alerts if alert.is_firing))}
@@ -57,7 +58,7 @@ def issues_for(
 
 
 def _limit_to(receiver: AlertReceiver, issue: ClusterIssue, findings: DetectedIssues) -> ClusterIssue | None:
-    """Return an issue as far as it concerns a receiver, or None if it does not."""
+    """Apply a receiver's severity and stack filters to an issue. Return None if the issue is filtered out."""
     if receiver.severities and issue.severity not in receiver.severities:
         return None
     if issue.condition in OUTAGE_CONDITIONS:

@@ -15,12 +15,13 @@ from swarmpy.model.task_waits import TaskWait
 from swarmpy.security.server_certificates import format_time
 
 MAX_NAMED_NODES: Final = 100
-"""The most nodes to name in the suggested command. After it has run, the issue names the next nodes."""
+"""The most nodes to name in the suggested command. Once the user has run that command, the issue names the next
+nodes."""
 SWARM: Final = "swarm"
 
 
 def network_issues(view: StoreView, waits: Iterable[TaskWait]) -> Iterator[ClusterIssue]:
-    """Yield one issue for the swarm if any of these tasks wait for the network."""
+    """Yield one issue for the swarm if a suspected network outage delays replacing any of these tasks."""
     held = [wait for wait in waits if wait.ruling.fate is TaskFate.AWAITS_NETWORK]
     if not held:
         return
@@ -64,7 +65,10 @@ def for_unconfirmed(view: StoreView, wait: TaskWait) -> IssueAdvice:
 
 
 def for_network_wait(wait: TaskWait) -> IssueAdvice:
-    """Explain a missing replica to a user who may not see the swarm's issue, which has the command for all nodes."""
+    """Return advice for a replica that is not replaced because a network outage is suspected.
+
+    The user may be unable to see the swarm-wide issue, which has the command that replaces the tasks of all nodes.
+    """
     return IssueAdvice(
         f"task {wait.task_name} {wait.reason}",
         f"have an admin check the network, and see `swarmpy alert issues`; otherwise it is replaced at "

@@ -122,7 +122,7 @@ class _Session:
         self._expect(250, "EHLO", self._smtp.ehlo())
 
     def _use_connection(self, *, with_tls: bool) -> None:
-        """Give the client a copy of the connection. Whatever it has read ahead, unprotected by TLS, is discarded."""
+        """Give the client a copy of the connection. Any data that it buffered before TLS started is discarded."""
         self._smtp.close()
         copy = self._connection.dup()
         self._smtp.sock = self._tls.wrap_socket(copy, server_hostname=self._server.host) if with_tls else copy

@@ -15,7 +15,10 @@ KIND: Final = "token"
 
 
 def token_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
-    """Yield an issue for each token that expires soon or has just expired, so that expiry does not look like a fix."""
+    """Yield an issue for each token that expires soon or has just expired.
+
+    If the issue ended when the token expired, it would look as if someone had fixed it.
+    """
     for token in view.all(TOKENS):
         if abs(token.expires_at - now) < token.expiry_notice_s:
             yield _issue(view, token, now)

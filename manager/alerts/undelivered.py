@@ -16,7 +16,7 @@ OVERDUE_S: Final = 60.0
 class DeliveryFailure(NamedTuple):
     """Why the last delivery to a receiver failed.
 
-    `dropped_at` is when a message was first dropped, or None if the receiver has accepted a message since.
+    `dropped_at` is the time of the first message dropped after the last successful delivery, or None if there is none.
     """
 
     reason: str = ""

@@ -75,7 +75,7 @@ class HttpWebhookSender:
 
 
 async def _read_prefix(response: aiohttp.ClientResponse) -> bytes:
-    """Return the start of the body, as far as it arrives promptly. Without a body, the status decides."""
+    """Return the start of the body, or as much as arrives promptly. The result may be empty."""
     import aiohttp
 
     body = b""

@@ -15,14 +15,15 @@ class AddressPool:
     """The address pool of a network. The network, broadcast, gateway and auxiliary addresses are reserved.
 
     Allocation follows a stored cursor that only moves forward. Until it wraps around, the addresses ahead of it have
-    never been allocated. A new leader, which does not know about recent releases, can therefore allocate without
-    waiting.
+    never been allocated. A new leader, which does not know which addresses were freed recently, can therefore allocate
+    without waiting.
     """
 
     def __init__(self, network: Network, known_since_s: float) -> None:
         """
         Args:
-            known_since_s: monotonic time since which all releases are known; `-inf` for a new network.
+            known_since_s: monotonic time since which this leader has seen every freed address; `-inf` for a new
+                network.
         """
         subnet = IPv4Network(network.subnet)
         ip_range = IPv4Network(network.spec.ip_range or subnet)

@@ -53,7 +53,8 @@ class Allocator:
                 self._handle_commit(first)
             for commit in watch.drain():
                 self._handle_commit(commit)
-            # Do this after a batch too: a requeued row may have been deleted, which leaves its address to the next.
+            # Do this after a batch too: a requeued row may have been deleted, which frees its address for the next
+            # waiter.
             self._requeue_waiters()
 
     def _resync(self, view: StoreView) -> None:
@@ -83,7 +84,10 @@ class Allocator:
                 self._track_unplaced(task)
 
     def _track_unplaced(self, task: Task) -> None:
-        """Record an unscheduled task as one whose addresses can be taken back, unless its slot has had a node."""
+        """Record that an unscheduled task's addresses may be given to other tasks.
+
+        A task that replaces an earlier, scheduled task keeps its addresses.
+        """
         is_unplaced = task.state is TaskState.PENDING and task.pending_reason and task.networks
         if is_unplaced and not is_replacement(self._store.view(), task):
             self._transactions.unplaced.add(task)
@@ -141,7 +145,7 @@ class Allocator:
         if after is None:
             assert change.before is not None, "a removal has a previous row"
             self._transactions.addresses.release(change.before.addresses, self._clock.monotonic())
-        elif not after.is_allocated and not after.problem:  # one with a problem is already on a wait list
+        elif not after.is_allocated and not after.problem:  # a container with a problem is already in a wait queue
             self._containers[after.id] = None
 
     def _deadline_s(self) -> float | None:

@@ -61,7 +61,7 @@ class NetworkPools:
     def vip_network_ids(self, service: Service) -> list[str]:
         """Return the ids of the networks on which the service's current spec needs a VIP.
 
-        LAN networks get none, because hosts other than tasks could not reach it.
+        LAN networks get none, because the other hosts on the LAN could not reach a VIP.
         """
         if service.spec.endpoint.mode is EndpointMode.DNSRR:
             return []
@@ -129,7 +129,10 @@ class NetworkPools:
     def permits(
         self, network_id: str, user: AddressUser, now_s: float, *, is_replacement: bool, reclaimed: int = 0
     ) -> bool:
-        """Return whether `user` may have an address now, or once `reclaimed` more are free; see `NetworkShares`."""
+        """Return whether `user` may have an address now, under the rules for fair sharing between stacks.
+
+        `reclaimed` is a number of additional addresses to count as free.
+        """
         pool = self._pools.get(network_id)
         if pool is None or pool.is_in_initial_cooldown(now_s):
             return False

@@ -25,8 +25,8 @@ VNI_COUNT: Final = 2**23
 class ReservedRanges:
     """The address ranges that a new subnet must avoid.
 
-    `networks` lists all existing networks. `ranges` holds recently released subnets, the ranges around nodes, and
-    addresses of tasks whose network was removed. `reached` holds the subnets that nodes have routes to.
+    `networks` lists all existing networks. `ranges` holds recently released subnets, the ranges around nodes'
+    addresses, and addresses of tasks whose network was removed. `reached` holds the subnets that nodes have routes to.
     """
 
     networks: Sequence[Network]

@@ -1,4 +1,4 @@
-"""The allocator's transactions. Each allocates for a list of rows and returns those that did not fit in it.
+"""The allocator's transactions. Each allocates for a list of rows, and returns the rows that exceeded its size limit.
 
 The pools are changed inside the transaction and never rolled back: a failed transaction ends leadership, and the next
 leader rebuilds them.
@@ -184,7 +184,7 @@ class AllocationTransactions:
         request = task_request(allocation.service, task)
         if not all(
             self._permits(network, request) for network in networks
-        ):  # only then is the slot's history worth reading
+        ):  # read the replica's earlier tasks only when addresses are short
             request = request._replace(is_replacement=is_replacement(tx, task))
         blocked = self._reclaim(tx, budget, request, networks)
         if not budget.fits_or_defer(task.id, networks):
@@ -223,7 +223,7 @@ class AllocationTransactions:
     ) -> AddressShortage | None:
         """Take addresses back from tasks without a node until a request can be served, or the transaction is full.
 
-        Returns the shortage that this cannot resolve, if there is one. Nothing is taken back then.
+        If that cannot free enough addresses, take nothing back and return the shortage.
         """
         for network_id in network_ids:
             if not self._can_serve(network_id, request):
@@ -283,7 +283,7 @@ class _TransactionSizeBudget:
         self._deferred: list[str] = []
 
     def fits(self, network_ids: Sequence[str]) -> bool:
-        """Return whether one more row fits that is allocated from these networks."""
+        """Return whether the transaction can hold one more row with addresses from these networks."""
         new = sum(network_id not in self._touched for network_id in network_ids) if network_ids else 0
         return self._written + len(self._touched) + new < MAX_CHANGES and not self._tx.is_full
 

@@ -98,8 +98,9 @@ def is_replacement(view: StoreView, task: Task) -> bool:
 class UnplacedTasks:
     """The unplaced tasks whose addresses can be taken back for others.
 
-    The first one of each service version keeps its addresses, so that the scheduler notices when a node fits. A
-    version with such a task takes none from others; two versions could otherwise take each other's forever.
+    The first unplaced task of each service version keeps its addresses, so that the scheduler notices when a node fits.
+    A version with an unplaced task takes no addresses from other versions. Otherwise two versions could take each
+    other's addresses forever.
     """
 
     def __init__(self) -> None:

@@ -103,10 +103,13 @@ def evidence_above(observed: Proportion, probability: float) -> float:
 
 
 class Comparison:
-    """The test for one kind of bad request. `total` has all requests of both versions since the new one's first."""
+    """Tests whether a new version has more bad requests of one kind (failed, or slow) than the old version.
+
+    `total` counts the requests of both versions since the new version's first request.
+    """
 
     def __init__(self, before: Proportion) -> None:
-        """Start with the service's requests from just `before` the rollout, which may be none."""
+        """`before` counts the service's requests just before the rollout, and may be empty."""
         self.total = Window()
         self._strata: deque[Window] = deque(maxlen=_MAX_STRATA)
         self._is_open = False
@@ -136,7 +139,10 @@ class Comparison:
 
     @property
     def baseline(self) -> Proportion:
-        """The old version's latest requests: just enough for a ratio, so that an outage that has begun shows in it."""
+        """The old version's latest requests.
+
+        It has just enough requests for a ratio, so that the ratio reflects an outage that has only just started.
+        """
         return self._latest_of_old(_LATEST_REQUESTS)
 
     def find_regression(self, limit: float, now_s: float, min_requests: int) -> Window | None:

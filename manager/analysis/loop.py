@@ -41,7 +41,8 @@ log = structlog.get_logger()
 _DECODER: Final = msgspec.msgpack.Decoder(VersionReport)
 _NO_COUNTS: Final = VersionCounts("", 0)
 _WITHDRAWN: Final = "the release analysis failed on the leader, so the update waits for a new verdict"
-# A stored verdict gives way only to a stronger one, so that it neither flaps nor goes back under a new leader.
+# Verdicts, weakest first. A stored verdict is replaced only by a stronger one, so it cannot flap or be reset by a new
+# leader.
 _STRENGTH: Final = (
     AnalysisVerdict.PENDING,
     AnalysisVerdict.TOO_LITTLE_TRAFFIC,
@@ -52,7 +53,7 @@ _STRENGTH: Final = (
 
 @dataclass(slots=True)
 class _AnalyzedRollout:
-    """A rollout under analysis. `new` and `old` are the counts that the judge has not seen yet."""
+    """A rollout under analysis. `new` and `old` are each version's request counts not yet passed to `judge`."""
 
     service: Service
     judge: TrafficJudge
@@ -61,7 +62,9 @@ class _AnalyzedRollout:
 
 
 class RolloutAnalyzer:
-    """Judges the rollouts that have limits, once a second. Counts are not stored, so a new leader starts over.
+    """Judges the rollouts that have error or latency limits, once a second.
+
+    Request counts are not stored, so a new leader starts over.
 
     Args:
         usage_history: returns a service's usage during the given number of seconds, oldest first.
@@ -95,7 +98,7 @@ class RolloutAnalyzer:
                 rollout.old = add_counts(rollout.old, row)
 
     async def run(self) -> None:
-        """Judge rollouts until cancelled. It can be run again."""
+        """Judge rollouts until cancelled. It can be called again after a failure."""
         try:
             await keep_watching("release analysis", self._store, self._follow, SERVICES)
         except Exception as error:
@@ -105,7 +108,10 @@ class RolloutAnalyzer:
             self._rollouts.clear()
 
     async def _withdraw_verdicts(self, failure: Exception) -> None:
-        """Make the updates that depend on a verdict wait for a new one, since nothing watches their requests now."""
+        """Withdraw the stored verdicts after this loop has failed, since no requests are being analyzed.
+
+        The updates that depend on a verdict then wait for a new verdict.
+        """
         services = [service.id for service in self._store.view().all(SERVICES) if _should_withdraw(service)]
         try:
             await self._store.update_each(services, partial(_withdraw_verdict, now=self._clock.now()))

@@ -40,7 +40,7 @@ MIN_REQUESTS_TO_PASS: Final = 100
 PASS_AFTER_S: Final = 30.0
 TOO_LITTLE_AFTER_S: Final = 60.0
 MAX_WAIT_S: Final = 300.0
-"""How long a doubtful version, or a silent node, delays the update."""
+"""The longest that an update waits because the results are inconclusive, or a node does not report its requests."""
 WARM_UP_S: Final = 10.0
 """Latency is ignored for this long after a version's first request, while it fills caches and opens connections."""
 _NO_REQUESTS: Final = Proportion()
@@ -119,14 +119,14 @@ class TrafficJudge:
     def _hanging_metric(self, policy: RolloutPolicy, contenders: ComparedVersions) -> Iterator[_Metric]:
         """Yield a metric that applies the error limit to requests that hang, unless there is a latency limit.
 
-        It needs an old version that still serves, since only a comparison can tell hanging from long polling.
+        The metric needs an old version that still serves, since only a comparison can tell hanging from long polling.
         """
         if not policy.max_latency_s and not contenders.is_alone:
             noun = f"unanswered after {format_duration(HANGING_AFTER_S)}"
             yield _Metric(self._latency, policy.max_error_ratio, noun)
 
     def _may_hide_errors(self, policy: RolloutPolicy) -> bool:
-        """Return whether the new version would be above the error limit if all its unseen statuses were errors."""
+        """Return whether the new version would be above the error limit if its calls with unknown status all failed."""
         seen, limit = self._errors.total.new, policy.max_error_ratio
         return bool(limit and self._unknown) and seen.bad + self._unknown > limit * seen.total
 

@@ -30,7 +30,9 @@ ROTATION_TIMEOUT_S: Final = 7.0
 
 
 def check_dns_setting(view: StoreView, spec: AcmeDnsSpec) -> None:
-    """Raise NOT_FOUND or FAILED_PRECONDITION unless a changed setting fits the stored secrets and routes."""
+    """Raise NOT_FOUND or FAILED_PRECONDITION unless a changed DNS provider setting is compatible with the stored
+    secrets and routes.
+    """
     if not spec.provider or spec == edge_settings(view).acme_dns:
         return
     secret = next(iter(view.find(SECRETS, "name", spec.secret)), None)

@@ -54,8 +54,8 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
     """Serves the managers' side of `stack deploy --adopt`, which takes over a running Compose project.
 
     Args:
-        view: returns an unfiltered view. The handlers show a deployer only its own stack's record, and only the paths
-            and volumes that it could mount anyway.
+        view: returns a view with the rows of all stacks. The handlers show a deployer only its own stack's record, and
+            only the paths and volumes that it could mount anyway.
         survey: queries a node, given its id.
         reported_copy: takes a node's id, a volume's name and a transfer's id; see `VolumeClaimRecorder`.
     """
@@ -138,7 +138,8 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
 def _with_stopped_containers(view: StoreView, adoption: Adoption, stored: Adoption | None) -> Adoption:
     """Return an adoption that remembers how the containers ran before an unfinished attempt stopped them.
 
-    The client does that for an attempt that has copied nothing. It cannot tell whether a later one has finished.
+    If the earlier attempt copied no data, the client restores this itself. Otherwise the manager must, because the
+    client cannot tell whether that attempt has finished.
     """
     if stored is None or not stored.copied_at or attempt_of(view, adoption.id).phase is AttemptPhase.ENDED:
         return adoption

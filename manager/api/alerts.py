@@ -118,7 +118,7 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
 
     async def RemoveReceiver(self, request: pb.RemoveReceiverRequest, context: Any) -> pb.RemoveReceiverResponse:
         def change(tx: Transaction) -> None:
-            tx.delete(ALERT_RECEIVERS, _find(tx, request.ref).id)  # the alert loop deletes its alerts
+            tx.delete(ALERT_RECEIVERS, _find(tx, request.ref).id)  # the alert loop deletes the receiver's alerts
 
         await self._store.update(change, request_id=checked_request_id(request))
         return pb.RemoveReceiverResponse()

@@ -29,7 +29,7 @@ APPEND_TIMEOUT_S: Final = 3.0
 
 
 class AuditServicer(audit_pb2_grpc.AuditServicer):
-    """Serves the audit log. Following it is a long poll, so each batch is authorized again."""
+    """Serves the audit log. Clients follow the log by long polling, so every poll is authorized again."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store, self._clock = store, clock
@@ -48,7 +48,7 @@ class AuditServicer(audit_pb2_grpc.AuditServicer):
 
 
 class AuditWriter(audit_pb2_grpc.AuditWriterServicer):
-    """Stores the records of calls that have no transaction, whichever manager served them."""
+    """Stores, through the leader, the audit records of calls that have no write transaction of their own."""
 
     def __init__(self, store: Store, forwarder: LeaderForwarder, random_bytes: RandomBytes) -> None:
         self._store, self._forwarder, self._random_bytes = store, forwarder, random_bytes

@@ -53,7 +53,7 @@ def is_relayed(context: Any) -> bool:
 
 
 class Authorizer:
-    """Admits to each method on the network port only the nodes that its policy names.
+    """Authorizes the nodes' calls on the network port, according to each method's policy.
 
     Args:
         is_leader: returns whether this manager is the leader. A follower may lag and not know every node yet.

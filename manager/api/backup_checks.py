@@ -43,7 +43,10 @@ def backup_warnings(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
 
 
 def unsaved_update_warnings(view: StoreView, service: Service, spec: ServiceSpec) -> list[str]:
-    """Return a warning if a service gets a new third-party image outside a deploy, so that no backup is made first."""
+    """Return a warning if a service gets a new third-party image without a backup being made first.
+
+    Only `stack deploy` makes such a backup.
+    """
     if not service.stack or not has_new_image_for_data(service.spec, spec) or cluster_level(view) < UPDATE_BACKUPS:
         return []
     users = DataUsers(view, ())

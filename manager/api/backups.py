@@ -229,7 +229,7 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
 
 def target_of_volume(view: StoreView, volume: str, target_name: str) -> BackupTarget:
-    """Return the target in which to look for a volume's backups, if the caller has the call's role on the volume.
+    """Return the target in which to look for a volume's backups, if the caller's role allows this call for the volume.
 
     Only admins can reach backups that have no status, such as those of another swarm.
     """
@@ -249,7 +249,10 @@ def target_of_volume(view: StoreView, volume: str, target_name: str) -> BackupTa
 
 
 def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
-    """Yield the backup statuses, updated for the current settings, and then an empty one for all other data in use."""
+    """Yield the backup statuses, updated for the current settings.
+
+    Then yield an empty status for each volume or directory that is in use but has no backups.
+    """
     statuses = {backup.id: retired for backup in view.all(BACKUPS) if (retired := plan.retired(backup, True, now))}
     statuses |= {key: plan.reconciled(view.get(BACKUPS, key), covered, now) for key, covered in coverage(view).items()}
     yield from statuses.values()
@@ -262,7 +265,10 @@ def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
 
 
 def _covered_by(view: StoreView, ref: str) -> list[BackupSubject]:
-    """Return the volumes of a service, or the swarm's state in each target. Raises if there is nothing."""
+    """Return what is backed up for the service `ref`, or the swarm's state in each target if `ref` is empty.
+
+    Raises SwarmError if nothing is backed up.
+    """
     covered = coverage(view).values()
     if not ref:
         if not current_caller().is_admin:

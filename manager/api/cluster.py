@@ -44,7 +44,7 @@ def replace_unlock_key(cluster: Cluster, unlock_key: str) -> Cluster:
 def _copy_defaults_to_services(tx: Transaction) -> bool:
     """Copy the cluster's `defaults` setting to as many services as fit in the transaction.
 
-    Return whether all have it.
+    Return whether every service now has the defaults.
     """
     for service in list(tx.all(SERVICES)):
         if (changed := with_cluster_defaults(tx, service)) is not service:
@@ -143,7 +143,9 @@ class ClusterSettingsApi:
         await self._store.update(change, request_id=request_id)
 
     async def rotate_token(self, role: NodeRole, request_id: str) -> JoinTokens:
-        """Generate a new join token for a role, invalidating the old one and the role's limited tokens."""
+        """Generate a new join token for a role, invalidating all of the role's earlier tokens, including limited-use
+        ones.
+        """
         field = "manager" if role is NodeRole.MANAGER else "worker"
 
         def change(tx: Transaction) -> str:

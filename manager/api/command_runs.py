@@ -28,13 +28,16 @@ from swarmpy.model.validate.names import MAX_NAME
 _PROXY_LABELS: Final = ("traefik.", "caddy")
 """The prefixes of the labels by which reverse proxies find their backends."""
 _LOG_DRIVER: Final = LogDriver(name="json-file", options={"max-size": "100m", "max-file": "2"})
-"""The client may read the output from the log, of which the service's own driver could keep little or nothing."""
+"""The job's log driver. The client may read the output from the log, and the service's driver might not keep it."""
 _IDLE: Final = ("sh", "-c", "sleep 60 && while kill -0 -1 2>/dev/null; do sleep 1; done")
-"""Gives the client a minute to connect, and then ends once the container has no other process. Signal 0 only checks."""
+"""A command that gives the client a minute to connect, and then exits once the container has no other process. `kill
+-0` only checks that processes exist."""
 
 
 def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str]) -> ServiceSpec:
-    """Return the spec of a job that runs a command on the node that has a replica's data. `view` must be unfiltered.
+    """Return the spec of a job that runs a command on the node that has a replica's data.
+
+    `view` must include the rows that are hidden from the caller.
 
     Args:
         slot: the replica; 0 for the first.

@@ -27,7 +27,7 @@ from swarmpy.model.states import enum_name
 
 
 def find_conflicts(view: StoreView, table: Table[Any], spec: Any, replaced: Collection[str]) -> Iterator[Problem]:
-    """Yield why a stack's deploy could not store a spec. `view` must be unfiltered.
+    """Yield why a stack's deploy could not store a spec. `view` must include the rows hidden from the caller.
 
     Args:
         replaced: the names of the stack's services that the deploy updates or removes, whose ports and routes are free.

@@ -230,7 +230,7 @@ def _merge_attachment(
 
 
 def _has_all_addresses(row: ContainerAttachment | None, reported: ContainerAttachment) -> bool:
-    """Return whether every address that a container uses is allocated to it. Any other address may be reassigned."""
+    """Return whether every address that a container uses is allocated to it. If not, the address may be reassigned."""
     if row is None:
         return False
     joined = {item.target for item in row.networks}

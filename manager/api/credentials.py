@@ -55,7 +55,7 @@ def stored_credentials(view: StoreView, service_id: str) -> dict[str, RegistryAu
 def update_credentials(tx: Transaction, service_id: str, auth: RegistryAuth) -> None:
     """Put new credentials into every version whose image is in their registry.
 
-    Tasks of older versions may have to pull yet: while an update is paused, and when it is rolled back.
+    Tasks of older versions may still have to pull their image: while an update is paused, and when it is rolled back.
     """
     for version in list(tx.find(SERVICE_VERSIONS, "service_id", service_id)):
         if version.pull_auth != auth and _registry_of(version.task) == auth.registry:

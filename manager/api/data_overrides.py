@@ -113,7 +113,7 @@ def _accept_half_initialized(tx: Transaction, service: Service) -> list[str]:
 
 
 def _is_waiting(tx: Transaction, task: Task) -> bool:
-    """Return whether a task has no node yet, or stays on one that is down."""
+    """Return whether a task has no node yet, or is still assigned to a node that is down."""
     node = tx.get(NODES, task.node_id)
     return task.is_wanted and (task.state is TaskState.PENDING or (node is not None and node.state is NodeState.DOWN))
 
@@ -122,7 +122,7 @@ def override_member_wait(ref: str, now_s: float, tx: Transaction) -> Service:
     """Let a service's current update and its running operations continue without waiting for missing replicas.
 
     Raises:
-        SwarmError: NOT_FOUND; FAILED_PRECONDITION if nothing waits for a member.
+        SwarmError: NOT_FOUND; FAILED_PRECONDITION if nothing waits for a missing replica.
     """
     service = find_service(tx, ref)
     waits = [wait.missing for wait in Operations(tx).member_waits(now_s) if wait.service.id == service.id]

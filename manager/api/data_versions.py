@@ -1,7 +1,8 @@
 """Updates to the data of a config or secret, and their rollout to the services that use it.
 
 The previous version is archived first in a separate transaction, because two payloads do not fit in one. Services are
-then updated one by one, as if by their user. If this is interrupted, the caller's retry completes it.
+then updated one by one, with the same checks as a user's update. If this is interrupted, the caller's retry completes
+it.
 """
 
 from __future__ import annotations

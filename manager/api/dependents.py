@@ -50,7 +50,7 @@ def _may_roll_back_to(service: Service, version: ServiceVersion) -> bool:
     """Return whether the service would automatically roll back to this version if its current update failed."""
     if (
         version.number == stable_version(service) != service.spec_version
-    ):  # a staged rollout, whatever its failure action
+    ):  # a staged rollout can return to its stable version, whatever its failure action
         return True
     # An update that the orchestrator has not seen yet has state NONE.
     is_in_progress = service.update_status.state in (UpdateState.NONE, UpdateState.UPDATING)
@@ -59,7 +59,10 @@ def _may_roll_back_to(service: Service, version: ServiceVersion) -> bool:
 
 
 def _has_desired_tasks(view: StoreView, version: ServiceVersion) -> bool:
-    """Return whether any task of this version is meant to run. Stopping tasks keep what they already have."""
+    """Return whether any task of this version is meant to run.
+
+    Stopping tasks do not count: they already have what they need.
+    """
     return any(
         t.spec_version == version.number and t.desired_state <= TaskState.RUNNING and not t.state.is_stopped
         for t in view.find(TASKS, "service_id", version.service_id)

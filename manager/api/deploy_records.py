@@ -32,7 +32,7 @@ def latest_deploy(view: StoreView, stack: str) -> list[DeployRecord]:
 
 
 def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Service | None, now_s: float) -> None:
-    """Record that a deploy created, updated or removed a service. Other changes, without an id, are not recorded."""
+    """Record that a deploy created, updated or removed a service. Nothing is recorded if `deploy_id` is empty."""
     if len(deploy_id) > MAX_DEPLOY_ID_LENGTH:
         raise invalid(f"the deploy id has {len(deploy_id)} characters: the maximum is {MAX_DEPLOY_ID_LENGTH}")
     service = new or old
@@ -42,7 +42,7 @@ def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Ser
         return
     revision, started_at = _join_deploy(tx, service.stack, deploy_id, now_s)
     change = DeployChange.CREATED if old is None else DeployChange.REMOVED if new is None else DeployChange.UPDATED
-    # Unlike the replaced spec, the rollback target is never one whose update failed.
+    # Use `previous_spec`, not the spec that was just replaced, because it is never a spec whose update failed.
     before = new.previous_spec if new is not None else None
     if (earlier := tx.get(DEPLOY_RECORDS, service.id)) is not None:
         if earlier.revision == revision and new is not None:  # a deploy may update a service twice
@@ -79,7 +79,10 @@ def amend_deploy_record(tx: Transaction, service: Service, spec: ServiceSpec) ->
 
 
 def mark_undone(tx: Transaction, service: Service) -> None:
-    """Mark a service's deploy as undone by a rollback with data, so that `stack rollback` skips the service."""
+    """Mark a service's deploy as undone, so that `stack rollback` skips the service.
+
+    This follows a rollback that also restored the service's data.
+    """
     if (record := tx.get(DEPLOY_RECORDS, service.id)) is not None:
         tx.update(DEPLOY_RECORDS, replace(record, before=None, is_undone=True))
 
@@ -102,7 +105,7 @@ def forget_service(tx: Transaction, service: Service) -> None:
 
 
 def _join_deploy(tx: Transaction, stack: str, deploy_id: str, now_s: float) -> tuple[int, float]:
-    """Return the revision and start time of the deploy that a change belongs to, and delete earlier deploys."""
+    """Return the revision and start time of the deploy that a change belongs to, and delete older deploy records."""
     latest = latest_deploy(tx, stack)
     revision, started_at = tx.revision, now_s
     is_same = latest and latest[0].deploy_id == deploy_id and abs(now_s - latest[0].started_at) < RESUME_WINDOW_S

@@ -54,7 +54,10 @@ _SERVICE_KEEPING: Final = (DeployEventKind.KEPT, DeployEventKind.RETRIED, Deploy
 
 
 class DeployWriter:
-    """Implements `DeployWrites`. A write and its event share a transaction, so no leader repeats or skips a step."""
+    """Makes the store writes of a stack deploy.
+
+    Each write shares a transaction with the event that records it, so a new leader never repeats or skips a step.
+    """
 
     def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
@@ -81,7 +84,8 @@ class DeployWriter:
             new, warnings = self._change_service(tx, deploy, write, old)
             event = replace(event, service_id=new.id if new is not None else event.service_id)
             if event.kind is DeployEventKind.UPDATED and old and new and old.spec == new.spec:
-                event = replace(event, kind=DeployEventKind.KEPT)  # the spec differed only until it was resolved
+                # The submitted spec equals the stored spec once its references are resolved.
+                event = replace(event, kind=DeployEventKind.KEPT)
             if deploy.run.phase is DeployPhase.APPLYING and event.kind not in _SERVICE_KEEPING:
                 _keep_for_undo(tx, deploy, old, new, auth, baseline)
         for holder in write.route_holders:

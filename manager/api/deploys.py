@@ -88,7 +88,8 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         )
 
         def change(tx: Transaction) -> StackDeploy:
-            # Deploys are ordered by their tickets' store revisions, so a future revision would block all others.
+            # Deploys are ordered by the store revision in their ticket, so a future revision would block all other
+            # deploys.
             if not 0 < deploy.ticket.revision < tx.revision:
                 raise invalid("the deploy's ticket is not from this swarm, or is older than its restore: deploy again")
             if request.is_staged:

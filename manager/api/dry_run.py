@@ -39,7 +39,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     """Return why the current caller could not store a spec: missing permissions or, if there are none, conflicts.
 
     An object of the same name that the caller cannot deploy counts as missing, so that nothing about it is revealed.
-    `view` must be unfiltered.
+    `view` must include the rows that are hidden from the caller.
 
     Raises:
         SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.

@@ -89,7 +89,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         self._returned_at: dict[str, float] = {}  # when each node last came up after being down
 
     async def run(self) -> None:
-        """Record events until cancelled. It can be run again, and then reports a gap."""
+        """Record events until cancelled. If it is restarted, the history shows a gap."""
         while True:
             # Replayed log entries are skipped: a removal has no timestamp, so it would be dated to the replay.
             await self._catch_up()
@@ -128,7 +128,8 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
                         events = []
                         if (commit := await self._next_commit(watch, ready.next_due_at)) is not None:
                             since = commit.revision
-                            self._record_pending()  # a task's event may depend on its node's return
+                            # Update the history first, since a task's event may depend on when its node came back up.
+                            self._record_pending()
                             events = [event for change in _distinct(commit) for event in self._visible_events(change)]
                         if events := [*ready.release(self._clock.now()), *ready.add(events)]:
                             yield pb.ListEventsResponse(events=_to_proto(events), revision=since)
@@ -241,7 +242,10 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
 
 
 def _distinct(commit: Commit) -> Iterator[RowChange[Any]]:
-    """Yield a commit's changes, but only one of those that start or end the same alert for several receivers."""
+    """Yield a commit's changes without duplicate alerts.
+
+    An alert has one row for each receiver, but its start or end is yielded only once.
+    """
     seen = set()
     for change in commit.changes:
         if change.table is ALERTS and change.after is not None:

@@ -45,7 +45,7 @@ _SPECS: Final[Mapping[str, tuple[type[Spec], Callable[[Any], list[Problem]] | No
     "ServiceSpec": (ServiceSpec, validate.validate_service),
     "NetworkSpec": (NetworkSpec, validate.validate_network_spec),
     "ClusterSpec": (ClusterSpec, validate.validate_cluster_spec),
-    # An update of labels leaves out the data, so only the leader can validate these.
+    # A request that only updates labels omits the data, so only the leader can validate config and secret specs.
     "ConfigSpec": (ConfigSpec, None),
     "SecretSpec": (SecretSpec, None),
     "ContainerAttachment": (ContainerAttachment, None),
@@ -219,8 +219,8 @@ class ForwardingInterceptor(grpc.aio.ServerInterceptor):
     async def _check_request(self, request: Any) -> None:
         """Validate a request before forwarding it.
 
-        If it is rejected, catch up with the leader and check again, since the cluster's feature level may just have
-        been raised.
+        If the request is rejected, catch up with the leader and check again, since the cluster's feature level may just
+        have been raised.
         """
         try:
             self._check(request)
@@ -295,7 +295,7 @@ def no_leader_error() -> SwarmError:
 def check_storable(view: StoreView, request: Message) -> None:
     """Reject a request whose specs are invalid or use features that some manager in the cluster does not support yet.
 
-    Specs are validated too, because an older leader lacks the current limits.
+    Specs are validated too, because a leader that runs an older release may not enforce this release's limits.
 
     Raises:
         SwarmError: FAILED_PRECONDITION or INVALID_ARGUMENT; UNAVAILABLE while this manager has no state yet.

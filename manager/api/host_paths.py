@@ -30,7 +30,7 @@ FindPaths = Callable[[str, Sequence[str]], Awaitable[frozenset[str]]]
 
 
 async def find_through_tunnel(state_dir: Path, node_id: str, paths: Sequence[str]) -> frozenset[str]:
-    """Implements `FindPaths` for the manager with this state directory."""
+    """Return the paths that exist on a node, asking through the manager that has this state directory."""
     async with open_node_client(state_dir, node_id) as node:
         return await node.find_paths(paths, timeout_s=_TIMEOUT_S)
 

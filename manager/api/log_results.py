@@ -39,7 +39,7 @@ class NodeLogRequests(Protocol):
 
 
 class NodeResult:
-    """One node's replies. It holds one page, while the next one is on its way.
+    """One node's replies to a log request. It holds one page of lines while the next page is being fetched.
 
     Attributes:
         problem: why lines may be missing, as the rest of a sentence that starts with the node's name.
@@ -125,7 +125,7 @@ class NodeResult:
 
 
 async def merge(results: Sequence[NodeResult]) -> AsyncGenerator[list[Entry]]:
-    """Yield the lines of started results in time order.
+    """Yield the log lines of all nodes in time order. Each result must already have been started.
 
     No node can still send a line older than the end of its current page. So each round takes the lines up to the
     earliest such end, which empties at least one page.

@@ -122,7 +122,8 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         subject = _resolve(self._store.view(), request.ref, "")
         with ExitStack() as open_requests:
             results = await self._ask_nodes(subject, None, open_requests)
-            if subject.name:  # its before-update commands had the same secrets to leak
+            # Also purge the logs of the service's before-update commands, which may have printed the same secrets.
+            if subject.name:
                 job_name = hook_job_name(subject.name)
                 results += await self._ask_nodes(LogSubject(job_name, name=job_name), None, open_requests)
         _require_found(subject, results)
@@ -213,7 +214,8 @@ def _resolve(view: StoreView, ref: str, stack: str) -> LogSubject:
         if not current_caller().may(Role.LOG_READER, stack):
             raise current_caller().denied("read logs", Role.LOG_READER, stack)
         return LogSubject(stack=stack, exists=bool(view.find(SERVICES, "stack", stack)))
-    # A short name of a removed service, such as `db`, may also be the start of an unrelated id. The name comes first.
+    # A short name of a removed service, such as `db`, may also be the start of an unrelated id. The name takes
+    # precedence.
     is_unambiguous = len(ref) >= MIN_ID_PREFIX or "." in ref or view.find(SERVICES, "name", ref)
     return (_find_in_store(view, ref) if is_unambiguous else None) or LogSubject(ref, name=ref, exists=False)
 

@@ -125,7 +125,10 @@ async def _poll(reader: LogReader) -> tuple[str, dispatcher_pb2.LogChunk] | None
 
 
 def find_service_or_task(view: StoreView, ref: str) -> Service | Task | None:
-    """Return the service or else the task that `ref` names. Raises SwarmError if it is ambiguous or refused."""
+    """Return the service or else the task that `ref` names.
+
+    Raises SwarmError if `ref` is ambiguous or access is denied.
+    """
     for find in (find_service, find_task):
         with suppress_code(Code.NOT_FOUND):
             return find(view, ref)

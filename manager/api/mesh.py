@@ -18,7 +18,7 @@ class MeshApi:
         self._store, self._clock = store, clock
 
     def impact(self, spec: MeshSpec, *, force: bool) -> MeshImpact:
-        """Return what a conversion would interrupt. Raises the error with which `convert` would refuse it."""
+        """Return what switching the cluster to the mesh would interrupt. Raises the same errors as `convert`."""
         view = self._store.view()
         return requests.impact(view, requests.converting(view, spec, self._clock.now(), force=force))
 

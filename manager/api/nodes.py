@@ -151,7 +151,10 @@ def _check_no_data_is_abandoned(view: StoreView, node: Node) -> None:
 
 
 def _check_promotion(view: StoreView, node: Node) -> None:
-    """Refuse to promote a node with data of a service that we keep off managers. A drained node's tasks have left."""
+    """Refuse to promote a node that has the data of a service that must not run on managers.
+
+    A drained node may be promoted, since its tasks have already left.
+    """
     if node.spec.availability is Availability.DRAIN:
         return
     for service in filter(_is_confined, view.all(SERVICES)):

@@ -1,4 +1,4 @@
-"""The Operations gRPC service: lists the operations, and cancels each in the way that its own command does."""
+"""The Operations gRPC service: lists long-running operations, such as deploys and reboots, and cancels them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Checks that make a write safe to repeat and to race: its request id, and the version that its spec is based on."""
+"""Checks of a write's request id and base version, which make retries and concurrent writes safe."""
 
 from __future__ import annotations
 

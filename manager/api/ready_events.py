@@ -16,7 +16,7 @@ CONFIRM_AFTER_S: Final = 3.0
 class ReadyEventFilter:
     """Holds each `ready` event for `CONFIRM_AFTER_S`, and drops it if the task fails meanwhile.
 
-    Other events pass at once. Those of one task stay in order.
+    Other events pass at once. The events of each task stay in order.
     """
 
     def __init__(self) -> None:

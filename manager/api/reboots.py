@@ -26,12 +26,12 @@ class RebootsApi:
         self._store, self._clock = store, clock
 
     def check(self, refs: Sequence[str], *, force: bool) -> Sequence[str]:
-        """Return what the reboots would interrupt. Raises the error with which `start` would refuse them."""
+        """Return what the reboots would interrupt. Raises the same errors as `start`."""
         view = self._store.view()
         return reboot_requests.warnings(view, _checked_nodes(view, refs, force))
 
     async def start(self, refs: Sequence[str], request_id: str, unlock_key: str, *, force: bool) -> None:
-        """Queue all the nodes, or none."""
+        """Queue the nodes for a reboot. If any node is refused, none is queued."""
         if not 0 < len(refs) <= MAX_NODES:
             raise invalid(f"name 1 to {MAX_NODES} nodes to reboot; a second request adds more to the queue")
 

@@ -1,7 +1,7 @@
 """Checks that refuse a renamed service or volume if data would be left behind or get a second writer.
 
-They apply with safe defaults. They look at one spec at a time, so they also cover `docker stack deploy`. The checks in
-`swarmpy/stack/renames.py` look at the whole stack file.
+The checks apply only if the cluster has safe defaults turned on. They look at one spec at a time, so they also cover
+`docker stack deploy`. The checks in `swarmpy/stack/renames.py` look at the whole stack file.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.volume_claim import VolumeClaim
 
 SAME_DEPLOY_S: Final = 10.0
-"""Docker's CLI sends a stack's services one by one. Services created this recently count as part of the same file."""
+"""Docker's CLI sends a stack's services one by one. Services created this recently count as part of the same deploy."""
 _PATH: Final = "task.container.mounts"
 
 
@@ -41,10 +41,10 @@ def check_renames(view: StoreView, spec: ServiceSpec, before: Service | None, de
 def rename_conflicts(
     view: StoreView, spec: ServiceSpec, before: Service | None, others: Iterable[Service]
 ) -> Iterator[Problem]:
-    """Yield why a spec looks like a rename that endangers data. `view` must be unfiltered.
+    """Yield why a spec looks like a rename that endangers data. `view` must include rows hidden from the caller.
 
     Args:
-        others: the services that keep running, and are not declared in the same file.
+        others: the services that keep running, and are not declared in the same stack file as `spec`.
     """
     if STACK_LABEL not in spec.labels or not spec.task.container.mounts or not cluster_spec(view).has_safe_defaults:
         return
@@ -71,7 +71,7 @@ def _empty_starts(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> It
     mounted = {mount.source for mount in spec.task.container.mounts}
     for old in (mount for mount in renames.kept_volumes(before) if mount.source not in mounted):
         for new in (mount for mount in renames.stack_volumes(spec) if renames.is_same_path(mount, old)):
-            # If the service already mounted the new volume at another path, it does not hold the old volume's data.
+            # If the service already mounted the new volume at another path, that volume lacks the old volume's data.
             is_moved = is_image_volume(old) and any(
                 mount.source == new.source for mount in before.task.container.mounts
             )

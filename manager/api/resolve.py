@@ -1,6 +1,7 @@
 """Resolution of user-supplied references: by full id, then by name, then by unique id prefix.
 
-An object that the current caller may not see is not found, and one on which it lacks the method's role is refused.
+An object that the current caller may not see is not found, and a visible object is refused if the caller lacks the role
+that the RPC requires.
 """
 
 from __future__ import annotations
@@ -46,8 +47,8 @@ def find_named(view: StoreView, table: Table[T], ref: str, *, least: int = 1) ->
 def find_referenced(view: StoreView, table: Table[T], ref: str) -> T:
     """Return the network, secret or config that a spec names.
 
-    Hidden ones are found too: an operator must be able to scale a service that an admin attached to a shared network.
-    The allow-list decides which of them a caller may add to a spec.
+    Objects that are hidden from the caller are found too: an operator must be able to scale a service that an admin
+    attached to a shared network. The allow-list decides which of them a caller may add to a spec.
     """
     if table is NETWORKS:
         _check_not_predefined(ref)

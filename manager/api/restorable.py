@@ -14,7 +14,10 @@ from swarmpy.model.spec import ServiceSpec, cluster_network_ids
 
 
 def check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> None:
-    """Reject a spec that refers to a removed object. History does not prevent the removal, as Docker would not."""
+    """Reject a spec that refers to a removed object.
+
+    As in Docker, an object can be removed even though an earlier version of a service uses it.
+    """
     files = file_references(spec.task.container)
     missing = [f"{noun} {reference.source}" for noun, reference in files if not newest_payload(view, reference)]
     missing += [

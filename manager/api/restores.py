@@ -170,7 +170,10 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         ]
 
     async def _inventory(self) -> lost_data.Inventory:
-        """Ask all nodes for their volumes. If one fails, so does this: its data may be newer than any backup."""
+        """Ask all nodes for their volumes.
+
+        Raises if any node fails, since that node's data may be newer than any backup.
+        """
         while any(lost_data.is_joining(node, self._clock.now()) for node in self._store.view().all(NODES)):
             await self._clock.sleep(POLL_INTERVAL_S)
         view, limit = self._store.view(), asyncio.Semaphore(MAX_NODE_CALLS)

@@ -194,7 +194,7 @@ def _check_all(view: StoreView, records: Sequence[DeployRecord], *, force: bool)
 def _undo_next(
     tx: Transaction, records: Sequence[DeployRecord], now_s: float
 ) -> tuple[DeployRecord, StackRollbackStep]:
-    """Restore the first service whose earlier ports and routes are free. Another service may still hold them."""
+    """Roll back the first service whose earlier ports and routes are not held by another service."""
     conflicts = []
     for record in records:
         try:
@@ -222,7 +222,10 @@ def _undo(tx: Transaction, record: DeployRecord, now_s: float) -> StackRollbackS
 
 
 def _spec_before_deploy(record: DeployRecord, before: ServiceSpec, service: Service) -> ServiceSpec:
-    """Return the spec before a deploy. Its replica count is restored only if no one has scaled the service since."""
+    """Return the spec before a deploy.
+
+    Its replica count is restored only if no one has scaled the service after the deploy.
+    """
     if service.spec.mode.kind.is_job:
         return with_current_scale(before, service)
     return before if service.spec.mode.replicas == record.replicas else replace(before, mode=service.spec.mode)
@@ -238,7 +241,7 @@ def _reason_to_skip(view: StoreView, record: DeployRecord, service: Service | No
     if reason := rerun_reason(view, service, record.before):
         return f"{reason}; use `swarmpy service rollback` for that"
     spec = confine_rollback(view, _spec_before_deploy(record, record.before, service), service)
-    if service.previous_spec is None:  # the managers have rolled it back
+    if service.previous_spec is None:  # the service was already rolled back automatically
         spec, _ = keep_safeguards(spec, service.spec.release)
     if spec == service.spec:
         return "it already has its earlier spec"

@@ -1,4 +1,4 @@
-"""Refusals and warnings for a change to a service with a rollout policy, given the service before the change."""
+"""Errors and warnings for a change to a service with a rollout policy, given the service before the change."""
 
 from __future__ import annotations
 
@@ -25,7 +25,10 @@ def check_canary_endpoints(service: Service, spec: ServiceSpec) -> None:
 
 
 def update_warnings(service: Service | None, spec: ServiceSpec) -> list[str]:
-    """Return warnings for creating a service, or updating `service`, with this spec. Each is given only once."""
+    """Return warnings for creating a service, or updating `service`, with this spec.
+
+    Volume warnings that already applied to the old spec are not repeated.
+    """
     known = () if service is None else set(_volume_warnings(service.spec))
     warnings = [warning for warning in _volume_warnings(spec) if warning not in known]
     return warnings if service is None else [*warnings, *_traffic_warnings(service, spec)]
@@ -39,7 +42,10 @@ def rollback_warnings(service: Service, spec: ServiceSpec) -> list[str]:
 
 
 def promotion_warnings(service: Service) -> list[str]:
-    """Return a warning if a restart or a rotation, for which no one chose a canary, will wait for the user."""
+    """Return a warning if a restart or a secret rotation will wait for the user to promote a canary.
+
+    The user may not expect a canary for such an update.
+    """
     policy = service.spec.release
     if not policy.has_canary or policy.promote_after_s:
         return []

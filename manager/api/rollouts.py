@@ -1,6 +1,6 @@
 """API operations on an update in progress: pause, resume, promote and abort.
 
-Each stores a request, which the orchestrator carries out. Each refusal names what can be done instead.
+Each operation stores a request, which the orchestrator carries out. Each error says what the user can do instead.
 """
 
 from __future__ import annotations

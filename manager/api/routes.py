@@ -27,7 +27,8 @@ from swarmpy.model.validate.routes import MAX_ROUTES
 from swarmpy.security.server_certificates import parse_bundle
 
 MAX_HTPASSWD_BYTES: Final = 32_768
-"""Each route carries its own copy to the nodes, and all routes must fit into one message."""
+"""The size limit of an htpasswd file. Each route carries its own copy to the nodes, and all routes must fit into one
+message."""
 _HTPASSWD_LINE: Final = re.compile(rb"[^:]+:\$(?:2[aby]|5|6|y)\$.+")  # the hashes that nodes check with libcrypt
 
 

@@ -68,7 +68,7 @@ def check_variables(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
 
 
 def check_new_variable_data(view: StoreView, secret_id: str, data: bytes, excluded: Collection[str]) -> None:
-    """Raise INVALID_ARGUMENT if a rotation would give a service a variable that cannot hold the secret's new data."""
+    """Raise INVALID_ARGUMENT if a service gets the secret as an environment variable that cannot hold the new data."""
     for service in filter(may_see, unfiltered(view).all(SERVICES)):
         for reference in secret_variables(service.spec.task.container).values():
             if split_payload_id(reference.payload)[0] == secret_id and service.name not in excluded:

@@ -130,7 +130,7 @@ def update_service(
 
 
 def remove_service(tx: Transaction, service: Service, deploy_id: str, now_s: float) -> None:
-    """Delete a service with its helpers and its history, which stops its tasks."""
+    """Delete a service with its helper services and its history. This stops the service's tasks."""
     tx.delete(SERVICES, service.id)
     # Mark the running tasks, so that a later service of the same name waits until they have stopped.
     if service.spec.at_most_one:
@@ -236,7 +236,7 @@ def replace_spec(
         check_image_exists(tx, spec.task.container.image)
     check_ports(tx, spec, service.id)
     check_routes(tx, spec, service.id, now_s)
-    # A hook runs only once per version, so retrying a failed one takes a new version. Scaling is not a retry.
+    # A hook runs only once per version, so retrying a failed hook takes a new version. Scaling is not a retry.
     is_retry = service.hook_state is HookState.FAILED and spec.mode == service.spec.mode
     before = service.previous_spec
     # A repeated deploy of the same spec, even with new credentials, does not change the rollback target.
@@ -261,7 +261,7 @@ def replace_spec(
             changed = keep_engine_data(tx, changed)
         mounted = with_image_volumes(spec, changed.image_volumes)
         tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, pull_auth, now_s))
-        # The previous update's status and moves do not apply to this one, which reschedules all tasks.
+        # The previous update's status and rebalancing moves do not apply to this update, which reschedules all tasks.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
     elif spec.labels != service.spec.labels:
         _relabel(tx, changed)

@@ -65,7 +65,7 @@ from swarmpy.rpc.convert import fill, from_proto, pack, to_proto
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
 MAX_ISSUES: Final = 2000
-"""Keeps the list of issues within the size limit of one message."""
+"""The most issues in a response, which keeps it within the size limit of one message."""
 
 
 class SchedulerQueries(Protocol):

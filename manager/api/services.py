@@ -154,7 +154,7 @@ class ServicesApi:
         return service, [*warnings, *service_warnings(self._store.view(), service.spec)]
 
     async def restart(self, ref: str, request_id: str) -> tuple[Service, list[str]]:
-        """Replace all tasks of a service, or run a job again, as a forced update does."""
+        """Replace all tasks of a service, or run a job again, as `service update --force` does."""
         now_s = self._clock.now()
 
         def change(tx: Transaction) -> Service:
@@ -229,7 +229,7 @@ class ServicesApi:
         return find_service(self._store.view(), ref)
 
     def list(self, wanted: pb.ServiceFilter, page: pb.Page) -> ResultPage[Service]:
-        """Return one page of the services that pass the filter, without the jobs of hooks."""
+        """Return one page of the services that pass the filter, without the internal jobs that run update hooks."""
         matches_names, modes = name_filter(wanted), set(wanted.modes)
 
         def matches(service: Service) -> bool:

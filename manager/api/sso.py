@@ -31,7 +31,7 @@ from swarmpy.security.tls_client import client_context
 MAX_ISSUERS: Final = 16
 MAX_SECRET_LENGTH: Final = 4096
 _FIXED_FIELDS: Final = ("name", "kind", "url", "audience", "groups_claim")
-"""Open sessions were verified against these, so changing one takes a new issuer."""
+"""The issuer fields that cannot change, since open sessions were verified against them. Add a new issuer instead."""
 
 
 class SsoServicer(sso_pb2_grpc.SsoServicer):

@@ -29,7 +29,7 @@ from swarmpy.security.pkce import is_verifier, nonce_of
 BASE_SCOPES: Final = ("openid", "profile", "email")
 LOGIN_BURST: Final = 200
 LOGINS_PER_S: Final = 0.1
-"""For one identity, which could otherwise push everything else out of the audit log."""
+"""The login rate limit for each identity. Without it, one identity could push everything else out of the audit log."""
 
 
 def secret_purpose(issuer: Issuer) -> str:
@@ -37,7 +37,10 @@ def secret_purpose(issuer: Issuer) -> str:
 
 
 class SsoLogins:
-    """Verifies logins on the manager that receives them. Its callers are anonymous, so it reads the plain store."""
+    """Verifies logins on the manager that receives them.
+
+    Its callers are anonymous, so it reads the store unfiltered.
+    """
 
     def __init__(
         self,
@@ -141,7 +144,10 @@ class SsoLogins:
         raise precondition("this cluster has no single sign-on: use a token, or ask an admin for `swarmpy sso add`")
 
     def _provider(self, issuer: Issuer) -> ProviderClient:
-        """Return an issuer's client. Of the settings that it uses, only the CA can change."""
+        """Return the cached client for an issuer.
+
+        The cache key includes the CA, the only client setting that can change.
+        """
         current = {(issuer.id, issuer.spec.ca_pem) for issuer in self._store.view().all(SSO_ISSUERS)}
         self._providers = {key: provider for key, provider in self._providers.items() if key in current}
         key = (issuer.id, issuer.spec.ca_pem)

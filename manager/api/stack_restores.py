@@ -89,7 +89,10 @@ class StackRestore:
         self._check(force=force)
 
     def backups(self) -> list[RestoredBackup]:
-        """Return the backups to restore. A backup names its service only if the earlier spec can load a dump."""
+        """Return the backups to restore.
+
+        A backup's service id is set only if the service's earlier spec has a restore command to load a database dump.
+        """
         specs = {service.id: self._earlier.get(service.name, service.spec) for service in self._held}
         loaders = {key for key, spec in specs.items() if spec.backup is not None and spec.backup.restore_command}
         return [

@@ -43,7 +43,10 @@ _MIN_DIGEST_PREFIX: Final = 4
 
 
 class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
-    """`connect` opens the calls to a node, given its id."""
+    """Serves uploads, lists and removals of the images that the swarm stores on its own nodes.
+
+    `connect` takes a node's id and opens a client for that node.
+    """
 
     def __init__(
         self, store: ApiStore, clock: Clock, connect: Callable[[str], AbstractAsyncContextManager[NodeClient]]
@@ -211,7 +214,7 @@ def _describe(uses: Collection[ImageUse]) -> str:
 
 
 def _find(view: StoreView, ref: str) -> SwarmImage:
-    """Return the image with a reference, in which the domain, the name or the end of the digest may be left out."""
+    """Return the image that `ref` names. `ref` may omit the domain, the name or the end of the digest."""
     name, _, digest = ref.removeprefix(f"{DOMAIN}/").rpartition("@")
     prefix = digest.removeprefix("sha256:")
     matches = [
@@ -245,5 +248,5 @@ def _no_node_error(image: SwarmImage, failures: Sequence[SwarmError]) -> SwarmEr
             f"no node can hold {image.id}: that needs a node that is up, runs containers, and has a release with swarm "
             "images; see `swarmpy node ls`, and upgrade older nodes with `swarmpy swarm upgrade`"
         )
-    reasons = "; ".join(error.message for error in failures)  # each names its node
+    reasons = "; ".join(error.message for error in failures)  # each message names its node
     return SwarmError(failures[0].code, f"no node could take the image: {reasons}", retryable=False)

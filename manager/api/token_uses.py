@@ -22,7 +22,7 @@ from swarmpy.model.access import TokenUse
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
 RESOLUTION_S: Final = 3600.0
-"""A use is stored only if the last stored one is this old, so that a busy token causes few writes."""
+"""A use is stored only if the token's last stored use is at least this old, so that a busy token causes few writes."""
 FLUSH_INTERVAL_S: Final = 30.0
 MAX_USES_PER_FLUSH: Final = 5000
 

@@ -158,7 +158,10 @@ def _only_data_node(view: StoreView, volume: str, flag: str) -> str:
 
 
 def _mount_labels(view: StoreView, volume: str) -> Mapping[str, str]:
-    """Return the labels of a service's mount of a volume. Without them, a new copy would not belong to its stack."""
+    """Return the labels with which a service mounts a volume.
+
+    A copy of the volume needs them to belong to the stack.
+    """
     for claim in current_claims(view, (volume,)):
         for service in view.find(SERVICES, "name", claim.service):
             version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))

@@ -28,7 +28,7 @@ def update_job_runs(view: StoreView, service: Service, before: ServiceSpec | Non
     `before` is the old spec, or None for a new job.
 
     Any change starts a new run, as does an unchanged spec after a failed run. If the job has or had a schedule, only a
-    forced update does.
+    forced update starts a run.
     """
     spec, now_s = service.spec, service.updated_at
     if not spec.mode.kind.is_job or (spec == before and not has_failed(service.runs)):
@@ -53,7 +53,7 @@ def resume_update(view: StoreView, service: Service, before: ServiceSpec) -> Ser
     """Return a just-updated service with any paused update resumed and its failed slots marked for retry.
 
     The status changes in the same write, or a polling client would mistake the old pause for its own result. Slots are
-    retried only for what may be a deploy: an update of a stack's service, or one that changes nothing.
+    retried only if the update may come from a deploy: the service is in a stack, or the spec is unchanged.
 
     An update that the user has paused stays paused.
     """

@@ -25,14 +25,14 @@ _ROUNDING_ERROR: Final = 1e-9
 
 
 class ReplicaChange(NamedTuple):
-    """A new replica count, 0 for idle, and the arithmetic behind it."""
+    """A new replica count (0 makes the service idle), and a text that shows how it was calculated."""
 
     replicas: int
     reason: str
 
 
 class _TasksNeeded(NamedTuple):
-    """The tasks, as a fraction, that would carry one kind of load at its target."""
+    """The fractional number of tasks needed to keep one kind of load at its per-task target."""
 
     tasks: float
     arithmetic: str
@@ -43,10 +43,10 @@ class _TasksNeeded(NamedTuple):
 
 
 class ServiceScaler:
-    """Decides for one service. Times are monotonic.
+    """Decides the replica count of one autoscaled service. Times are monotonic.
 
-    It removes tasks only after it has seen the load for a whole window, so a new leader or a gap in the reports
-    starts the wait again.
+    It removes tasks only after it has seen the load for the whole scale-down window, so a new leader or a gap in the
+    reports starts the wait again.
     """
 
     def __init__(self, now_s: float) -> None:
@@ -63,7 +63,7 @@ class ServiceScaler:
         if service.is_idle:
             return self.wake(service, now_s) if load.traffic.is_active else None
         is_updating = service.update_status.state in IN_PROGRESS
-        # A service that cannot start stays up, so that its failure is noticed before a client needs it.
+        # A service that cannot start is not scaled to zero, so that its failure is noticed before a client needs it.
         is_busy = load.traffic.is_active or is_updating or not load.has_ready_task or not load.all_nodes_reported
         if is_busy or service.spec_revision != self._spec_revision:
             self._active_s, self._spec_revision = now_s, service.spec_revision

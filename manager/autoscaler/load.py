@@ -25,7 +25,7 @@ class TrafficLoad:
 
 @dataclass(frozen=True, slots=True)
 class CpuLoad:
-    """The CPU use of `tasks` of a service's tasks, in cores. `is_complete` is false if some could not be counted.
+    """A service's CPU use in cores, summed over `tasks` tasks. `is_complete` is false if some tasks were not counted.
 
     `silent_node_ids` are the nodes that do not report on a task although it is past its warm-up.
     """
@@ -62,8 +62,8 @@ def sum_traffic(samples: Iterable[NodeStatsSample], service_ids: Collection[str]
 class CpuMeter:
     """Sums the CPU use of one service's tasks without the cost of starting them, which is not load.
 
-    A task that is warming up counts for at most the mean of the warm ones. Leaving it out altogether would allow only
-    one step up per warm-up, and counting all of it would make each step cause the next.
+    A task that is warming up counts for at most the mean CPU use of the other tasks. Ignoring the task would allow only
+    one scale-up per warm-up period. Counting its full use would make each scale-up trigger the next.
     """
 
     def __init__(self) -> None:

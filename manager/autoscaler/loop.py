@@ -57,7 +57,7 @@ class Autoscaler:
             self._has_awaited.set()
 
     def silent_nodes(self) -> dict[str, float]:
-        """Return the nodes whose missing stats keep a service from scaling down, and for how many seconds they have."""
+        """Return the nodes whose missing stats keep a service from scaling down, with the seconds of silence."""
         now_s = self._clock.monotonic()
         return {node_id: now_s - since_s for node_id, since_s in self._silent_since_s.items()}
 

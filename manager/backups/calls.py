@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
 
 MAX_QUERIES: Final = 4
-"""How many restic processes API calls may have on a manager. Each needs about 100 MB to derive its key."""
+"""The most restic processes that API calls may run at once on a manager. Each needs about 100 MB to derive its key."""
 _T = TypeVar("_T")
 
 
@@ -36,7 +36,7 @@ class BackupCalls(Protocol):
     """Everything that backups do outside the store. Each method raises SwarmError with the cause and the fix."""
 
     async def open_target(self, state: RepositoryAccess, *, is_read_only: bool) -> None:
-        """Check the access to the swarm's backups. Unless it is read-only, create their repository if there is none."""
+        """Check the access to the swarm's backups. Unless `is_read_only`, create the repository if it is missing."""
 
     async def list_points(self, repository: RepositoryAccess) -> list[BackupPoint]:
         """Return the backups, oldest first."""
@@ -68,7 +68,7 @@ class BackupCalls(Protocol):
         """Make a trial restore on a node, or on this manager if `node_id` is empty. `part` 0 reads all data."""
 
     async def create_empty(self, node_id: str, volume: str, labels: Mapping[str, str]) -> None:
-        """Create a staging volume, in place of any that an earlier attempt has left."""
+        """Create an empty staging volume for a restore, replacing any that an earlier attempt left."""
 
     async def restore_files(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, volume: str
@@ -86,12 +86,12 @@ class BackupCalls(Protocol):
 
 
 class ResticCalls:
-    """The `BackupCalls` of a real manager.
+    """Performs backup operations by running restic on this manager and by calling nodes.
 
     Args:
         node_name: returns the name of this manager's node.
         snapshot: yields a snapshot file of the present state.
-        connect: opens the calls to the node with an id.
+        connect: takes a node's id and opens a client for that node.
     """
 
     def __init__(

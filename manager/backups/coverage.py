@@ -29,7 +29,7 @@ from swarmpy.model.volume_claim import VolumeClaim
 
 @dataclass(frozen=True, slots=True)
 class BackupSubject:
-    """A volume that is to be backed up, or the swarm's state if it has no `claim`.
+    """A volume that is to be backed up, or the swarm's state if `claim` is None.
 
     Attributes:
         id: the id of its `BackupStatus`.
@@ -70,7 +70,8 @@ def coverage(view: StoreView) -> dict[str, BackupSubject]:
         if target.is_read_only and target.ownership in (Ownership.OWN, Ownership.FOREIGN):
             continue  # an admin has chosen to make this target read-only
         own_keep_s = BackupPolicy().keep_s if target.state_keep_s is None else target.state_keep_s
-        # The state is kept for as long as any volume's backups, which may need the services of their time.
+        # Keep state backups as long as any volume backup, since restoring an old volume may need the service specs from
+        # that time.
         keeps = [own_keep_s, *(subject.policy.keep_s for subject in covered.values() if subject.target is target)]
         status_id = swarm_status_id(target.name)
         covered[status_id] = BackupSubject(
@@ -151,7 +152,10 @@ def _one_for_each_volume(candidates: Collection[Sequence[BackupSubject]]) -> Ite
 
 
 def _rank(covered: BackupSubject) -> tuple[bool, bool, float]:
-    """Lowest first: a policy that works, that saves all files instead of a dump, and that runs most often."""
+    """Return a sort key that puts the best backup policy first.
+
+    A working policy is best, then a policy that saves all files instead of a dump, then the most frequent policy.
+    """
     return bool(covered.problem), covered.policy.mode is BackupMode.DUMP, backup_interval_s(covered.policy)
 
 

@@ -1,4 +1,4 @@
-"""The source of a new copy of a swarm image: other nodes or, if no holder is up, a backup target."""
+"""The source of a new copy of a swarm image: other nodes or, if no node with the image is up, a backup target."""
 
 from __future__ import annotations
 
@@ -23,12 +23,15 @@ from swarmpy.restic.snapshots import Bundle
 from swarmpy.security.recovery_key import repository_access
 
 LIST_MAX_AGE_S: Final = 60.0
-"""How long a target's list of bundles is reused. An image that has no backup is asked for again and again."""
+"""How long a target's list of image backups is cached, since an image without a backup is requested repeatedly."""
 _log: Final = structlog.get_logger()
 
 
 class ImageSource:
-    """Gives nodes copies of images. Only one is restored at a time, since each restore runs restic on the leader."""
+    """Gives nodes copies of images.
+
+    Only one image is restored from a backup at a time, since each restore runs restic on the leader.
+    """
 
     def __init__(
         self,

@@ -30,23 +30,23 @@ if TYPE_CHECKING:
 
 Connect: TypeAlias = Callable[[str], AbstractAsyncContextManager["NodeClient"]]
 IDLE_TIMEOUT_S: Final = 60.0
-"""How long a holder may send nothing. The swarm's state is saved only after its images."""
+"""How long a node that is sending an image may be silent. The backup of the swarm's state waits for the images."""
 
 
 @dataclass(frozen=True, slots=True)
 class HeldImage:
-    """An image, and those of its holders that are up."""
+    """An image, and the nodes that store it and are up."""
 
     image: SwarmImage
     holders: Sequence[Node]
 
 
 class _HolderError(Exception):
-    """A holder has not supplied a blob. Unlike a failure of the target, that concerns only one image."""
+    """A node failed to supply an image's blob. Unlike a failure of the backup target, this affects only one image."""
 
 
 def images_in_use(view: StoreView) -> list[HeldImage]:
-    """Return the images that services run or can roll back to, starting with the former."""
+    """Return the images that services run or can roll back to, with the images that they run first."""
     uses = image_uses(view)
     ordered = sorted(uses, key=lambda image_id: (not any(use.is_current for use in uses[image_id]), image_id))
     images = filter(None, (view.get(SWARM_IMAGES, image_id) for image_id in ordered))
@@ -91,7 +91,7 @@ async def _save_bundle(
 
 
 async def _pack(blobs: Sequence[ImageBlob], node: Node, connect: Connect, write: Write) -> None:
-    """Write a holder's blobs as a tar file, with the paths of an OCI layout."""
+    """Fetch blobs from a node and write them as a tar file, with the paths of an OCI layout."""
     try:
         async with connect(node.id) as calls:
             for blob in blobs:

@@ -51,7 +51,7 @@ def service_to_load(view: StoreView, volume: str, backup: RestoredBackup) -> Ser
 
 
 def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
-    """Return the spec of one task that can write only to the staging volume, and that nothing can reach."""
+    """Return the spec of the task that loads a dump. It has no network, and can write only to the staging volume."""
     (volume,), dumped = transfer.volumes, backed_up_mounts(spec.task)
 
     def isolated(mount: Mount) -> Mount:
@@ -65,7 +65,7 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
     task = replace(
         spec.task,
         container=replace(container, mounts=tuple(map(isolated, container.mounts)), healthcheck=check, readiness=None),
-        reservations=NO_RESOURCES,  # the service's own task may still hold them
+        reservations=NO_RESOURCES,  # the service's own task may still hold the reserved resources
         restart=RestartPolicy(condition=RestartCondition.NONE),
         placement=Placement(constraints=(f"node.id=={transfer.node_id}",), volume_affinity=VolumeAffinity.NONE),
         networks=(NetworkAttachment(target=NONE),),

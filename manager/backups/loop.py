@@ -74,7 +74,7 @@ class BackupRunner:
             await race(watch.wait(), self._wait_for_job_end(), self._clock.sleep(WALL_POLL_INTERVAL_S))
 
     async def _give_way(self, watch: Watch) -> None:
-        """Stop a job as soon as its node is restarted or another member of its service is missing.
+        """Stop a job as soon as its node is restarted or another replica of its service is missing.
 
         This watches the store, because polling would react too late.
         """
@@ -149,7 +149,7 @@ class BackupRunner:
                 status, now = tx.get(BACKUPS, before.id), self._clock.now()
                 if status is None or not status.work(job.work).running_since:
                     continue  # its settings were changed meanwhile
-                # The run has ended, so a request to cancel it also counts as served.
+                # The run has ended, so any request to cancel it counts as handled.
                 served = max(before.work(job.work).requested, status.work(job.work).canceled)
                 status = plan.ended(status, job.work, served, error, now, is_transient=is_transient)
                 if job.work is BackupWork.TRIAL:

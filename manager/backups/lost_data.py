@@ -34,7 +34,10 @@ def is_lost(node: Node | None) -> bool:
 
 
 def is_joining(node: Node, now: float) -> bool:
-    """Return whether a node has just joined, and is yet to connect. It may have data, or space for it."""
+    """Return whether a node has just joined and has not connected yet.
+
+    It may have lost data, or space to restore it.
+    """
     return not node.boot_id and not node.description.engine_version and 0 <= now - node.created_at < JOIN_TIMEOUT_S
 
 

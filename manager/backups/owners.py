@@ -148,7 +148,10 @@ class OwnerChecks:
         self._checked_stacks[volume] = (target, stack)
 
     def _return_status(self, status: BackupStatus, owner: str, latest: BackupPoint, tx: Transaction) -> None:
-        """Give a volume's backup status back to `owner`, the stack that made the backups, whose status had expired."""
+        """Assign a volume's backup status to `owner`, the stack that made the backups.
+
+        That stack's status had expired.
+        """
         if (stored := tx.get(BACKUPS, status.id)) is not None:
             retired = BackupStatus(id=status.id, volume=status.volume, stack=owner, target=status.target, latest=latest)
             tx.update(BACKUPS, replace(retired, version=stored.version, updated_at=self._clock.now()))

@@ -46,12 +46,12 @@ FORGET_AFTER_S: Final = 90 * 86400.0
 """How long the status of a volume is kept once no more backups are scheduled. The backups themselves stay."""
 
 _is_too_far_ahead: Final = lru_cache(256)(is_too_far_ahead)
-"""Called for every volume in every pass, with the start of the present minute."""
+"""Cached, because every pass calls it for every volume, with the start of the current minute as the time."""
 
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One backup of all volumes of a replica or of the swarm's state, or one trial restore of such a backup.
+    """One backup or one trial restore. A backup covers either all volumes of a replica or the swarm's state.
 
     Attributes:
         task_id: the task that runs the dump command.
@@ -72,7 +72,7 @@ class Job:
 
     @property
     def node_id(self) -> str:
-        """Empty for the swarm's state, which the leader handles itself."""
+        """The id of the node that runs the job. It is empty for the swarm's state, which the leader handles itself."""
         claim = self.covered[0].claim
         return "" if claim is None else claim.node_id
 
@@ -123,8 +123,8 @@ def ended(
     """Return a status after a run. A failed run is retried with backoff, but not later than the next regular one.
 
     Args:
-        is_transient: the error, such as a lost node, says nothing about the data. A trial restore is then retried as
-            soon as a backup would be.
+        is_transient: the error, such as a lost node, says nothing about the data. A trial restore is then retried with
+            the same backoff as a backup.
     """
     failures = status.work(work).failures + 1 if error else 0
     is_backup = work is BackupWork.BACKUP
@@ -205,7 +205,7 @@ def _is_restored(view: StoreView, volumes: Collection[str]) -> bool:
 
 
 def must_wait(view: StoreView, operations: Operations, job: Job, now: float) -> bool:
-    """Return whether a job must wait for another operation, or would pause a member while another is missing."""
+    """Return whether a job must wait for another operation, or would pause a replica while another is down."""
     statuses = filter(None, (view.get(BACKUPS, status_id) for status_id in job.ids))
     return any(operations.wait(holds.of_backup(view, status, job.work), now) for status in statuses)
 
@@ -215,8 +215,8 @@ def jobs_to_start(
 ) -> list[Job]:
     """Return the due jobs for which there is capacity: requested ones first, then those that have waited longest.
 
-    A service has one backup at a time, so that the members of a quorum are never paused together. A backup never
-    waits for a trial restore. A trial restore waits for a backup of its volume, which may be deleting snapshots.
+    A service has only one backup running at a time, so that the members of a quorum are never paused together. A backup
+    never waits for a trial restore. A trial restore waits for a backup of its volume, which may be deleting snapshots.
     """
     due = sorted(_due_jobs(view, covered, now), key=lambda job: _rank(view, job))
     jobs = list(running)

@@ -40,7 +40,7 @@ _log: Final = structlog.get_logger()
 
 
 class BackupSource:
-    """Fills the staging volumes of a restore. Each attempt starts from empty ones."""
+    """Fills the staging volumes of a restore. Each attempt starts with empty volumes."""
 
     def __init__(self, store: Store, clock: Clock, random_bytes: RandomBytes, calls: BackupCalls) -> None:
         self._store, self._clock, self._random_bytes, self._calls = store, clock, random_bytes, calls
@@ -60,7 +60,7 @@ class BackupSource:
                 await self._calls.restore_files(transfer.node_id, self._repository(backup), backup.point, staging)
 
     async def finish(self, transfer: VolumeTransfer) -> None:
-        """A backup does not change, so there is nothing to add."""
+        """Do nothing: a backup does not change, so the transfer has no late writes to copy."""
 
     async def discard(self, transfer: VolumeTransfer) -> None:
         await self._stop_loaders(transfer)
@@ -128,7 +128,7 @@ class BackupSource:
     def _create_loader(
         self, transfer: VolumeTransfer, loader_id: str, tx: Transaction
     ) -> tuple[tuple[str, ...], float]:
-        """Return the command that loads the dump, and the service's monitor period."""
+        """Create the helper service that loads a dump. Return the restore command and the update monitor period."""
         spec = loader.create_loader(tx, transfer, loader_id, self._clock.now())
         assert spec.backup is not None, "only a service with a restore command loads a dump"
         return spec.backup.restore_command, spec.update.monitor_s
@@ -158,7 +158,10 @@ class BackupSource:
         await self._store.update(write)
 
     async def _stop_loaders(self, transfer: VolumeTransfer) -> None:
-        """Remove the transfer's loaders, and wait for their tasks, which get their grace period to write everything."""
+        """Remove the helper services that load the transfer's dumps, and wait until their tasks have stopped.
+
+        The tasks get their full stop grace period, so that they can flush their data.
+        """
         ids = loader.loader_ids(self._store.view(), transfer)
 
         def remove(tx: Transaction, loader_id: str) -> None:

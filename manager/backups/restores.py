@@ -1,4 +1,4 @@
-"""The volume transfer that a restore needs, and the use of a rejoined host's data without one. Pure."""
+"""Plans the volume transfer for a restore, or reuses the data on a host that has rejoined, without a transfer. Pure."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def by_node(view: StoreView, backups: Sequence[RestoredBackup]) -> list[list[Res
 def default_node(view: StoreView, transfer: VolumeTransfer) -> str:
     """Return the default destination of a restore: the node that has the backed-up volumes, or "" if it is lost.
 
-    A node that has lost the data has no advantage over other nodes, so it is skipped if it accepts no tasks.
+    If the data is missing from that node, the node has no advantage, so it is chosen only if it accepts tasks.
     """
     volume = transfer.backups[0].volume
     nodes = _backed_up_nodes(view, volume, coverage(view).get(volume))

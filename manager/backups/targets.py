@@ -33,7 +33,8 @@ def missing_target(name: str) -> str:
 def with_ownership(view: StoreView, target: BackupTarget, ownership: Ownership, other_owner: str = "") -> BackupTarget:
     """Return a target with its ownership set. It is read-only unless this swarm owns it.
 
-    Managers of older releases know only `is_read_only`, so the other fields are set only after the upgrade.
+    Managers of older releases know only `is_read_only`, so the other fields are set only once all managers are
+    upgraded.
     """
     target = replace(target, is_read_only=ownership is not Ownership.OWN)
     if get_cluster(view).feature_level < features.BACKUP_OWNERS:

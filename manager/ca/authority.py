@@ -100,7 +100,8 @@ class CertificateAuthority:
                 node = msgspec.structs.replace(node, security=_initial_security(cluster, issued))
             return tx.create(NODES, node).id
 
-        # A retry skips `count_use`, so it must not be able to name a request that was made with another token.
+        # A retry does not count as a use of the token, so the id includes the token: a caller must not replay a request
+        # that was made with another token.
         node_id = await self._store.update(change, request_id=request_id + accepted.row_id)
         issued = self._issue(cluster, csr_pem, CertificateSubject(cluster.id, node_id, role), takes_chain)
         is_mesh_required = cluster.spec.mesh is not None and cluster.mesh_status.phase is not MeshPhase.PREPARING

@@ -172,7 +172,7 @@ async def admit_node(
 def _request_id(request: pb.IssueCertificateRequest) -> str:
     if not 0 < len(request.request_id) <= 64:
         raise invalid("request_id is missing or longer than 64 characters: generate it once and reuse it for retries")
-    # The prefix keeps these ids apart from those of other calls, whose stored results are not nodes.
+    # The prefix keeps these ids apart from the request ids of other calls, whose stored results are not node ids.
     return f"{type(request).__name__}/{request.request_id}"
 
 
@@ -202,7 +202,8 @@ def to_response(issued: IssuedNodeCertificate) -> pb.IssueCertificateResponse:
         root_pem=issued.root_pem,
         node_id=issued.name.node_id,
         cluster_id=issued.name.cluster_id,
-        role=types_pb2.NodeRole.Name(int(issued.name.role)),  # type: ignore[arg-type]  # a number of ours
+        # Type: ignore[arg-type]  # the role is one of our own enum values.
+        role=types_pb2.NodeRole.Name(int(issued.name.role)),
         issuer=issued.issuer,
         is_mesh_required=issued.is_mesh_required,
         manages_firewall=issued.manages_firewall,

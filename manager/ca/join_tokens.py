@@ -1,4 +1,4 @@
-"""Join tokens: checking one, counting its uses, and storing those with limits."""
+"""Join tokens: checking them, counting their uses, and storing tokens that have an expiry or a use limit."""
 
 from __future__ import annotations
 

@@ -41,7 +41,7 @@ class AcmeApi(Protocol):
     """
 
     def log_in(self, account_url: str) -> str:
-        """Return the account's URL. If the given one is empty, look up or create the account first."""
+        """Return the account's URL. If `account_url` is empty, look up or create the account first."""
 
     def find_order(self, host: str) -> str:
         """Return the URL of an order for `host` that has not been finalized, or "" if the CA lists none."""
@@ -53,9 +53,9 @@ class AcmeApi(Protocol):
         """Answer DNS-01 instead of HTTP-01 from now on. Return the order's TXT value, or "" if it needs none."""
 
     def advance_order(self, url: str, host: str, key_pem: bytes) -> OrderProgress:
-        """Take the step that the order's status at the CA calls for, so any manager can continue any order."""
+        """Take the next step of an order. The step depends only on the status at the CA, so any manager can take it."""
 
     def renewal_window(self, chain_pem: bytes) -> RenewalWindow | None:
-        """Return the CA's suggestion for a certificate, or None if it has none. This needs no login."""
+        """Return when the CA suggests renewing a certificate, or None if it has no suggestion. This needs no login."""
 
     def close(self) -> None: ...

@@ -62,7 +62,7 @@ _OPEN_STATUSES: Final = ("pending", "processing")
 
 
 class Problem(msgspec.Struct, frozen=True):
-    """An error (RFC 7807). Some CAs send an empty one for a challenge that has not failed."""
+    """An error (RFC 7807). Some CAs send an empty error for a challenge that has not failed."""
 
     type: str | None = None
     detail: str | None = None
@@ -146,7 +146,7 @@ class _TrustAdapter(HTTPAdapter):
 
 
 class AcmeClient:
-    """Implements `AcmeApi`. Nonces are fetched as needed, so nothing here has to outlive an attempt."""
+    """A blocking client for one ACME account. It fetches nonces as needed, so each attempt can use a new client."""
 
     def __init__(self, settings: AcmeSettings, account_key_pem: bytes) -> None:
         self._settings = settings
@@ -182,7 +182,8 @@ class AcmeClient:
         acme = client.ClientV2(self._directory, self._net)
         contact = (f"mailto:{self._settings.email}",)
         try:
-            # Look first, because some CAs accept the credentials of an external account binding only once.
+            # Look up the account before creating it, because some CAs accept the credentials of an external account
+            # binding only once.
             account = acme.query_registration(messages.RegistrationResource(body=messages.Registration()))
         except messages.Error as error:
             if error.code != "accountDoesNotExist":
@@ -220,7 +221,8 @@ class AcmeClient:
         except IssuanceError as error:
             if error.is_transient:
                 raise
-            log.info("acme_orders_not_listed", reason=error.problem)  # must not prevent a new order forever
+            # A failure to list the orders must not block new orders.
+            log.info("acme_orders_not_listed", reason=error.problem)
         return ""
 
     def _order_urls(self) -> list[str]:
@@ -241,7 +243,8 @@ class AcmeClient:
             except IssuanceError as error:
                 if error.retry_after_s or not isinstance(error.__cause__, errors.Error):
                     raise
-                # Such as when an abandoned order already names the certificate, or another account ordered it.
+                # The CA may refuse to replace the certificate, for example if an abandoned order already names the
+                # certificate, or another account ordered it.
                 log.info("acme_replacement_refused", host=host, reason=error.problem)
         return self._new_order(host, None)
 
@@ -288,7 +291,10 @@ class AcmeClient:
         return OrderProgress(retry_after_s=self._retry_after_s)
 
     def _answer_challenge(self, authorization: Authorization) -> None:
-        """Ask for a validation, once per attempt. Raises IssuanceError if it has failed, even if the CA would retry."""
+        """Ask the CA to validate a challenge, once per attempt.
+
+        Raises IssuanceError if the validation has failed, even if the CA would retry it.
+        """
         if authorization.status == "valid":
             return
         if authorization.status not in _OPEN_STATUSES:
@@ -390,7 +396,7 @@ class AcmeClient:
         )
 
     def _validation_failure(self, cause: Problem | None, state: str, *, is_final: bool = True) -> IssuanceError:
-        """Return the error for a failed order. `state` describes it if the CA gives no cause."""
+        """Return the error for a failed order. `state` describes the failure if the CA gives no cause."""
         if not cause:
             return IssuanceError(f"{state}, and the CA gives no reason", _CHECK_CA, ends_order=True)
         problem = f"the CA could not validate the name: {cause.describe()}"

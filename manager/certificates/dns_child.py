@@ -1,4 +1,4 @@
-"""The process that serves one `DnsRequest`: it reads it from standard input, and writes a `DnsResponse`.
+"""The process that serves one `DnsRequest`: it reads the request from standard input and writes a `DnsResponse`.
 
 Its argument is the number of seconds after which it dies, even if the manager is no longer there to kill it.
 """

@@ -90,7 +90,9 @@ class Provider:
             raise self._failure(error) from error
 
     def _failure(self, error: BaseException) -> IssuanceError:
-        """Describe an error by its type where possible. Its text may contain a URL or a header with credentials."""
+        """Describe an error by its type where possible, since the error's text may contain a URL or a header with
+        credentials.
+        """
         for cause in _causes(error):
             if isinstance(cause, requests.HTTPError) and cause.response is not None:
                 status = cause.response.status_code

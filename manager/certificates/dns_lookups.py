@@ -71,7 +71,7 @@ class Zone:
 
     @cached_property
     def _copies(self) -> list[Servers]:
-        """The servers of each copy of the zone that can be reached. The public copy comes first."""
+        """The name servers of each reachable copy of the zone: the public copy, then any private one (split DNS)."""
         zone, public = self._spec.zone, self._public_servers or {}
         copies = [public] if public else []
         if self._addresses:
@@ -93,7 +93,7 @@ class Zone:
         self._read(self._spec.zone, "SOA")
 
     def locate(self, host: str) -> str:
-        """Return the name in the zone at which a CA looks for a host's challenge, or "" if it looks elsewhere."""
+        """Return the name in the zone at which a CA looks for a host's challenge, or "" if that is outside the zone."""
         name = f"_acme-challenge.{host.removeprefix('*.')}"
         for _ in range(MAX_ALIASES):
             is_ours = self._spec.contains(name) and not self._is_in_child_zone(name)
@@ -106,7 +106,7 @@ class Zone:
     def is_public_by_wildcard(self, host: str) -> bool:
         """Return whether a host seems to have a public address only through a wildcard record.
 
-        A wildcard does not apply to a name that has any record below it (RFC 4592), such as that of a challenge.
+        A wildcard does not apply to a name that has any record below it (RFC 4592), such as a challenge's TXT record.
         """
         if host.startswith("*.") or not self._spec.contains(_sibling(host)):
             return False
@@ -221,7 +221,7 @@ def has_value(address: str, key: dns.tsig.Key, name: str, value: str) -> bool:
 def _explicit_alias(name: str, read: Callable[[str, str], list[str]]) -> str:
     """Return the target of a name's CNAME, or "" if it has none.
 
-    A CNAME that a random sibling name has too comes from a wildcard record, and is ignored.
+    If a random sibling name has the same CNAME, the CNAME comes from a wildcard record and is ignored.
     """
     targets = read(name, "CNAME")
     return targets[0] if targets and targets[0] not in read(_sibling(name), "CNAME") else ""

@@ -58,7 +58,7 @@ class DnsAccess(msgspec.Struct, frozen=True):
 
     @property
     def test_name(self) -> str:
-        """The name of test records. No order uses it, so a test cannot disturb one."""
+        """The name of test records. No ACME order uses this name, so a test cannot disturb an order."""
         return f"_acme-challenge.swarmpy-test.{self.spec.zone}"
 
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Final
 
 MAX_PROBLEM_LENGTH: Final = 1000
-"""Long enough for a CA's message with a signed link in it."""
+"""The length limit of an error's text. It is long enough for a CA's message with a signed link in it."""
 
 
 class IssuanceError(Exception):
-    """A certificate could not be obtained. It is stored and shown to users, and never stops the control loop.
+    """A certificate could not be obtained. The error is stored and shown to users, and never stops the control loop.
 
     Args:
         problem: the cause. It may quote a CA, so it is shortened and loses its control characters.

@@ -47,7 +47,8 @@ from swarmpy.security.x509 import RootCaKeyPair, validity
 
 MAX_CONCURRENT_ORDERS: Final = 4
 PORT_POLL_S: Final = 1.0
-"""How soon a failed order is repeated once the old proxy has released the HTTP port. The site is down meanwhile."""
+"""How soon a failed ACME order is retried after another program has freed the HTTP port. The site is down until
+then."""
 BATCH_SIZE: Final = 20
 """The number of certificates that are issued or parsed without yielding, at about a millisecond each."""
 
@@ -148,7 +149,7 @@ class CertificateLoop:
             self._attempts[host] = _Attempt(settings, task)
 
     async def _update_unused(self, needs: Mapping[str, NeededCertificate], now: float) -> None:
-        """Record which rows no route needs, and delete those that are not worth keeping."""
+        """Mark the certificates that no route needs as unused, and delete those that are not worth keeping."""
         rows = self._store.view().all(CERTIFICATES)
         obsolete = {row.id for row in obsolete_rows(rows, needs, now)}
         changed = [row.id for row in rows if row.id in obsolete or bool(row.unused_since) == (row.id in needs)]
@@ -173,7 +174,7 @@ class CertificateLoop:
             tx.update(ISSUER_KEYS, msgspec.structs.replace(row, cert_pem=root.cert_pem))
 
     def _issue_locally(self, tx: Transaction, host: str, need: NeededCertificate, settings: str) -> None:
-        """Store a certificate from the internal CA or from a secret, or why the secret cannot be used."""
+        """Store a certificate from the internal CA or from a secret, or store why the secret cannot be used."""
         now = self._clock.now()
         if need.tls is TlsMode.INTERNAL:
             row = tx.get(ISSUER_KEYS, INTERNAL_ROOT)

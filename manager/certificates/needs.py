@@ -45,12 +45,12 @@ class HostCertificates:
 
     @property
     def listed_wildcards(self) -> list[RouteSpec]:
-        """The wildcards of the settings, as if they were routes."""
+        """The wildcard hosts that the ACME settings list, each represented as a route."""
         return [RouteSpec(host=host, port=0) for host in self.settings.acme_dns.wildcards]
 
     @cached_property
     def _routes(self) -> dict[str, RouteSpec]:
-        """A route of each host that uses TLS. All routes of a host have the same TLS setting."""
+        """One route for each host that uses TLS. Any route will do, since a host's routes share their TLS setting."""
         routes = (*self.listed_wildcards, *(route for _, route in all_routes(self._view)))
         return {host: route for route in routes if route.tls is not TlsMode.OFF for host in route.hosts}
 

@@ -60,7 +60,8 @@ MAX_POLL_DELAY_S: Final = 5.0
 MAX_SUGGESTED_DELAY_S: Final = 20.0
 """The limit on a `Retry-After` for a poll. Some CAs ask for a day, and have the result within a minute."""
 SLOW_NODE_TIMEOUT_S: Final = 30.0
-"""How long an order waits for all serving nodes. After that, one is enough, so that a broken node blocks nothing."""
+"""How long an ACME order waits for every node that serves routes to be ready for the challenge. After that, one ready
+node is enough, so that a broken node blocks nothing."""
 
 _RETRIED: Final = "check the CA and `--acme-directory`; the order is retried automatically"
 _STILL_OPEN: Final = "wait, and check that the name points at nodes that serve routes, with port 80 open to the CA"
@@ -84,7 +85,7 @@ def connect(settings: AcmeSettings, account_key_pem: bytes) -> AcmeApi:
 
 
 def account_thumbprint(account_key_pem: bytes) -> str:
-    """Return the base64url JWK thumbprint of an account key. Blocks as `connect` does."""
+    """Return the base64url JWK thumbprint of an account key. The first call blocks while it imports a library."""
     from josepy import b64, jwk
 
     return b64.b64encode(jwk.JWKEC.load(account_key_pem).thumbprint()).decode()
@@ -134,7 +135,7 @@ class AcmeOrders:
     async def renewal_windows(
         self, settings: AcmeSettings, rows: Sequence[Certificate]
     ) -> AsyncGenerator[tuple[Certificate, RenewalWindow | None], None]:
-        """Yield each certificate with its CA's suggestion. Raises IssuanceError if the CA cannot be asked."""
+        """Yield each certificate with its suggested renewal window. Raises IssuanceError if the CA cannot be asked."""
         with closing(await self._call(self._connect, settings, await self._account_key())) as api:
             for row in rows:
                 yield row, await self._call(api.renewal_window, row.chain_pem)
@@ -142,7 +143,10 @@ class AcmeOrders:
     async def _obtain(
         self, host: str, source: str, settings: AcmeSettings, last: IssuanceFailure | None
     ) -> ServerCertificate:
-        """Get a certificate with DNS-01 if the host can use it, and with HTTP-01 if not, or if that keeps failing."""
+        """Get a certificate with the DNS-01 challenge.
+
+        Use HTTP-01 if the host cannot use DNS-01, or DNS-01 keeps failing.
+        """
         if settings.eab_kid and not settings.eab_key:
             problem = "the secret for the external account binding is missing or empty"
             raise IssuanceError(problem, "put the CA's HMAC key into the secret of `--acme-eab-secret`")
@@ -243,7 +247,7 @@ class AcmeOrders:
             await self._clock.sleep(1.0 if is_late else 0.1)
 
     async def _open_order(self, api: AcmeApi, host: str, source: str) -> tuple[str, bytes]:
-        """Return the URL and the key of the host's order, which is placed unless there already is one."""
+        """Return the URL and the private key of the host's ACME order. Place a new order if none is open."""
         view = self._store.view()
         row = view.get(CERTIFICATES, host)
         order = row.order if row is not None and row.order is not None and row.order.source == source else None

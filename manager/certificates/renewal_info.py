@@ -1,4 +1,4 @@
-"""ACME Renewal Information (ARI, RFC 9773): a CA moves a certificate's renewal, such as before it revokes it."""
+"""ACME Renewal Information (ARI, RFC 9773): a CA can ask for an early renewal, for example before a revocation."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ class RenewalInfoChecker:
             renew_at = latest if now < latest < row.renew_at else row.renew_at
             self._check_at[row.id] = now + DAY_S / 4
         else:
-            # The same certificate always gets the same point of a window, so that repeated checks write nothing.
+            # Derive the position in the renewal window from the certificate, so that repeated checks write nothing.
             fraction = int.from_bytes(hashlib.sha256(row.chain_pem).digest()[:4]) / 2**32
             renew_at = renewal_time_in_window(window, fraction, start, row.expires_at, now)
             self._check_at[row.id] = next_window_check(window, renew_at, now)

@@ -51,7 +51,7 @@ def store_certificate(
 
 
 def start_requested_renewal(tx: Transaction, host: str) -> None:
-    """Make a renewal due at once, with a new order and key. The last failure stays, so that its alert does too."""
+    """Make a renewal due at once, with a new order and key. The last failure is kept, so its alert stays open."""
     if (row := tx.get(CERTIFICATES, host)) is not None:
         failure = row.failure and msgspec.structs.replace(row.failure, retry_at=0.0)
         update_row(tx, host, renewals_started=row.renewals_requested, order=None, failure=failure)
@@ -66,7 +66,7 @@ def store_failure(tx: Transaction, host: str, source: str, error: IssuanceError,
 
 
 def last_failure(view: StoreView, host: str, source: str, settings: str) -> IssuanceFailure | None:
-    """Return a host's last failure, unless its source or the settings have changed since."""
+    """Return a host's last failure; None if the certificate's source or the settings changed after that failure."""
     row = view.get(CERTIFICATES, host)
     failure = None if row is None else row.failure
     return failure if failure and failure.source == source and failure.settings in ("", settings) else None

@@ -61,7 +61,7 @@ def renewal_time(expires_at: float, now: float) -> float:
 def renewal_time_in_window(
     window: RenewalWindow, fraction: float, valid_from: float, expires_at: float, now: float
 ) -> float:
-    """Return the time at `fraction` of the CA's window, but leave time for retries."""
+    """Return the time at `fraction` of the CA's renewal window, but early enough to allow retries before expiry."""
     suggested = window.start + (window.end - window.start) * fraction
     return max(now, min(suggested, latest_renewal_time(valid_from, expires_at)))
 
@@ -82,7 +82,7 @@ def next_window_check(window: RenewalWindow, renew_at: float, now: float) -> flo
 
 
 def is_order_stuck(order: PendingOrder, failure: IssuanceFailure, now: float) -> bool:
-    """Return whether to give up an order after a failed attempt. A CA may keep a hopeless one open for months."""
+    """Return whether to give up an order after a failed attempt. A CA may keep a hopeless order open for months."""
     return now - (order.placed_at or failure.since) >= MAX_ORDER_AGE_S
 
 

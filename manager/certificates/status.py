@@ -17,7 +17,7 @@ from swarmpy.security.server_certificates import format_time
 
 SET_DNS_PROVIDER: Final = "`swarmpy swarm update --acme-dns PROVIDER --acme-dns-zone ZONE --acme-dns-secret SECRET`"
 OVERDUE_FRACTION: Final = 0.25
-"""A renewal is reported as overdue, even without a failure, after this fraction of the time from its start to expiry.
+"""A renewal is overdue, even without a failure, after this fraction of the time between its due date and expiry.
 """
 
 

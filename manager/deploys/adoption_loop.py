@@ -62,7 +62,7 @@ class AdoptionMonitor:
     """Runs one asyncio task for each unfinished adoption attempt, so that a slow node does not delay the others.
 
     Args:
-        connect: opens the calls to a node, given its id.
+        connect: takes a node's id and opens a client for that node.
         reported_copy: takes a node's id, a volume's name and a transfer's id; see `VolumeClaimRecorder`.
     """
 
@@ -95,7 +95,10 @@ class AdoptionMonitor:
             await next_or_deadline(watch, self._clock, self._clock.monotonic() + INTERVAL_S if states else None)
 
     async def _attend(self, state: _State, adoption: Adoption) -> None:
-        """Work on an attempt until its state changes, which cancels this task."""
+        """Watch an unfinished adoption, and restart its Compose project if the client is gone and that is safe.
+
+        If a restart is not safe, report that. This coroutine is cancelled when the adoption's state changes.
+        """
         problem = adoptions.attempt_of(self._store.view(), state.stack).problem
         if state.phase is not AttemptPhase.RETURNING and not problem:
             await self._clock.sleep(SILENCE_S)

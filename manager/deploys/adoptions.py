@@ -55,7 +55,7 @@ def record_commit(tx: Transaction, stack: str) -> None:
 
 
 def is_over(view: StoreView, adoption: Adoption) -> bool:
-    """Return whether the whole stack has been deployed since an adoption was stored, or its node has been removed."""
+    """Return whether the whole stack was deployed after an adoption was stored, or the adoption's node was removed."""
     later = (deploy for deploy in stack_deploys(view, adoption.id) if deploy.version > adoption.version)
     has_succeeded = any(deploy.result is DeployResult.SUCCEEDED and not deploy.is_partial for deploy in later)
     return has_succeeded or view.get(NODES, adoption.node_id) is None
@@ -66,7 +66,7 @@ def reason_to_keep(view: StoreView, adoption: Adoption, copies: Mapping[str, Vol
 
     Args:
         copies: each adopted volume as its node has reported it. The node remembers that a task has used a volume, even
-            if the swarm no longer does because it was restored or the stack was removed.
+            if the swarm has forgotten that after a restore or the stack's removal.
     """
     stack, volumes = adoption.id, adoption.volumes
     if latest := next((deploy for deploy in stack_deploys(view, stack) if deploy.is_active), None):

@@ -114,7 +114,10 @@ def _is_open(state: DeployState, name: str, found: ServiceResult) -> bool:
 
 
 def _takes_others_back(state: DeployState, name: str) -> bool:
-    """Return whether the failure of a job or a new service, which cannot roll back itself, undoes the whole deploy."""
+    """Return whether the failure of a job or a new service undoes the whole deploy.
+
+    Such a service cannot roll itself back.
+    """
     service = state.service(name)
     if service is None or not any(row.before is not None for row in state.staged.values() if row.name != name):
         return False
@@ -174,7 +177,8 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
 def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy | None:
     name, service = step.name, step.service
     if service is not None and (migration := state.waiting_for_migration(service, with_own_hook=False)):
-        return migration  # its own hook is not awaited, since an update does not interrupt it
+        # Do not wait for the service's own before-update hook, since an update does not interrupt the hook.
+        return migration
     conditions = state.desired(name).after_healthy
     for dependency in state.dependencies(name):
         event = state.latest.get(dependency.name)
@@ -207,7 +211,10 @@ def _is_restarted(service: Service, event: DeployEvent | None) -> bool:
 
 
 def is_ready(state: DeployState, service: Service) -> bool:
-    """Return whether all replicas run the current version. Dependents need not wait for its verdict."""
+    """Return whether all replicas run the current version.
+
+    Dependents can then start before the update is judged good.
+    """
     if state.judge_current(service).result is DeployResult.SUCCEEDED:
         return True
     if service.spec.mode.kind.is_job or awaited_action(service) is not RolloutAction.NONE:
@@ -226,7 +233,7 @@ def _awaits_user(service: Service | None) -> bool:
 
 
 def _make_way(state: DeployState, name: str, spec: ServiceSpec) -> Step | None:
-    """Return the next step that frees the ports and the data which a spec needs."""
+    """Return the next step that makes other services free the ports and volumes that `spec` needs."""
     ports = [port for port in spec.endpoint.ports if port.published]
     is_new = state.service(name) is None
     for holder in _later_services(state):
@@ -266,7 +273,7 @@ def removal(state: DeployState, service: Service, successor: str = "") -> Step:
 
 
 def _later_services(state: DeployState) -> Iterator[Service]:
-    """Yield the services that the deploy changes or removes after the next one."""
+    """Yield the services that the deploy changes or removes after the next pending service."""
     yield from filter(None, map(state.service, state.pending[1:]))
     yield from remaining_removals(state)
 

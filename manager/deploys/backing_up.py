@@ -150,7 +150,7 @@ def _failed(state: DeployState, volume: str, service: Service, error: str) -> St
 
 
 def _has_writers(state: DeployState, point: RestorePoint, covered: BackupSubject) -> bool:
-    """Return whether a dump may miss writes by other services, which are running or which this deploy will start."""
+    """Return whether a database dump may miss writes by other services that are running or that this deploy starts."""
     owner, users = covered.service, DataUsers(state.view, point.services)
     assert owner is not None
     if covered.policy.mode is not BackupMode.DUMP or owner.name not in point.updated:
@@ -219,8 +219,8 @@ def _omitted(state: DeployState, owners: Sequence[Service], backups: Sequence[Re
 def _exposed_data(state: DeployState, point: RestorePoint) -> list[str]:
     """Return the volumes without a backup that belong to the updated services, or to the databases that they depend on.
 
-    The new images are likely to migrate these volumes. They can reach far more data, which is backed up where possible
-    but causes no warning: a new proxy image, for example, is unlikely to migrate anything.
+    The new images are likely to migrate these volumes. Those images can reach far more data, which is backed up where
+    possible but causes no warning: a new proxy image, for example, is unlikely to migrate anything.
     """
     needed = {name for saved in point.services if saved.name in point.updated for name in saved.after}
     owners, others = list[Service](), list[Service]()

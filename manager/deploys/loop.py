@@ -30,7 +30,7 @@ from swarmpy.model.deploy_run import DeployPhase
 from swarmpy.model.deploys import DeployResult, StackDeploy
 
 INTERVAL_S: Final = 1.0
-"""Results depend on tasks and on time, so deploys are polled while one has not ended."""
+"""Results depend on tasks and on time, so the loop polls while any deploy is unfinished."""
 ACTIVE_INTERVAL_S: Final = 0.25
 """The polling interval while a deploy waits for a service.
 
@@ -94,7 +94,7 @@ class DeployController:
             await self._store.update(partial(_store_exception, deploy_id, self._clock.now()))
 
     async def _advance(self, deploy_id: str, probes: asyncio.TaskGroup) -> None:
-        """Take one step. It changes the deploy's row, which wakes the loop for the next."""
+        """Take a deploy's next step. The step changes the deploy's row, which wakes the loop for the following step."""
         view = self._store.view()
         if (deploy := view.get(STACK_DEPLOYS, deploy_id)) is None or not deploy.is_active:
             return

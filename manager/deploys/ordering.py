@@ -42,7 +42,9 @@ _STACK_TABLES: Final = tuple(table for table in TABLES if table.scope is Scope.S
 
 
 def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
-    """Store a new deploy, and end the earlier deploys that it supersedes. Its `services` have only names so far.
+    """Store a new deploy, and end the earlier deploys that it supersedes.
+
+    At this point, the entries of `deploy.services` have only their names set.
 
     Raises:
         SwarmError: OUT_OF_SEQUENCE if a deploy that started later has begun.
@@ -109,10 +111,10 @@ def end_deploy(tx: Transaction, deploy: StackDeploy, now_s: float, *, has_failed
     """Record that the client of a deploy will make no more changes.
 
     Raises:
-        SwarmError: OUT_OF_SEQUENCE if it claims to be complete, but a deploy that started later has begun.
+        SwarmError: OUT_OF_SEQUENCE if the client reports success, but a deploy that started later has begun.
     """
     if deploy.run is not None and not (deploy.is_staging and has_failed):
-        return  # once it is committed, only the leader ends it
+        return  # only the leader ends a committed deploy
     if not has_failed:
         check_no_later(tx, deploy, ())
         tx.update(STACK_DEPLOYS, replace(deploy, is_submitted=True, updated_at=now_s))
@@ -166,7 +168,7 @@ def is_stack_empty(view: StoreView, stack: str) -> bool:
 def check_no_later(view: StoreView, deploy: StackDeploy, changed_data: Collection[str]) -> None:
     """Raise OUT_OF_SEQUENCE if a deploy that started later has a service in common, or deploys any `changed_data`.
 
-    An adoption that the leader has given up is refused in the same way.
+    Raise the same error if the leader has given up the Compose adoption that this deploy is part of.
     """
     check_not_given_up(view, deploy)
     later = [other for other in stack_deploys(view, deploy.stack) if other.ticket > deploy.ticket]
@@ -198,7 +200,8 @@ def _record_changes(tx: Transaction, deploy: StackDeploy, changes: Sequence[RowC
 
 
 def _record_removal(tx: Transaction, service: Service, now_s: float) -> None:
-    """Stop the running deploys of a service that a user removes, since the user may be removing the whole stack.
+    """Stop the running deploys that include a service that a user removes, since the user may be removing the whole
+    stack.
 
     A job that the deploy may be waiting for is the exception, since removing it is the way to end that wait.
     """
@@ -211,7 +214,7 @@ def _record_removal(tx: Transaction, service: Service, now_s: float) -> None:
 
 
 def _record_rollback(tx: Transaction, caller: Principal, before: Service, after: Service, now_s: float) -> None:
-    """If a user's change is a rollback, mark the deploys whose specs it takes back."""
+    """If a user's change is a rollback, mark the deploys that it reverts."""
     is_new_version = after.spec_version != before.spec_version
     restored = after.origin.restored_from if is_new_version and after.origin is not None else 0
     is_started = (

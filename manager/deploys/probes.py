@@ -23,7 +23,7 @@ SendRequest = Callable[[SmokeTest, float], Coroutine[object, object, int]]
 
 
 async def send_to_task(request: SmokeTest, timeout_s: float) -> int:
-    """Implements `SendRequest`. It reads only the status line; anything else counts as no response.
+    """Send a GET request to a task and return the HTTP status. A reply without a status line counts as no response.
 
     The status is unknown (0) if the connection is neither accepted nor refused, since the node may be out of reach.
     """
@@ -44,7 +44,7 @@ async def send_to_task(request: SmokeTest, timeout_s: float) -> int:
 
 
 async def find_statuses(probe: Probe, send: SendRequest) -> dict[str, int]:
-    """Send a probe's requests concurrently, and return the best HTTP status among each entry point's tasks."""
+    """Send a probe's requests concurrently, and return the best HTTP status for each route or published port."""
     async with asyncio.TaskGroup() as group:
         sent = {
             name: [group.create_task(send(request, probe.timeout_s)) for request in requests]

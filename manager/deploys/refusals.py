@@ -27,12 +27,15 @@ def after_exception(deploy: StackDeploy, now_s: float) -> StackDeploy:
 
 
 def after_refusal(state: DeployState, write: Write, error: SwarmError) -> Step:
-    """Return the step after a refused write. The error may quote a spec, so it is kept out of the message."""
+    """Return a deploy's next step after the API has rejected one of its writes.
+
+    The error may quote a spec, so it is kept out of the deploy's result message.
+    """
     event, deploy, now_s = write.event, state.deploy, state.now_s
     detail = error.message[:MAX_MESSAGE_LENGTH]
     refused = DeployEvent(DeployEventKind.REFUSED, event.name, note=detail)
     cause = detail if error.code is Code.UNAUTHENTICATED else "the managers refused the change"
-    if event.kind is DeployEventKind.PRUNED:  # another service may still use it
+    if event.kind is DeployEventKind.PRUNED:  # another service may still use the object that was to be pruned
         warnings = [] if error.code is Code.NOT_FOUND else [DeployEvent(DeployEventKind.WARNING, "", note=detail)]
         return with_events(deploy, now_s, event, *warnings)
     if state.run.phase is DeployPhase.RESTORING:  # the write is retried once, after the other services

@@ -53,7 +53,7 @@ from swarmpy.model.verdict import Baseline
 from swarmpy.stack.plan import DeployAction, DeployStep
 
 FAILING_S: Final = 30.0
-"""How long an entry point must keep failing while no service is starting."""
+"""How long a route or published port must keep failing, while no service is starting, for the deploy to fail."""
 ALLOWED: Final = Baseline(allows_regressions=True)
 
 _RECORD_TIMEOUT_S: Final = 2.0
@@ -68,7 +68,7 @@ _CHANGES: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED, DeployEvent
 
 
 def record(state: DeployState) -> Step | None:
-    """Return the step that records which entry points work, if the deploy has yet to make its first change."""
+    """Return the step that records which routes and published ports work, before the deploy's first change."""
     run, view = state.run, state.view
     if state.latest or run.regression_test is not RegressionTest.NOT_STARTED or run.allows_regressions:
         return None
@@ -102,8 +102,8 @@ def _statuses_before_failure(state: DeployState) -> dict[str, int]:
 def _with_record(listening: Collection[str], state: DeployState, statuses: Mapping[str, int]) -> StackDeploy:
     """Return the deploy with a record of the entry points that work now.
 
-    The record includes those that worked before any unfinished earlier deploys, since this deploy takes over their
-    changes.
+    The record includes those that worked before any unfinished earlier deploys, since this deploy takes over the
+    changes of those deploys.
     """
     runs = (other.run for other in unfinished_predecessors(state.view, state.deploy) if other.run is not None)
     working = {entry.name: entry.http_status for run in runs for entry in run.working}
@@ -148,7 +148,7 @@ def awaits_test(run: DeployRun) -> bool:
 
 
 def probe_working(state: DeployState, conclude: Callable[[DeployState, Mapping[str, int]], StackDeploy]) -> Probe:
-    """Return the requests for the entry points that responded before the deploy, and are meant to respond now."""
+    """Return a probe of the routes and published ports that responded before the deploy and should still respond."""
     responded = {entry.name for entry in state.run.working if entry.http_status}
     requests = {
         name: _addressed(state.view, service, request)
@@ -164,7 +164,10 @@ def failing_entry_points(statuses: Mapping[str, int]) -> list[str]:
 
 
 def next_step(state: DeployState) -> Step | None:
-    """Return the next step of the test, once every service has its verdict; None if it has passed, or there is none."""
+    """Return the next step of the test that the stack's routes and published ports still work.
+
+    The test runs once every service has been judged. Return None if the test has passed or does not apply.
+    """
     run = state.run
     if run.regression_test in (RegressionTest.NOT_STARTED, RegressionTest.PASSED):
         return None
@@ -183,7 +186,7 @@ def _is_leaving_traffic(state: DeployState) -> bool:
 
 
 def out_of_traffic(deploy: StackDeploy) -> Collection[str]:
-    """Return the names of the services that a deploy keeps out of traffic, until it has removed them or has failed."""
+    """Return the names of the services that get no traffic while a deploy runs, until it removes them or fails."""
     run = deploy.run
     if run is None or not deploy.is_active or run.phase is not DeployPhase.APPLYING:
         return ()
@@ -215,7 +218,9 @@ def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDep
 
 
 def _passed(state: DeployState, *remarks: DeployEvent) -> StackDeploy:
-    """Return the deploy after its test, with a warning for each service that no longer listens on any port."""
+    """Return the deploy with its regression test passed, and a warning for each service that no longer listens on any
+    port.
+    """
     note = "it listens on no TCP port, unlike the previous version; unless that is intended, see its logs"
     # Skip the warning if the test had to wait for a response: any slow start is over by now.
     is_late = bool(state.run.waits_for) and state.run.regression_test is RegressionTest.RUNNING
@@ -248,7 +253,7 @@ def _is_tested(state: DeployState, service: Service) -> bool:
 def _is_starting(state: DeployState, service: Service) -> bool:
     """Return whether a service's slow start or lost node may explain a failed probe.
 
-    This holds only until a deadline.
+    After a deadline, counted from the start of the test, the result is always False.
     """
     if service.name in state.run.pruned or state.now_s >= state.run.testing_since + DEFAULT_DEADLINE_S:
         return False
@@ -263,7 +268,7 @@ def _is_starting(state: DeployState, service: Service) -> bool:
 def _may_be_new_server(state: DeployState, service: Service) -> bool:
     """Return whether a newly created service may be a server, although it has no ports.
 
-    The only signs are that another service depends on it, or that it may be a pruned service under a new name.
+    It counts as a server if another service depends on it, or if it may be a pruned service under a new name.
     """
     event = state.latest.get(service.name)
     if event is None or event.kind is not DeployEventKind.CREATED:

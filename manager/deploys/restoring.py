@@ -65,7 +65,7 @@ def failed(state: DeployState, cause: str, *, has_swapped: bool) -> StackDeploy:
 
 
 def _failure(state: DeployState, transfers: Sequence[VolumeTransfer]) -> Step | None:
-    """End the deploy if a transfer has failed, once the others have cleaned up or finished their swap."""
+    """End the deploy if a transfer has failed, once the other transfers have cleaned up or finished their swap."""
     broken = [transfer for transfer in transfers if transfer.error and not transfer.is_committed]
     if not broken:
         return None
@@ -113,7 +113,7 @@ def _stop(state: DeployState, restore: DataRestore, transfers: Sequence[VolumeTr
 def _stop_tasks(deploy: StackDeploy, task_ids: Sequence[str], tx: Transaction) -> StackDeploy:
     reason = f"stopped for the rollback of stack {deploy.stack} with its data"
     for task in filter(None, (tx.get(TASKS, task_id) for task_id in task_ids)):
-        if task.is_wanted and not tx.is_full:  # the next pass stops the others
+        if task.is_wanted and not tx.is_full:  # if the transaction is full, the next pass stops the rest
             tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
     return deploy
 
@@ -129,7 +129,7 @@ def _swap(state: DeployState, restore: DataRestore, transfers: Sequence[VolumeTr
 def _start(state: DeployState) -> Step:
     """Restore the next service whose dependencies have started.
 
-    A service whose write was refused comes last, since another service may have its port until then.
+    A service whose write was refused comes last, since another service may still hold the port that it needs.
     """
     refused = {event.name for event in state.run.events if event.kind is DeployEventKind.REFUSED}
     pending = sorted(state.pending, key=lambda name: name in refused)

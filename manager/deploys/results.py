@@ -50,7 +50,7 @@ _SUCCEEDED: Final = ServiceResult(DeployResult.SUCCEEDED)
 
 
 def finished(deploy: StackDeploy, result: DeployResult, message: str, now_s: float) -> StackDeploy:
-    """Return a deploy with its result. Only this function ends a deploy, and one that has ended stays as it is."""
+    """Return a deploy with its result. Only this function ends a deploy. An ended deploy is returned unchanged."""
     if deploy.ended_at:
         return deploy
     run = deploy.run and replace(deploy.run, phase=DeployPhase.DONE, waits_for="", awaited=())
@@ -72,7 +72,8 @@ def unfinished_predecessors(view: StoreView, deploy: StackDeploy) -> Iterator[St
 def superseded_spec(view: StoreView, deploy: StackDeploy, service: Service) -> ServiceSpec | None:
     """Return a service's spec from before the unfinished deploys that precede `deploy`; None if they did not change it.
 
-    A deploy takes over their changes, so that its undo returns every service to the same point in time.
+    A deploy takes over the changes of those deploys, so that undoing it returns every service to the same point in
+    time.
     """
     unfinished = unfinished_predecessors(view, deploy)
     stored = [
@@ -87,7 +88,10 @@ def superseded_spec(view: StoreView, deploy: StackDeploy, service: Service) -> S
 
 
 def with_result(view: StoreView, deploy: StackDeploy, now_s: float) -> StackDeploy:
-    """Return a deploy with its present result and URLs. It has `ended_at` if they should be stored."""
+    """Return a deploy with its present result and URLs.
+
+    `ended_at` is set if the result is final and should be stored.
+    """
     if deploy.ended_at:
         return deploy
     if deploy.is_active or deploy.is_staging:

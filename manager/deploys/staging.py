@@ -103,7 +103,8 @@ def commit_deploy(
 def _returning_services(tx: Transaction, deploy: StackDeploy, *, prune: bool) -> Iterator[str]:
     """Yield the removed services that another deploy's undo may recreate after this deploy's checks have run.
 
-    If this deploy includes their successors, it must remove them again. Otherwise both would write to the same data.
+    If this deploy includes the replacement of such a service, it must remove the old service again. Otherwise both
+    services would write to the same data.
     """
     names = {entry.name for entry in deploy.services}
     for other in stack_deploys(tx, deploy.stack):

@@ -47,7 +47,9 @@ class Write:
 
 @dataclass(frozen=True)
 class Probe:
-    """HTTP requests to the tasks behind entry points, which the leader sends to each one's `reference_address`.
+    """HTTP requests that test a stack's entry points (its routes and published ports).
+
+    The leader sends each request directly to a task, at the request's `reference_address`.
 
     `conclude` takes the best status of each entry point, by its name, and returns the deploy's row.
     """
@@ -88,7 +90,7 @@ class DeployState:
         return desired
 
     def desired_spec(self, name: str) -> ServiceSpec:
-        """Return a service's staged spec, with the secrets and configs that have been rotated since."""
+        """Return a service's staged spec, updated for any secrets and configs that were rotated after it was staged."""
         spec = self.desired(name).spec
 
         def newest(references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
@@ -129,15 +131,15 @@ class DeployState:
         return judge_service(self.view, self.deploy, entry, service, self.now_s)
 
     def is_running(self, service_id: str, spec_version: int | None = None) -> bool:
-        """Return whether any task of a service, or of one of its versions, has yet to be seen to stop."""
+        """Return whether any task of a service, or of one of its versions, has not been reported as stopped."""
         tasks = self.view.find(TASKS, "service_id", service_id)
         return any(task.occupies_node and spec_version in (None, task.spec_version) for task in tasks)
 
     def waiting_for_migration(self, service: Service, *, with_own_hook: bool) -> StackDeploy | None:
         """Return the deploy in a waiting state if changing a service would interrupt a job or a before-update command.
 
-        The jobs and commands of its dependents count only while the service is up. If it is down, they may be waiting
-        for this very change.
+        The jobs and commands of dependent services count only while this service is up. If it is down, they may be
+        waiting for this very change.
         """
         is_up = any(task.is_endpoint for task in self.view.find(TASKS, "service_id", service.id))
         migrating = [other for other in self._migrating if is_up and service in self.dependencies(other.name)]

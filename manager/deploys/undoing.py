@@ -104,7 +104,7 @@ def reason_to_stay(state: DeployState, service: Service) -> str:
 
 
 def _undo(state: DeployState, event: DeployEvent) -> Step | None:
-    """Return the step that takes back the deploy's changes of one service; None if it has made none."""
+    """Return the step that reverts the deploy's changes to one service; None if the deploy did not change it."""
     if event.kind is DeployEventKind.REMOVED:
         return _recreate(state, event)
     if (service := state.service(event.name)) is None:
@@ -174,7 +174,7 @@ def _recreate(state: DeployState, event: DeployEvent) -> Step:
 
 
 def _predecessors(state: DeployState, name: str) -> dict[str, ServiceSpec]:
-    """Return the specs of the removed services whose place or data a service has taken, by their names."""
+    """Return, by name, the specs of the removed services that a service has replaced or whose data it now uses."""
     desired, found = state.staged[name].desired, {}
     for event in (event for event in state.run.events if event.kind is DeployEventKind.REMOVED):
         before = state.staged[event.name].before
@@ -197,7 +197,10 @@ def _stays(state: DeployState, event: DeployEvent, reason: str, how: str = "as d
 
 
 def _replaced_spec(state: DeployState, service: Service) -> ServiceSpec | None:
-    """Return the spec that a service had before the deploy or, for a new one, that of the service which it replaced."""
+    """Return the spec that a service had before the deploy.
+
+    For a newly created service, return the spec of the service that it replaced.
+    """
     if service.spec_version == 1 and (predecessors := _predecessors(state, service.name)):
         # Prefer the predecessor whose data it took, since that spec shows whether the new image may have migrated it.
         return max(predecessors.values(), key=lambda before: takes_data(service.spec, before))
@@ -205,7 +208,10 @@ def _replaced_spec(state: DeployState, service: Service) -> ServiceSpec | None:
 
 
 def _may_go_forward(state: DeployState, service: Service) -> bool:
-    """Return whether a service may get its new spec again: only once, and never against a user's rollback or change."""
+    """Return whether a rolled-back service may get the deploy's new spec again.
+
+    That is allowed only once, and never after a user has rolled back or changed the service.
+    """
     kinds = {event.kind for event in state.run.events if event.name == service.name}
     if state.deploy.is_undone or DeployEventKind.UPDATED not in kinds or DeployEventKind.REAPPLIED in kinds:
         return False

@@ -108,7 +108,7 @@ class AssignmentTracker:
         self._dirty[task_id] = None
 
     def defer_stops(self) -> None:
-        """Until `resume_stops`, tell the node to keep running each replaced task that passes `may_keep_serving`."""
+        """Let the node keep running replaced tasks that can safely still serve traffic, until `resume_stops`."""
         self._deferred_stops = set()
 
     def resume_stops(self) -> None:
@@ -168,7 +168,7 @@ class AssignmentTracker:
     def _build_complete(
         self, view: StoreView, tasks: list[Task], templates: list[types_pb2.ServiceVersion], endpoints_revision: int
     ) -> pb.Assignments:
-        """Build a message with all of the node's tasks. It replaces all earlier ones, so forget what was sent before.
+        """Build a message with all of the node's tasks. It supersedes all earlier messages, so tracking starts over.
 
         A task's service version is sent without its template if the worker already has the task or will never run it.
         """
@@ -287,8 +287,9 @@ def port_history(
 ) -> PortHistory:
     """Return the ports that the task's predecessor did and did not listen on.
 
-    The predecessor is the newest other task in the same slot that became ready. A port that it served counts under its
-    `aliases` (by version) too, so that a task waits as long for a port that has moved as for one that has not.
+    The predecessor is the newest other task in the same slot that became ready. `aliases` maps, by version, the ports
+    that an update has renumbered. A port that the predecessor served also counts under its new number, so that
+    renumbering a port does not shorten the wait for it.
     """
     others = (other for other in slot_tasks if other.id != task.id and other.ready_since)
     predecessor = max(others, key=lambda other: other.created_at, default=None)

@@ -194,7 +194,7 @@ class Dispatcher:
     def record_heartbeat(self, session: WorkerSession) -> None:
         """Record a heartbeat.
 
-        If the cluster has grown since the session began, it gets the longer timeout of newer sessions.
+        If the cluster has grown since the session started, the session gets the longer timeout of newer sessions.
         """
         session.last_heartbeat_s = self._clock.monotonic()
         period_s = self._period_for_all_nodes(session.heartbeat_period_s)
@@ -203,8 +203,9 @@ class Dispatcher:
     def record_backup_heartbeat(self, node_id: str, boot_id: str) -> None:
         """Record a heartbeat that did not come over a session.
 
-        A heartbeat without a boot id counts for the node's session, whose worker is too busy to send it there. A
-        heartbeat with a boot id only keeps the node from being marked down, and only if the id matches the stored one.
+        A heartbeat without a boot id counts for the node's session, and comes from a worker whose session stream is
+        blocked. A heartbeat with a boot id only keeps the node from being marked down, and only if it matches the
+        node's stored boot id.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, the heartbeat does not count.
@@ -332,7 +333,7 @@ class Dispatcher:
             await watch.wait()
 
     def _resync(self, watch: Watch) -> None:
-        """Rebuild all state from the store. Workers must reconnect and receive a complete set."""
+        """Rebuild all state from the store. Workers must reconnect and receive all their assignments again."""
         self._end_all_sessions(SwarmError(Code.UNAVAILABLE, "the manager is resetting its sessions: reconnect"))
         view = self._store.view()
         self.endpoints = EndpointSet(view)
@@ -453,7 +454,8 @@ class Dispatcher:
     def _resend_port_history(self, predecessor: Task) -> None:
         """Resend the assignment of `predecessor`'s replacement.
 
-        The replacement then also waits to listen on a port that `predecessor` has just begun to serve.
+        `predecessor` has just started to listen on a port, so the replacement must also listen there before it is
+        ready.
         """
         for task in self.view.find(TASKS, "slot", predecessor.slot_key):
             if task.is_wanted and not task.ready and task.node_id in self._sessions:
@@ -465,7 +467,7 @@ class Dispatcher:
             self._end_session(change.id, node_removed())
             self._forget_node(change.id)
         elif change.after.state is NodeState.DOWN and change.id not in self._sessions:
-            # If it has a session, the node and its data plane have already come back.
+            # Skip a node with a session: that node and its data plane have already come back.
             self.remove_from_watermark(change.id)
             if _is_presumed_cut_off(change.after):
                 self.reconnects.expect_return(change.id)
@@ -603,7 +605,7 @@ class Dispatcher:
     async def handle_restart(self, node_id: str) -> None:
         """Start the grace period of a node whose swarmpyd is stopping while its tasks keep running.
 
-        It is stored, so that a new leader grants it too. The node's next session ends it.
+        The grace period is stored, so that a new leader honors it too. It ends when the node opens its next session.
 
         Raises:
             SwarmError: NOT_LEADER, this manager is not (yet) the leader.

@@ -59,7 +59,10 @@ class AppliedRevisionTracker:
         return self._busy[task_id] > 0
 
     def _set_revision(self, node_id: str, revision: int | None) -> None:
-        """Count nodes by revision: there are few revisions at a time, however many nodes there are."""
+        """Set a node's applied revision, or remove it with None.
+
+        Nodes are counted by revision, which makes the minimum cheap to find: only a few revisions are in use at a time.
+        """
         before = self._applied.pop(node_id, None)
         if before is not None:
             self._node_counts[before] -= 1

@@ -116,7 +116,10 @@ class EdgeSet:
         return True
 
     def update_since(self, view: StoreView, revision: int, *, is_older_node: bool = False) -> pb.EdgeUpdate:
-        """Return the update for a node that has `revision`; 0 is nothing. `view` must be that of the last refresh."""
+        """Return the changes to routes and certificates for a node that is at `revision`; 0 gets a complete update.
+
+        `view` must be the view that was last passed to `refresh`.
+        """
         is_complete = revision == 0 or revision < self._complete_before
         update = pb.EdgeUpdate(
             revision=self.revision,
@@ -128,7 +131,7 @@ class EdgeSet:
         for host, path in self._entries if is_complete else self._keys_changed_since(revision):
             entry = self._entries.get((host, path))
             if isinstance(entry, _Route):
-                if is_older_node and entry.spec.backend_tls:  # it would send in plain text what should be encrypted
+                if is_older_node and entry.spec.backend_tls:  # an older node would connect to the backend without TLS
                     entry = entry._replace(spec=msgspec.structs.replace(entry.spec, maintenance=True))
                 update.routes.append(_route_message(view, entry))
             elif isinstance(entry, _Certificate):
@@ -148,7 +151,7 @@ class EdgeSet:
 
 
 class EdgeSubscription:
-    """What one session has sent of the `EdgeSet`, and what its node has reported."""
+    """Tracks which routes and certificates one session has sent, and what its node has reported about them."""
 
     def __init__(self) -> None:
         self.applied = 0
@@ -165,7 +168,7 @@ class EdgeSubscription:
 
     def record_status(self, status: pb.EdgeStatus) -> None:
         if not self._has_reported and status.revision == 0:
-            self._may_hold_routes = True  # from an earlier session
+            self._may_hold_routes = True  # the node may still have routes from an earlier session
         self._has_reported = True
         self.applied = min(status.revision, self._sent)
         self.problems = tuple(problem[:MAX_PROBLEM_LENGTH] for problem in status.problems)[:MAX_PROBLEMS]
@@ -173,7 +176,7 @@ class EdgeSubscription:
         self.addresses = tuple(filter(None, map(checked_address, status.addresses[:MAX_ADDRESSES])))
 
     def take_update(self, view: StoreView, edge: EdgeSet, node: Node | None) -> pb.EdgeUpdate | None:
-        """Return the update that the node needs now, if any. It counts as sent."""
+        """Return the update that the node needs now, if any. The update is recorded as sent."""
         if node is not None and edge.is_served_by(node):
             if self._sent == edge.revision:
                 return None

@@ -12,7 +12,8 @@ from typing import Final
 from swarmpy.clock import Clock, wait_with_timeout
 
 MAX_HOLD_S: Final = 2.0
-"""The longest hold, from the start of the election. A manager without a leader for longer may be cut off."""
+"""How long new sessions may be kept waiting, from the start of an election. A manager without a leader for longer may
+be cut off."""
 
 
 class ElectionHold:

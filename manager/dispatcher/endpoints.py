@@ -41,8 +41,8 @@ from swarmpy.model.task import Task
 MAX_HISTORY_UPDATES: Final = 256
 MAX_HISTORY_BYTES: Final = 16 * 1024 * 1024
 MAX_IPV6_ADDRESSES: Final = 16
-"""The limit for one node. Every other node gets these addresses, and has an entry for each of them and each of the
-node's private ports.
+"""The most IPv6 addresses that are published for one node. Every other node needs an entry for each combination of
+these addresses and the node's private ports.
 """
 
 
@@ -266,8 +266,8 @@ class EndpointSet:
         """Apply one commit.
 
         Args:
-            moved_tasks: the tasks on its `moved_nodes`, and those of the services that
-                `changed_rollouts` and `update_port_aliases` return for it.
+            moved_tasks: unchanged tasks whose backends the commit affects: the tasks on the nodes from `moved_nodes`,
+                and of the services from `changed_rollouts` and `update_port_aliases`.
         """
         changed = self._apply_nodes(commit)
         for network_change in commit.changes_to(NETWORKS):
@@ -395,7 +395,7 @@ class EndpointSet:
         return [self._complete]
 
     def peers_only(self) -> bytes:
-        """Return a complete update with only the nodes and the mesh; the same object until either changes.
+        """Return a complete update with only the nodes and the mesh settings. It is cached until they change.
 
         Its revision is 0, so that a node which has applied it is later sent everything.
         """
@@ -471,7 +471,8 @@ class EndpointSet:
     def _neighbour_of(self, task: Task | None) -> Neighbour | None:
         """Return a task's neighbour row.
 
-        It exists from assignment onwards, because other nodes need it before the task starts.
+        The row holds the task's network addresses and its node. It exists as soon as the task is assigned, because
+        other nodes need it before the task starts.
         """
         if task is None or not task.networks or not task.occupies_node:
             return None

@@ -40,7 +40,8 @@ RESTART_GRACE_S: Final = 60.0
 """How long a node may stay silent after its swarmpyd has announced a restart."""
 
 MAX_HEARTBEATS_PER_SECOND: Final = 250
-"""Cluster-wide limit; receiving this many costs about 5% of a CPU core, and each is also acknowledged."""
+"""The cluster-wide limit on heartbeats. Receiving this many costs about 5% of a CPU core, and each is also
+acknowledged."""
 
 
 def heartbeat_period(nodes: int, configured_s: float) -> float:
@@ -76,8 +77,8 @@ class HeartbeatTracker:
     therefore doubles each time, up to eight times the normal one.
 
     Attributes:
-        partitioned: the nodes that fell silent together with most workers and have not returned. Nodes that are marked
-            down stay in the set until all of its nodes are down.
+        partitioned: the nodes that fell silent together with most workers and have not returned. A node that is marked
+            down stays in the set until every node in the set is down.
     """
 
     def __init__(self, partitioned: Iterable[str] = ()) -> None:

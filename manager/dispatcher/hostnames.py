@@ -16,7 +16,9 @@ MAX_FORMER_HOSTNAMES: Final = 8
 
 
 def record_hostname(tx: Transaction, node: Node, hostname: str) -> tuple[str, ...]:
-    """Return the former hostnames of a node that reports `hostname`, and take that name from other nodes' lists.
+    """Return the former hostnames of a node that now reports `hostname`.
+
+    Also remove `hostname` from the former hostnames of other nodes.
 
     A hostname belongs only to the node that has it now, so a replacement server inherits its predecessor's tasks.
     """

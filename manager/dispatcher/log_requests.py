@@ -14,7 +14,7 @@ MAX_OPEN_REQUESTS: Final = 64
 
 
 class SessionLogRequests:
-    """The open log requests of one session. `wake` is called when there is a step to send."""
+    """The open log requests of one session. `wake` is called when there is a message to send to the node."""
 
     def __init__(self, wake: Callable[[], None]) -> None:
         self._wake = wake
@@ -22,7 +22,7 @@ class SessionLogRequests:
         self._unsent: deque[pb.LogRequest] = deque()
 
     def open(self, request: pb.LogRequest) -> asyncio.Queue[pb.LogReply]:
-        """Send the first step of a request, and return the queue that receives its replies. Call `close` afterwards.
+        """Send the first message of a request, and return the queue that receives its replies. Call `close` afterwards.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED, with a message that continues a sentence about the node.

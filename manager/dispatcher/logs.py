@@ -32,8 +32,8 @@ STALLED_READER_TIMEOUT_S: Final = 0.1
 class ClientLogSubscription:
     """One client's subscription to the logs of tasks on any number of nodes.
 
-    A node is asked to resume after the last line received when a stalled reader catches up and, in follow mode, when
-    the node reconnects.
+    When a stalled reader catches up, each paused node is asked to resume after the last line received from it. In
+    follow mode, the same happens when a node reconnects.
     """
 
     def __init__(
@@ -46,8 +46,8 @@ class ClientLogSubscription:
         """
         Args:
             name: returns a new subscription id, by which chunks are routed here.
-            query: the search whose pattern, stream and context the nodes select lines by. The caller must not add nodes
-                that would ignore a pattern.
+            query: the search (pattern, stream and context) with which the nodes filter lines. The caller must not add
+                nodes that would ignore a pattern.
         """
         self._client_request = request
         self._dispatcher = dispatcher
@@ -81,7 +81,7 @@ class ClientLogSubscription:
             )
             if (
                 node_id not in self._stalled | self._disconnected
-            ):  # otherwise they are requested when the node is resumed
+            ):  # otherwise the logs are requested when the node is resumed
                 problems += self._subscribe(node_id, task_ids)
         return problems
 
@@ -89,7 +89,7 @@ class ClientLogSubscription:
         """Resume the logs of nodes that have reconnected.
 
         Args:
-            has_log: returns whether a task still exists. Older nodes have no logs of other tasks.
+            has_log: returns whether a task still exists. Older nodes keep no logs of removed tasks.
         """
         for node_id in [node_id for node_id in self._disconnected if self._dispatcher.get_session(node_id) is not None]:
             self._disconnected.discard(node_id)
@@ -122,7 +122,7 @@ class ClientLogSubscription:
                 if not self._pending:
                     return None
             node_id, chunk = await self._chunks.get()
-            if chunk.done and not self._follow:  # in follow mode, more tasks may have been requested since
+            if chunk.done and not self._follow:  # in follow mode, more tasks may have been requested meanwhile
                 self._pending.pop(node_id, None)
             if chunk.lines or chunk.problem:
                 return node_id, chunk
@@ -189,7 +189,7 @@ class ClientLogSubscription:
             if self._follow:
                 self._disconnected.add(node_id)
                 row = self._dispatcher.view.get(NODES, node_id)
-                # it is about to reconnect, as all nodes do after a leader election
+                # A ready node without a session is about to reconnect, as all nodes do after a leader election.
                 if row is not None and row.state is NodeState.READY:
                     return []
             suffix = " until it reconnects" if self._follow else ""

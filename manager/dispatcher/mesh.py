@@ -49,9 +49,10 @@ def source_address(grpc_peer: str) -> str:
 
 
 def with_mesh_session(cluster: Cluster | None, before: Node, node: Node, source: str) -> Node:
-    """Return a node that has opened a session from the address `source`, with what that means for the mesh.
+    """Return a node's row with its mesh state updated, after the node has opened a session from the address `source`.
 
-    The transaction that makes a new node ready also requires it to join the mesh, so that it gets no task before that.
+    The transaction that makes a new node ready also requires it to join the mesh, so that it gets no task until it has
+    joined.
     """
     if cluster is None or cluster.spec.mesh is None:
         return node
@@ -84,7 +85,10 @@ def mesh_peer(node: Node) -> MeshPeer | None:
 
 
 def mesh_config(cluster: Cluster | None, nodes: Collection[Node]) -> MeshConfig | None:
-    """Return the mesh's settings. Nodes that are down count for the MTU, so that it does not change with them."""
+    """Return the mesh's settings.
+
+    Nodes that are down count for the MTU, so that a node's outage does not change the MTU.
+    """
     if cluster is None or cluster.spec.mesh is None:
         return None
     reports = (node.description.mesh for node in nodes if node.mesh is not None and node.mesh.public_key)

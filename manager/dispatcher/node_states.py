@@ -28,7 +28,7 @@ def mark_down(tx: Transaction, node_id: str, message: str, cause: AbsenceCause, 
 
 
 def mark_silent(causes: Mapping[str, AbsenceCause], now: float, tx: Transaction, node_id: str) -> None:
-    """Mark a node down whose heartbeats have timed out."""
+    """Mark a node as down because its heartbeats have timed out."""
     if (node := tx.get(NODES, node_id)) is None:
         return
     message = f"missed {MAX_MISSED_HEARTBEATS} consecutive heartbeats"
@@ -53,9 +53,9 @@ def resume_heartbeats(view: StoreView, live: Collection[Node], now_s: float) -> 
 
 
 async def store_silences(store: Store, tracker: HeartbeatTracker, now_s: float) -> None:
-    """Store what the next leader needs for `resume_heartbeats`. Nothing is written while all nodes are heard.
+    """Store how long each node has been silent, for the next leader. Nothing is written while no node is silent.
 
-    Nodes of earlier releases are left out, because they may need all of a new leader's grace period to find it.
+    Nodes of earlier releases are left out, because they may need all of the grace period to find a new leader.
     """
     view = store.view()
     silent_s = {

@@ -46,7 +46,8 @@ class OrphanedTaskScanner:
     def _tasks_on_removed_nodes(self, view: StoreView) -> list[str]:
         """Return the ids of the tasks on removed nodes that are no longer meant to run.
 
-        The others are left out, because the orchestrator would count them as failed if they were marked ORPHANED.
+        Tasks that are still meant to run are left out, because the orchestrator would count them as failed if they were
+        marked ORPHANED.
         """
         tasks = {node_id: _unstopped_tasks(view, node_id) for node_id in self.removed}
         self.removed = {node_id for node_id, node_tasks in tasks.items() if node_tasks}
@@ -54,7 +55,10 @@ class OrphanedTaskScanner:
 
 
 def _is_given_up(view: StoreView, task: Task) -> bool:
-    """Return whether nothing waits any longer for a task whose node has been down for a day."""
+    """Return whether a task whose node has been down for a day can be marked ORPHANED.
+
+    That requires that the task is no longer meant to run, and that no admin has to confirm that its node is off.
+    """
     service, node = view.get(SERVICES, task.service_id), view.get(NODES, task.node_id)
     return not task.is_wanted and not awaits_confirmation(None if service is None else service.spec, task, node)
 

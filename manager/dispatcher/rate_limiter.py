@@ -24,7 +24,8 @@ REFILL_INTERVAL_S: Final = 0.1
 MAX_REFILL_TOKENS: Final = 100
 MIN_REFILL_TOKENS: Final = 10
 MAX_WAIT_S: Final = 40.0
-"""Must be below the minute after which the orchestrator stops waiting for a task that it asked to stop."""
+"""The longest delay of an assignment message. It must be below one minute, after which the orchestrator stops waiting
+for a task that it asked to stop."""
 _SMOOTHING: Final = 0.2  # tasks arrive in bursts of thousands, with empty rounds in between
 
 

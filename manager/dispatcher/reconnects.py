@@ -41,7 +41,7 @@ class ReconnectTracker:
     def record_connect(self, node_id: str) -> None:
         """Record that a node has connected.
 
-        Only its first session counts, so each node delays the loops at most once.
+        Only its first session counts, so each node delays the control loops at most once.
         """
         if node_id in self._missing:
             self._missing.remove(node_id)

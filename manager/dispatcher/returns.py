@@ -27,7 +27,7 @@ RETURN_WAIT_S: Final = 15.0
 
 
 class ReturnTracker:
-    """Tracks the nodes that have just returned (`waiting`), for as long as others are expected to follow."""
+    """Tracks the nodes that have just reconnected (`waiting`), while others that went down with them are expected."""
 
     def __init__(self) -> None:
         self.waiting: set[str] = set()
@@ -35,7 +35,7 @@ class ReturnTracker:
         self._until_s = -math.inf
 
     def record_return(self, node: Node, nodes: Iterable[Node], now_s: float) -> None:
-        """Record that a node has opened a session. `node` is its row from before that; only a down node matters."""
+        """Record that a node has opened a session. `node` is its earlier row, and is ignored unless it was down."""
         if (absence := node_absence(node)) is None:
             return
         if node.id not in self._awaited:
@@ -60,7 +60,7 @@ class ReturnTracker:
 
 
 def may_keep_serving(view: StoreView, task: Task) -> bool:
-    """Return whether other nodes may send traffic to a task, and it does no harm beside its replacement."""
+    """Return whether other nodes may send traffic to a task, and the task can safely run beside its replacement."""
     service, version = view.get(SERVICES, task.service_id), view.get(SERVICE_VERSIONS, task.service_version_id)
     if service is None or version is None or task.state is not TaskState.RUNNING:
         return False

@@ -61,10 +61,10 @@ class StatsReceiver(Protocol):
 
 
 class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
-    """Serves the Dispatcher service. `peer` identifies the calling node, also if its call `is_relayed`.
+    """Serves the Dispatcher service. `peer` identifies the calling node, even if a follower has relayed the call.
 
-    Without `stats`, workers are not asked for stats reports. `wake` gets the services for which clients are waiting,
-    and `on_version_sample` the encoded requests by version.
+    Without `stats`, workers are not asked for stats reports. `wake` is called with the services for which clients are
+    waiting. `on_version_sample` is called with a node's encoded request counts by service version.
     """
 
     def __init__(
@@ -209,11 +209,11 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             await session.wait()
 
     async def _read(self, session: WorkerSession, requests: AsyncIterator[pb.WorkerMessage]) -> None:
-        """Handle the worker's messages. The session ends when this does, for any reason."""
+        """Handle the worker's messages. The session ends when this method returns or raises."""
         try:
             async for message in requests:
                 if session.ended is not None:
-                    return  # its messages are stale; a newer session may have replaced it
+                    return  # this session's messages are stale; a newer session may have replaced it
                 self._dispatcher.record_heartbeat(session)
                 await self._handle_message(session, message)
                 if session.unstored_addresses:

@@ -279,7 +279,7 @@ class WorkerSession:
         if not self._holds_tasks:
             for assignments in self._assignments.take_messages(view, endpoints.revision):
                 yield pb.ManagerMessage(assignments=assignments)
-            self._wake_if_pending()  # the rest is built after this has been sent
+            self._wake_if_pending()  # any remaining assignments are built after these have been sent
         yield from self._cluster_messages(view, managers)
         yield from self._firewall_messages(view)
         yield from self._key_messages(view)
@@ -305,7 +305,11 @@ class WorkerSession:
             yield pb.ManagerMessage(tunnel_request=self._unsent_tunnels.pop(tunnel_id))
 
     def _endpoint_messages(self, view: StoreView, endpoints: EndpointSet) -> Iterator[pb.ManagerMessage]:
-        """Yield changed endpoints. A node off the mesh gets only its peers, or it would forward in plaintext."""
+        """Yield changed endpoints.
+
+        A node that has not joined the encrypted mesh gets only the list of its peers. If it had the endpoints, it would
+        forward traffic in plaintext.
+        """
         node = view.get(NODES, self.node_id)
         if endpoints.has_mesh and (node is None or node.is_off_mesh):
             if (peers := endpoints.peers_only()) is not self._peers_sent:
@@ -334,7 +338,10 @@ class WorkerSession:
             yield pb.ManagerMessage(managers=pb.ManagerList(managers=managers))
 
     def _log_settings_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
-        """Yield changed log settings, if the node supports them. Older nodes do not need the driver's credentials."""
+        """Yield changed log settings, if the node supports them.
+
+        Older nodes are not sent the log driver's credentials.
+        """
         cluster, node = find_cluster(view), view.get(NODES, self.node_id)
         if cluster is None or node is None or Capability.KEPT_LOGS not in node.description.capabilities:
             return

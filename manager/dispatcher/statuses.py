@@ -60,7 +60,7 @@ def should_apply(task: Task | None, node_id: str, status: TaskStatus) -> bool:
 
 
 class TaskStatusWriter:
-    """Takes batches from all sessions and writes them, several transactions at once, none larger than the limit."""
+    """Writes the task status reports of all sessions to the store, in several concurrent, size-limited transactions."""
 
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store, self._clock = store, clock

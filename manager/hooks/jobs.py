@@ -36,7 +36,7 @@ def is_due(service: Service) -> bool:
 
 
 def can_start(view: StoreView, service: Service, now_s: float) -> bool:
-    """Return whether to start the hook now. It waits for the previous one, so that two migrations never overlap."""
+    """Return whether to start the hook now. A hook waits for the previous hook, so migrations never overlap."""
     if not is_due(service) or is_running(service) or service.update_status.state in PAUSED:
         return False
     if requested_action(service) in (RolloutAction.PAUSE, RolloutAction.ABORT):  # the orchestrator has yet to act
@@ -53,12 +53,12 @@ def job_spec(service: Service, hook: UpdateHook) -> ServiceSpec:
     if placement.volume_affinity is not VolumeAffinity.NONE:  # a migration of an empty volume must not succeed
         placement = replace(placement, volume_affinity=VolumeAffinity.REQUIRE)
     spec = command_job(service, hook_job_name(service.name), hook.command, placement)
-    # With stop-first, it would wait for the old task to leave the volume.
+    # With stop-first, the hook's job would wait for the service's old task to stop using the volume.
     return replace(spec, update=UpdateConfig(order=UpdateOrder.START_FIRST))
 
 
 def start_hook(tx: Transaction, service: Service, job_id: str, now_s: float) -> None:
-    """Replace the service's previous job with a new one, and record that in the same transaction."""
+    """Create the job that runs a service's hook, replacing any earlier hook job, and record the run on the service."""
     hook = service.spec.release.before_update
     template = tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
     assert hook is not None and template is not None
@@ -110,7 +110,7 @@ def restart_timeout(service_id: str, now_s: float, tx: Transaction) -> None:
 def ended_run(
     run: HookRun, job: Service | None, tasks: Collection[Task], now_s: float, *, may_time_out: bool
 ) -> HookRun | None:
-    """Return a running hook with its outcome; None while it has none.
+    """Return a hook's run with its outcome filled in; None if the hook is still running.
 
     Args:
         job: the hook's job, or None if a user removed it.

@@ -25,7 +25,10 @@ MAX_SOURCES: Final = 12
 
 
 class ImageDirectoryServicer(swarm_images_pb2_grpc.ImageDirectoryServicer):
-    """`caller` returns the id of the calling node; `read_barrier` waits until the store is up to date."""
+    """Tells nodes where to fetch the images that the swarm stores, and which blobs to keep.
+
+    `caller` returns the id of the calling node; `read_barrier` waits until the store is up to date.
+    """
 
     def __init__(self, store: Store, caller: Callable[[Any], str], read_barrier: Callable[[], Awaitable[None]]) -> None:
         self._store, self._caller, self._read_barrier = store, caller, read_barrier
@@ -54,7 +57,8 @@ class ImageDirectoryServicer(swarm_images_pb2_grpc.ImageDirectoryServicer):
         return pb.AuthorizeReadResponse()
 
     async def ReportBlobs(self, request: pb.BlobsByStack, context: Any) -> pb.BlobsByStack:
-        # The node deletes the blobs that the response omits, so it must not come from a deposed leader's stale store.
+        # The node deletes the blobs that the response omits, so the response must not come from a deposed leader's
+        # stale store.
         await self._read_barrier()
         node_id = self._caller(context)
         present = {stack: frozenset(blobs.digests) for stack, blobs in request.stacks.items()}
@@ -75,7 +79,10 @@ class ImageDirectoryServicer(swarm_images_pb2_grpc.ImageDirectoryServicer):
 
 
 def _readable(view: StoreView, image_id: str, node_id: str) -> tuple[SwarmImage, set[str]]:
-    """Return an image and the blobs that a node may fetch. A missing image is refused like any other."""
+    """Return an image and the blobs that a node may fetch.
+
+    An unknown image raises the same error as a forbidden image.
+    """
     image = view.get(SWARM_IMAGES, image_id)
     digests = None if image is None else plan.readable_digests(view, image, node_id)
     if image is None or digests is None:

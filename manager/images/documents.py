@@ -83,7 +83,7 @@ def parse_part(stack: str, name: str, layers: Sequence[ImageBlob]) -> SwarmImage
 
 
 class _ImageReader:
-    """Collects the blobs and platforms of an image. `documents` has the uploaded ones, by digest."""
+    """Collects the blobs and platforms of an image. `documents` has the uploaded manifests and configs by digest."""
 
     def __init__(self, where: str, documents: Mapping[str, bytes], content_digests: Mapping[str, str]) -> None:
         self._where, self._content_digests = where, content_digests

@@ -35,7 +35,7 @@ def check_stack_limits(view: StoreView, image: SwarmImage, quota_bytes: int) -> 
 
 
 def check_compression(view: StoreView, image: SwarmImage) -> None:
-    """Raise NOT_SUPPORTED if an image has a new layer in zstd, and some node could not check it."""
+    """Raise NOT_SUPPORTED if an image has a new zstd-compressed layer, which some node could not verify."""
     known = known_layers(view, image)
     has_zstd = any(LAYERS[layer.media_type] == "zstd" for layer in image.layers if layer.digest not in known)
     if has_zstd and not accepts_zstd(get_cluster(view).feature_level, view.all(NODES)):

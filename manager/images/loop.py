@@ -24,7 +24,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.swarm_image import SwarmImage
 
 POLL_INTERVAL_S: Final = 10.0
-"""Services are polled, because they change often and only decide when an image expires."""
+"""Services are polled instead of watched, because they change often and affect only when an image expires."""
 RETRY_DELAY_S: Final = 20.0
 MAX_COPIES_AT_ONCE: Final = 8
 MAX_PROBLEM_LENGTH: Final = 600
@@ -38,7 +38,7 @@ class ImageReplicator:
     def __init__(self, store: Store, clock: Clock, hold: Callable[[str, SwarmImage], Awaitable[None]]) -> None:
         self._store, self._clock, self._hold = store, clock, hold
         self._copying: dict[str, str] = {}
-        """The image that is being copied, by stack. A stack's images share layers, so they take turns."""
+        """The image that is being copied, by stack. A stack's images share layers, so only one is copied at a time."""
         self._copy_ended = asyncio.Event()
         self._retry_at_s: dict[str, float] = {}
         self._failed_at_s: dict[str, float] = {}
@@ -107,7 +107,7 @@ class ImageReplicator:
             self._copy_ended.set()
 
     async def _copy_to(self, node: Node, image: SwarmImage) -> str:
-        """Make a node a holder, or return why that failed."""
+        """Copy an image to a node and record that the node holds it. Return why that failed, or "" on success."""
         await self._change(image, lambda _: {"new_holder": node.id})
         try:
             await self._hold(node.id, image)

@@ -32,7 +32,7 @@ MAX_ATTEMPTS: Final = 3
 
 
 def rank_nodes(view: StoreView, image: SwarmImage) -> list[Node]:
-    """Return the nodes that could take a copy now, best first. The best already have most of its layers."""
+    """Return the nodes that could take a copy now, best first. The best already have most of the image's layers."""
     running, sizes = nodes_with_tasks(view), {layer.digest: layer.size_bytes for layer in image.layers}
     shared: defaultdict[str, set[str]] = defaultdict(set)
     stack_images = view.find(SWARM_IMAGES, "stack", image.stack)
@@ -53,7 +53,10 @@ def rank_nodes(view: StoreView, image: SwarmImage) -> list[Node]:
 
 
 def new_holders(view: StoreView, image: SwarmImage) -> list[Node]:
-    """Return the candidates for one more copy, best first; none if it has enough, or there is nothing to copy from."""
+    """Return the nodes that could store one more copy of an image, best first.
+
+    The list is empty if the image has enough copies, or there is nothing to copy from.
+    """
     ready = ready_holders(view, image)
     if not image.is_complete or sum(not _is_drained(node) for node in ready) >= COPIES:
         return []
@@ -79,7 +82,7 @@ def reconciled(view: StoreView, image: SwarmImage, *, is_used: bool, now_s: floa
 
 
 def known_layers(view: StoreView, image: SwarmImage) -> set[str]:
-    """Return the digests of an image's layers that its stack has already proven to have, with the same diff ID.
+    """Return the digests of an image's layers that are in a verified image of the same stack, with the same diff ID.
 
     Any other layer must be uploaded and verified, even if a node has it: knowing a digest gives no right to a layer.
     """
@@ -125,7 +128,7 @@ def sources(view: StoreView, image: SwarmImage) -> list[Node]:
 def after_report(view: StoreView, image: SwarmImage, node_id: str, digests: Collection[str]) -> SwarmImage:
     """Return an image with its holders updated, after a node has reported which blobs of the image's stack it has.
 
-    A holder may have lost its copy with its disk. A node that has joined again may have the only copy.
+    A node listed as a holder may have lost its disk. An unlisted node that has rejoined may have the only copy.
     """
     has_all = all(blob.digest in digests for blob in image.blobs)
     if node_id in image.holders and not has_all:

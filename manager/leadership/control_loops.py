@@ -25,7 +25,8 @@ log = structlog.get_logger()
 FIRST_RESTART_DELAY_S: Final = 1.0
 MAX_RESTART_DELAY_S: Final = 30.0
 RECOVERY_S: Final = 360.0
-"""How long a loop must run before its failure is over. The rollout analysis can take five minutes to reach a bug."""
+"""How long a restarted loop must run to count as recovered. The rollout analysis can take five minutes to fail
+again."""
 MAX_UNREPORTED_RETRIES: Final = 10
 """How many failed writes in a row are not reported. A leadership transfer rejects writes, and may then be aborted."""
 
@@ -158,7 +159,8 @@ class AuxiliaryLoops:
             await self._clock.sleep(exponential_s(count, base_s=FIRST_RESTART_DELAY_S, cap_s=MAX_RESTART_DELAY_S))
 
     async def _run_until_failure(self, loop: AuxiliaryLoop) -> Exception:
-        # In a task of its own: a loop that fails while it is being cancelled would swallow this task's cancellation.
+        # Run the loop in its own task. Otherwise a loop that fails while it is being cancelled would swallow this
+        # task's cancellation.
         async with asyncio.TaskGroup() as group:
             attempt = group.create_task(_catch_failure(self._loops[loop]))
             await wait_with_timeout(self._clock, RECOVERY_S, asyncio.wait([attempt]))
@@ -182,7 +184,7 @@ def _describe(error: Exception) -> str:
 
 
 async def _run_loop(name: str, loop: ControlLoop) -> None:
-    """Run a loop so that its failure is logged under its name before it brings the others down."""
+    """Run a control loop, and log any failure under the loop's name before that failure stops the other loops."""
     try:
         await loop.run()
     except Exception as error:

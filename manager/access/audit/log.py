@@ -20,7 +20,7 @@ _EMPTY: Final = AuditLogHead()
 
 
 def is_enabled(view: StoreView) -> bool:
-    """Return whether calls are audited. Closing the user port does not stop a log that has started."""
+    """Return whether calls are audited. Once the log has started, it continues even if the port for users is closed."""
     has_started = view.get(AUDIT_LOG_HEAD, _EMPTY.id) is not None
     return has_started or bool(cluster_spec(view).access.port)
 

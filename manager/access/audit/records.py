@@ -22,7 +22,7 @@ from swarmpy.model.states import enum_name
 
 MAX_TARGETS: Final = 4
 MAX_KEYS_PER_MAP: Final = 8
-"""If more entries of a map change, such as environment variables, the record has one `*` for them."""
+"""If more entries of a map change, such as environment variables, an audit record lists `*` instead of their keys."""
 _MAX_NAME_CHARS: Final = 80
 _MAX_DETAIL_CHARS: Final = 400
 

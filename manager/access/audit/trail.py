@@ -28,11 +28,11 @@ REPEAT_INTERVAL_S: Final = 60.0
 
 FAILURE_BURST: Final = 30
 FAILURES_PER_S: Final = 0.1
-"""Failed calls cost their caller nothing, so without a limit any user could push all changes out of the log."""
+"""The rate limit for recording failed calls. Without it, any user could push all changes out of the log."""
 
 
 class AuditTrail:
-    """Records changes in their own transaction, and other calls through the leader.
+    """Writes audit records. A change is recorded in the transaction that makes it; other records go to the leader.
 
     Args:
         append: stores a record on the leader; raises SwarmError if that takes more than a few seconds.
@@ -72,7 +72,10 @@ class AuditTrail:
             self._recent[key] = now_s
 
     async def record_failure(self, caller: Principal, error: SwarmError, request: object = None) -> None:
-        """Record a refused call or a failed write. Only a refusal's message is kept, as others may quote values."""
+        """Record a call that was denied, or a write that failed.
+
+        The error message is kept only for PERMISSION_DENIED, since other messages may quote values from the request.
+        """
         is_failed_write = hasattr(request, "request_id") and not error.retryable
         is_refusal = error.code is Code.PERMISSION_DENIED
         if not (is_refusal or is_failed_write) or not audit_log.is_enabled(self._store.view()):
@@ -86,7 +89,7 @@ class AuditTrail:
             _log_unstored(record, "too many failed calls")
 
     async def record_sign_in(self, caller: Principal) -> None:
-        """Record a dashboard sign-in. It is rate-limited like a failure, and does not fail without a quorum."""
+        """Record a dashboard sign-in. These records are rate-limited, and a missing quorum raises no error."""
         if not audit_log.is_enabled(self._store.view()):
             return
         record = call_record(caller, self._clock.now(), detail="dashboard sign-in")
@@ -96,7 +99,9 @@ class AuditTrail:
             _log_unstored(record, "too many sign-ins and failed calls")
 
     async def record_dry_run(self, caller: Principal, request: CheckSpecRequest, response: CheckSpecResponse) -> None:
-        """Record the refusals that a dry run found, since `stack deploy` then never attempts the write."""
+        """Record the permissions that a dry run found to be missing, since `stack deploy` then never attempts the
+        write.
+        """
         if response.refusals and (kind := request.WhichOneof("spec")):
             reasons = "; ".join(refusal.message for refusal in response.refusals)
             await self.record_failure(caller, SwarmError(Code.PERMISSION_DENIED, reasons), getattr(request, kind))

@@ -25,7 +25,7 @@ class IssuerRequest(NamedTuple):
 
 class IssuerHttp(Protocol):
     async def __call__(self, request: IssuerRequest, /) -> tuple[int, bytes]:
-        """Return the response's status and body. Raises UNAVAILABLE if there is none."""
+        """Return the response's status and body. Raises UNAVAILABLE if no response arrives."""
 
 
 def issuer_error(url: str, reason: str) -> SwarmError:
@@ -33,7 +33,7 @@ def issuer_error(url: str, reason: str) -> SwarmError:
 
 
 async def send_request(environ: Mapping[str, str], request: IssuerRequest) -> tuple[int, bytes]:
-    """The real `IssuerHttp`. It follows no redirects, and uses the proxies in `environ`."""
+    """Send an HTTP request to an issuer through the proxies in `environ`, without following redirects."""
     headers = {"Accept": "application/json"} | (
         {"Authorization": request.authorization} if request.authorization else {}
     )

@@ -1,4 +1,4 @@
-"""From verified claims to a name and the rules that they meet. Pure."""
+"""Derives a user's name from verified JWT claims, and finds the issuer's rules that the claims match. Pure."""
 
 from __future__ import annotations
 
@@ -50,12 +50,15 @@ def values_of(claims: Claims, name: str) -> list[str]:
 
 
 def _has_verified_email(claims: Claims) -> bool:
-    """Entra ID has no `email_verified`; its `xms_edov` says that the owner of the address's domain is verified."""
+    """Return whether the issuer has verified the email address.
+
+    Microsoft Entra ID has no `email_verified` claim. Its `xms_edov` claim says that the domain's owner is verified.
+    """
     return values_of(claims, "email_verified" if "email_verified" in claims else "xms_edov") == ["true"]
 
 
 def lacks_claims(spec: IssuerSpec, claims: Claims) -> bool:
-    """Return whether the name or a rule needs a claim that an ID token does not have."""
+    """Return whether an ID token lacks a claim that is needed for the user's name or for one of the issuer's rules."""
     names = {spec.name_claim or "email", *(claim.partition("=")[0] for rule in spec.rules for claim in rule.claims)}
     names |= {spec.groups_claim for rule in spec.rules if rule.group}
     return not all(values_of(claims, name) for name in names)
@@ -64,7 +67,7 @@ def lacks_claims(spec: IssuerSpec, claims: Claims) -> bool:
 def add_user_info(claims: Claims, user_info: Claims) -> dict[str, Any]:
     """Return an ID token's claims, completed with those of a UserInfo response if that is about the same person.
 
-    An address and its verification always come from the same source.
+    The email address and its verification flag are always taken together, from the token or from the response.
     """
     if user_info.get("sub") != claims["sub"]:
         return dict(claims)

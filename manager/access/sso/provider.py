@@ -26,7 +26,8 @@ log = structlog.get_logger()
 T = TypeVar("T")
 
 MIN_REFRESH_INTERVAL_S: Final = 30.0
-"""Anyone can present a JWT with an unknown key, so that causes a fetch at most this often."""
+"""The minimum time between fetches of an issuer's keys. Anyone can trigger a fetch with a JWT that has an unknown
+key."""
 MAX_AGE_S: Final = 600.0
 MAX_STALE_S: Final = 3600.0
 """How long keys are used while the issuer is unreachable."""
@@ -61,7 +62,7 @@ class IssuerMetadata(NamedTuple):
 
 
 class ProviderClient:
-    """Makes all requests to one issuer. Anonymous callers cause them, so each kind is rate-limited."""
+    """Makes all requests to one issuer. Each kind of request is rate-limited, since anonymous callers trigger them."""
 
     def __init__(self, spec: IssuerSpec, http: IssuerHttp, clock: Clock) -> None:
         self._spec, self._http, self._clock = spec, http, clock
@@ -81,7 +82,8 @@ class ProviderClient:
             if self._refreshing is None or self._clock.monotonic() - self._attempted_s >= MIN_REFRESH_INTERVAL_S:
                 self._attempted_s = self._clock.monotonic()
                 self._refreshing = asyncio.create_task(self._refresh())
-            # The fetch outlives its caller, until its own timeout. Otherwise anyone could waste each one by hanging up.
+            # The fetch outlives its caller, until its own timeout. Otherwise anyone could abort every fetch by
+            # disconnecting.
             await asyncio.shield(self._refreshing)
         if self._metadata is None or self._clock.monotonic() - self._fetched_s > MAX_STALE_S:
             raise SwarmError(Code.UNAVAILABLE, self._failure, retryable=False)
@@ -167,7 +169,10 @@ class ProviderClient:
         return IssuerMetadata(discovery, keys)
 
     def _is_safe_endpoint(self, url: str) -> bool:
-        """Only an issuer that is itself on loopback may direct the manager to a plain HTTP port."""
+        """Return whether an endpoint's URL is safe to call.
+
+        Only an issuer that is itself on loopback may direct the manager to a plain HTTP port.
+        """
         return is_secure_url(url) and (url.startswith("https:") or self._spec.url.startswith("http:"))
 
     async def _get(self, url: str, kind: type[T], authorization: str = "") -> T:

@@ -13,7 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.sso import IssuerSpec
 
 ALGORITHMS: Final = tuple(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512))
-"""Only asymmetric ones: with HMAC, an issuer's public key could serve as the secret."""
+"""The accepted signature algorithms, all asymmetric. With HMAC, an issuer's public key could serve as the secret."""
 LEEWAY_S: Final = 60
 MAX_JWT_BYTES: Final = 48 * 1024
 MAX_KEYS: Final = 100
@@ -30,14 +30,14 @@ _REGISTRY: Final = _Registry(algorithms=ALGORITHMS, strict_check_header=False)
 
 
 class UnverifiedJwt(NamedTuple):
-    """What a JWT says about its origin. It only selects the keys to verify it with."""
+    """The issuer and key id that a JWT claims to have. They are used only to select the keys for verification."""
 
     issuer: object
     key_id: object
 
 
 def peek(text: str) -> UnverifiedJwt:
-    """Return a JWT's issuer and key id. Raises UNAUTHENTICATED if it is malformed or has another algorithm."""
+    """Return a JWT's issuer and key id. Raises UNAUTHENTICATED if it is malformed or its algorithm is not allowed."""
     if len(text) > MAX_JWT_BYTES:
         raise _rejected(f"it is larger than {MAX_JWT_BYTES} bytes; have the issuer include fewer groups")
     try:

@@ -1,4 +1,4 @@
-"""Delivery of tunnel requests to nodes. Only the leader has their sessions, so other managers go through it."""
+"""Delivery of tunnel requests to nodes. Only the leader has node sessions, so other managers ask the leader."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class TunnelBroker(tunnels_pb2_grpc.TunnelBrokerServicer):
         self._forwarder = forwarder
 
     async def request(self, request: pb.TunnelRequest, timeout_s: float) -> pb.TunnelResult:
-        """Ask a node to connect to a tunnel and return its result, retrying while it or the leader is reconnecting."""
+        """Ask a node to connect to a tunnel and return its result, retrying while the node or the leader reconnects."""
 
         async def call_leader(channel: grpc.aio.Channel, remaining_s: float) -> pb.TunnelResult:
             stub = tunnels_pb2_grpc.TunnelBrokerStub(channel)

@@ -19,7 +19,9 @@ WRITE_BLOB: Final = f"{PACKAGE}NodeImageCopies/WriteBlob"
 
 
 def authorize_blob_write(view: StoreView, data: bytes, node_id: str) -> bytes:
-    """Return the first request to relay, with the stack and the size that the quota was checked for.
+    """Authorize a layer upload to a node, and return the first request to relay.
+
+    The returned request names the stack and the size that the quota was checked for.
 
     Raises:
         SwarmError: PERMISSION_DENIED unless an upload of one of the caller's stacks has this layer and this node.

@@ -20,7 +20,7 @@ from swarmpy.model.states import NodeState
 from swarmpy.rpc.tunnel import raise_for_result
 
 OPEN_TIMEOUT_S: Final = 8.0
-"""Less than a client's default timeout, so that the client learns the cause."""
+"""The time limit for opening a tunnel. It is below a client's default timeout, so that the client learns the cause."""
 ERROR_MARGIN_S: Final = 0.2
 """The time reserved for an error to travel one step back toward the client."""
 NODE_CHECK_INTERVAL_S: Final = 1.0
@@ -69,7 +69,7 @@ class TunnelCall:
 
 
 class TunnelOpener:
-    """Opens calls on nodes. It does not authorize them, but the node limits what it allows.
+    """Opens calls on nodes. It does not authorize the calls, but each node restricts which calls it accepts.
 
     Args:
         request: asks a node to connect to a tunnel, within a timeout in seconds.
@@ -120,7 +120,7 @@ class TunnelOpener:
             raise invalid(f"{error.message}; see `swarmpy node ls`") from error
 
     async def _connect(self, tunnel: Tunnel, node: Node, method: str, remaining_s: float | None) -> None:
-        """Wait until the node has connected. No request is relayed before that, so a failure has no effect."""
+        """Wait until the node has connected. No request is relayed earlier, so a failure here has no side effects."""
         timeout_s = OPEN_TIMEOUT_S if remaining_s is None else min(OPEN_TIMEOUT_S, remaining_s - ERROR_MARGIN_S)
         request = pb.TunnelRequest(id=tunnel.id, node_id=node.id, manager_addr=self._address, method=method)
         try:

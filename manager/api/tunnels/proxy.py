@@ -27,7 +27,7 @@ _GREETING_SERVICE: Final = f"{PACKAGE}TaskAccess/"
 
 
 class NodeCallProxy(grpc.GenericRpcHandler):
-    """Serves each call that has `NODE_KEY` in its metadata through a new tunnel. The node limits what it allows.
+    """Serves each call that has `NODE_KEY` in its metadata through a new tunnel. The node restricts the calls.
 
     Args:
         read_barrier: waits until the store is up to date.
@@ -61,7 +61,7 @@ class NodeCallProxy(grpc.GenericRpcHandler):
             await race(_relay_responses(call, context), _relay_requests(call, requests), call.raise_when_lost())
 
     async def _authorized(self, method: str, node: Node, requests: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
-        """Yield a call's requests. Unless the caller is an admin, the first must name its own task or stack."""
+        """Yield a call's requests. For a non-admin, the first request must name a task or stack of that caller."""
         caller, first = current_caller(), await anext(requests, None)
         if first is None:
             return
@@ -102,4 +102,4 @@ async def _relay_requests(call: TunnelCall, requests: AsyncIterator[bytes]) -> N
     async for data in requests:
         await call.write(data)
     await call.write(None)
-    await asyncio.Event().wait()  # the responses continue
+    await asyncio.Event().wait()  # do not return, since the responses are still being relayed

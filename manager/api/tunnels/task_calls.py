@@ -35,8 +35,8 @@ _TARGETS: Final[Mapping[str, tuple[Any, str, str]]] = {
 def authorize_task_call(view: StoreView, method: str, data: bytes, node_id: str) -> tuple[Task, bytes]:
     """Check the first request of a call to a node; return its task and the request to relay instead.
 
-    That request has the task's full id, so the node cannot resolve the name to another container. `view` must
-    be unfiltered.
+    The returned request has the task's full id, so the node cannot resolve the name to another container. `view` must
+    include the rows that are hidden from the caller.
 
     Raises:
         SwarmError: NOT_FOUND if the node has no such task that the caller may see; PERMISSION_DENIED.

@@ -28,7 +28,8 @@ _REQUESTS: Final[Mapping[str, Any]] = {
 def authorize_stack_volume_call(method: str, data: bytes) -> bytes:
     """Return the request to relay. Raises PERMISSION_DENIED unless the caller is a deployer of the stack that it names.
 
-    As in a deployer's spec, only names with the stack's prefix count: an admin may have labeled a shared volume too.
+    Only volumes whose names have the stack's prefix count as the stack's. The stack label is not enough, since an admin
+    may have put it on a shared volume.
     """
     caller, request = current_caller(), _decode(method, data)
     if not request.stack or not caller.may(Role.DEPLOYER, request.stack):
