@@ -13,7 +13,7 @@ BOOTSTRAP_OFFSET: Final = 1
 USER_PORT: Final = 2376
 VXLAN_PORT: Final = 4789
 ENCRYPTED_PORT_OFFSET: Final = 1
-"""Offset from the VXLAN port of plain networks to that of encrypted ones."""
+"""Encrypted networks use the VXLAN port of unencrypted networks plus this offset."""
 TASK_PORTS: Final = range(20000, 30000)
 """The host ports through which other nodes reach a node's tasks."""
 PROBE_PORTS: Final = (29997, 29998)

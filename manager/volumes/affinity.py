@@ -155,9 +155,9 @@ def affinity_of(
 
 
 def is_rebooting(node: Node | None) -> bool:
-    """Return whether a node will take its tasks back after a reboot, or once it is on the mesh.
+    """Return whether a node is only briefly away, for a planned reboot or to join the WireGuard mesh.
 
-    A user who drains it wants them to move.
+    Such a node will take its tasks back. A drained node does not count, because the user wants its tasks to move.
     """
     if node is None or node.spec.availability is Availability.DRAIN:
         return False

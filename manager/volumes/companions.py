@@ -1,7 +1,7 @@
 """The replicas and volumes that leave a node together, because they share data or must run side by side. Pure.
 
-This holds whatever the swarm's defaults, since it separates nothing that runs together now. Take a node with these
-replicas, of which `db` and `redis` each write to a volume of their own, and `nginx` reads `db`'s:
+The rule applies with both safe and Docker defaults, because it never separates replicas that run together now. Take a
+node with these replicas, of which `db` and `redis` each write to a volume of their own, and `nginx` reads `db`'s:
 
     replica                       it comes along with the volume of `db`, because
     db                            it writes to that volume
@@ -34,7 +34,7 @@ from swarmpy.model.task import Task
 
 
 class Replica(NamedTuple):
-    """A slot that has a task or data on a node, and the volumes there that it could not do without."""
+    """A service's slot that has a task or data on a node, with the volumes on that node that must move with it."""
 
     service: Service
     slot: int
@@ -51,7 +51,7 @@ class MoveGroup(NamedTuple):
 def party(view: StoreView, volumes: Sequence[str], old_node_id: str, node_id: str = "") -> MoveGroup:
     """Return the volumes and replicas that must move with `volumes`.
 
-    `node_id` is the destination; empty if not chosen.
+    `node_id` is the destination node. It is empty if no destination has been chosen yet.
     """
     staying, moving, taken = _replicas(view, old_node_id, volumes), list[Replica](), set(volumes)
     node, arrived = view.get(NODES, node_id), {user.version.name for user in tasks_on(view, node_id)}
@@ -101,17 +101,17 @@ def has_capacity(view: StoreView, service: Service, node: Node, count: int) -> b
 
 
 def tasks_on(view: StoreView, node_id: str) -> Iterator[VolumeUser]:
-    """Yield the wanted tasks of a node, each with its version."""
+    """Yield the tasks that should be running on a node, each with its service version."""
     for task in view.find(TASKS, "node_id", node_id) if node_id else ():
         if task.is_wanted and (version := view.get(SERVICE_VERSIONS, task.service_version_id)) is not None:
             yield VolumeUser(task, version)
 
 
 def readers_left_behind(view: StoreView, node_id: str) -> Iterator[tuple[Task, str]]:
-    """Yield the tasks that still read a copy which their volume group has left, each with the reason to replace it.
+    """Yield the tasks that read an old copy of a shared volume, each with the reason to replace the task.
 
-    A task that was deliberately placed apart from its group has a warning instead, and stays. That way no task is
-    replaced twice.
+    A copy is old once the services that share the volume have moved to another node. A task that was deliberately
+    placed apart from them has a warning instead, and stays. That way no task is replaced twice.
     """
     groups: dict[str, VolumeGroup | None] = {}
     for task, version in tasks_on(view, node_id):
@@ -134,7 +134,7 @@ def readers_left_behind(view: StoreView, node_id: str) -> Iterator[tuple[Task, s
 def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Replica]:
     """Return the replicas on a node.
 
-    Their volumes are limited to those with data on that node, plus those in `named`.
+    Each replica lists only the volumes that have data on that node or are in `named`.
     """
     node, users = view.get(NODES, node_id) or Node(id=node_id), list(tasks_on(view, node_id))
     mounted = {user.task.id: mounted_volumes(user.version, user.task, node) for user in users}

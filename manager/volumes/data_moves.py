@@ -1,4 +1,4 @@
-"""Predictions of which replicas a change of a service or a node would part from their data. Pure."""
+"""Predictions of which replicas would be separated from their data by a change to a service or a node. Pure."""
 
 from __future__ import annotations
 
@@ -29,12 +29,15 @@ from swarmpy.registry.reference import is_from_tag
 MAX_WARNINGS: Final = 50
 _MAX_OTHER_STACKS: Final = 3
 _MAX_NEW_SLOTS: Final = 100
-"""How many slots without tasks or claims are searched for the data of a removed service."""
+"""How many unused slots (with no task and no volume claim) are searched for data that a removed service has left."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaData:
-    """The newest data of one replica in one volume or directory. `waits`: its task does not start without it."""
+    """The newest data of one replica in one volume or directory.
+
+    If `waits` is true, the replica's task does not start without this data.
+    """
 
     replica: str
     claim: VolumeClaim
@@ -87,13 +90,16 @@ def data_image(view: StoreView, spec: ServiceSpec, prefix: str = "") -> str:
 
 
 def with_known_volumes(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
-    """Return a spec with the image volumes that it would inherit from the stored service."""
+    """Return `spec` plus the automatic volumes (for its image's `VOLUME` paths) that the stored service has."""
     service = _named(view, spec.name)
     return spec if service is None else with_image_volumes(spec, service.image_volumes)
 
 
 def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[str]:
-    """Describe the data on nodes that the constraints of `spec` allow and those of `confined` do not."""
+    """Describe the data that the service could no longer reach if `confined` replaced `spec`.
+
+    Such data is on nodes that the placement constraints of `spec` allow, but those of `confined` exclude.
+    """
 
     def is_ruled_out(node_id: str) -> bool:
         node = view.get(NODES, node_id)
@@ -120,7 +126,7 @@ def _data_locations(view: StoreView, spec: ServiceSpec) -> Iterator[tuple[str, s
             yield holder.id, f"{claim.label} on node {holder.name}"
         else:
             yield claim.node_id, claim.location
-    # A volume that was removed, or never used, has no claim until its transfer is committed.
+    # Check the mounts too: a removed or unused volume has no claim until a transfer into that volume is committed.
     mounts = () if spec.task.placement.volume_affinity is VolumeAffinity.NONE else local_mounts(spec.task)
     sources = {claim.source for claim in claims} | {mount.source for mount in mounts}
     for transfer in view.all(VOLUME_TRANSFERS):
@@ -154,7 +160,9 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
 def node_warnings(
     view: StoreView, node: Node, changed: Node | None, *, ignored_services: Collection[str] = ()
 ) -> list[str]:
-    """Return which data a change of a node leaves behind, and which services it stops. None removes the node.
+    """Return warnings about the data that a change to a node leaves behind, and the services that it stops.
+
+    `changed` is the node after the change, or None if the node is being removed.
 
     Args:
         ignored_services: the case-folded names of services to leave out.
@@ -203,8 +211,9 @@ def _follower_warnings(view: StoreView, service: Service, node: Node, verb: str)
 def _group_warnings(view: StoreView, service: Service, group: VolumeGroup) -> Iterator[str]:
     """Yield warnings about a service that shares a volume with other services. Other stacks' services are not named.
 
-    If a deploy has set the group label, it has already given these warnings. They are repeated only if the data is on a
-    node where the group has no task, since the deploy could not see the data of removed services.
+    A stack deploy that labels the service as part of a volume group has already given these warnings. They are repeated
+    only if the data is on a node where the group has no task, since the deploy could not see the data of removed
+    services.
     """
     others = (other for other in group.services.values() if other.id != service.id and other.stack == service.stack)
     members = [service, *sorted(others, key=lambda other: other.name)]
@@ -273,7 +282,7 @@ def placement_obstacle(task: TaskSpec, node: Node | None, replicas: int) -> str:
 
 
 def _mount_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> Iterator[str]:
-    """Warn about volumes that the replicas have written to, and to which the new spec no longer ties them."""
+    """Warn about volumes with data that `spec` no longer mounts, or whose node the replicas no longer return to."""
     mounted = {mount.source for mount in spec.task.container.mounts}
     is_untied = spec.task.placement.volume_affinity is VolumeAffinity.NONE
     if not is_untied and all(mount.source in mounted for mount in local_mounts(before.task)):
@@ -317,9 +326,10 @@ def _second_writer_warnings(spec: ServiceSpec) -> Iterator[str]:
 
 
 def renamed_stack_notes(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Yield a note for each volume of a new service for which the same service has data in another stack.
+    """Yield a note for each volume of a new service, if the same service in another stack has data in that volume.
 
-    It is no warning, since a second copy of a stack, such as one for staging, looks exactly like a renamed stack.
+    The user may have renamed the stack. This is a note and not a warning, because a second copy of a stack, such as one
+    for staging, looks exactly the same.
     """
     stack = spec.labels.get(STACK_LABEL)
     if not stack or not (kept := renames.kept_volumes(spec)):
@@ -341,7 +351,7 @@ def _twin_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
 
 
 def _volumes_in_other_stacks(view: StoreView, spec: ServiceSpec, stack: str, volume: str) -> Iterator[str]:
-    """Yield the volumes of the same service in other stacks, present or removed, which may be this stack's former name.
+    """Yield the matching volumes of other stacks, present or removed, in case the user has renamed the stack.
 
     Unrelated stacks often have a `db` with the same image and volume, so a service in a present stack must have the
     same environment too. Only admins see claims, and thus the volumes of removed stacks.
@@ -372,7 +382,7 @@ def _shared_volume_warnings(spec: ServiceSpec, on_one_node: Collection[str]) -> 
 
 
 def _slots(view: StoreView, spec: ServiceSpec, service_id: str) -> list[int]:
-    """Return the slots that a service with this spec would use, as far as they can have data."""
+    """Return the slots that a service with this spec would use. Slots that cannot have data may be left out."""
     tasks = view.find(TASKS, "service_id", service_id)
     count = spec.mode.total_completions if spec.mode.kind.is_job else spec.mode.replicas
     used = sorted({task.slot for task in tasks if task.desired_state is not TaskState.REMOVE})

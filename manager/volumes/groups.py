@@ -62,12 +62,12 @@ class VolumeGroup:
 
     @property
     def volume(self) -> str:
-        """A shared volume that the version mounts, for messages."""
+        """One of the shared volumes that this service mounts, to be named in messages."""
         return self._own_volumes[0]
 
     @cached_property
     def placed_tasks(self) -> list[Task]:
-        """The members' wanted tasks that have a node and mount a shared volume."""
+        """The group's tasks that should be running, are assigned to a node, and mount a shared volume."""
 
         def mounts_one(task: Task) -> bool:
             version = self._view.get(SERVICE_VERSIONS, task.service_version_id)
@@ -77,14 +77,19 @@ class VolumeGroup:
 
     @cached_property
     def data(self) -> list[VolumeClaim]:
-        """The claims on the data that the version's tasks follow, newest first.
+        """The claims on the data that decides where this service's tasks are placed, newest first.
 
-        That is the data in their own shared volumes or, if those have none, in the rest of the group's.
+        That is the data in the shared volumes that this service mounts. If those volumes have no data, it is the data
+        in the group's other shared volumes.
         """
         return [claim for claim in self._all_current if claim.source in self._own_volumes] or self._all_current
 
     def is_available(self, claim: VolumeClaim) -> bool:
-        """Return whether a claim's node has the data and takes tasks, or will soon, and its slot is staying there."""
+        """Return whether new tasks can use the data of a volume claim.
+
+        The claim's node must still have the data, and must accept tasks now or soon. The replica that wrote the data
+        must not be leaving that node.
+        """
         return not claim.is_missing and not self._is_away(claim.node_id) and not self._is_leaving(claim)
 
     def homes(self) -> list[set[str]]:
@@ -100,7 +105,7 @@ class VolumeGroup:
 
     @cached_property
     def missing_data(self) -> list[VolumeClaim]:
-        """The part of `data` that is only on nodes that are away, or that its slots are leaving."""
+        """The claims in `data` whose volume has no usable copy, for example because its node is away."""
         available = {claim.source for claim in self.data if self.is_available(claim)}
         return [claim for claim in self.data if claim.source not in available]
 
@@ -137,8 +142,8 @@ class VolumeGroup:
         if binding or any(claim.source in self.shared and not claim.is_released for claim in claims):
             return affinity
         awaited = tuple(claim for claim in self.missing_data if not self._will_move(claim))
-        # The slot's own claim is released. It still waits for a node that is away, since leaving without the other
-        # writers would split the group.
+        # If this slot has written to a shared volume, the user has allowed it to leave its data. It still waits for a
+        # node that is away, since leaving without the other writers would split the group.
         if self.leads(affinity):
             awaited = tuple(claim for claim in awaited if self._is_away(claim.node_id))
         return VolumeNodeAffinity(awaited, awaited, awaited) if awaited else affinity
@@ -161,14 +166,14 @@ class VolumeGroup:
         return ""
 
     def sharing(self, claims: Collection[VolumeClaim]) -> list[VolumeClaim]:
-        """Return the claims of all members on the same shared copies as `claims`."""
+        """Return the claims of all the group's services on the same shared volumes and nodes as `claims`."""
         copies = {(claim.source, claim.node_id) for claim in claims if claim.source in self.shared}
         return [
             claim for claim in self.claims if (claim.source, claim.node_id) in copies and claim.service in self.services
         ]
 
     def displaced_with(self, left: VolumeClaim) -> Iterator[VolumeClaim]:
-        """Yield the group's other claims on a copy of a shared volume that one of its writers has just left behind.
+        """Yield the group's other claims on the same volume and node as `left`, whose writer has just left that node.
 
         Slots that stay with the old copy are skipped. The caller marks the yielded claims as superseded. A job or a
         removed replica that comes back then follows that writer, instead of returning to the old copy.
@@ -196,12 +201,15 @@ class VolumeGroup:
 
     @cached_property
     def _all_current(self) -> list[VolumeClaim]:
-        """The current claims on all shared volumes, without the released ones; newest first."""
+        """The current claims on all shared volumes, newest first, except on data that a user has abandoned."""
         return newest_first(claim for volume in self.shared for claim in self._current(volume) if not claim.is_released)
 
     @cached_property
     def _current_by_volume(self) -> dict[str, list[VolumeClaim]]:
-        """The claims on the copies that are in use or, without any, on the copy that was used last; newest first."""
+        """For each volume, the claims on its copies that are in use, newest first.
+
+        If no copy of a volume is in use, the result has the claims on the copy that was used last.
+        """
         found: dict[str, list[VolumeClaim]] = {}
         for claim in self.claims:
             found.setdefault(claim.source, []).append(claim)
@@ -213,7 +221,7 @@ class VolumeGroup:
 
     @cached_property
     def _tasks(self) -> list[tuple[str, Task]]:
-        """The tasks of the members and of their hooks, each with its member's name."""
+        """The tasks of the group's services and of their before-update jobs, each with its service's name."""
         view = self._view
         return [
             (name, task)
@@ -236,11 +244,15 @@ class VolumeGroup:
         return self._is_in_use(claim) and self._wanted_slots[claim.owner] not in ("", claim.node_id)
 
     def _will_move(self, claim: VolumeClaim) -> bool:
-        """Return whether a claim's slot is free to start on another node, and will take its followers along."""
+        """Return whether a claim's slot may start on another node, where the volume's other users would follow it."""
         return self._is_leaving(claim) or (self._is_in_use(claim) and not self._is_tied(claim.node_id))
 
     def _is_outdated(self, claim: VolumeClaim) -> bool:
-        """Return whether to ignore a claim that a slot has released or inherited, because the group is elsewhere."""
+        """Return whether to ignore a claim because the group now uses the shared volume on another node.
+
+        Only two kinds of claims can be ignored: those inherited from another service, and those on data that a user has
+        allowed the slot to leave.
+        """
         is_own = claim.service == self.service.name.casefold()
         if claim.source not in self.shared or (is_own and not claim.is_released):
             return False
@@ -254,7 +266,10 @@ class VolumeGroup:
         return bool(nodes) and claim.node_id not in nodes
 
     def _holds_back(self, claim: VolumeClaim) -> bool:
-        """Return whether a slot must stay with its own data for the group's sake. New constraints override that."""
+        """Return whether a slot must stay on the node with its shared data, because the group cannot leave that node.
+
+        The slot may still leave if its placement constraints now exclude the node.
+        """
         node = self._view.get(NODES, claim.node_id)
         is_excluded = node is not None and explain_placement_mismatch(self._version.task.placement, node) is not None
         return (
@@ -280,7 +295,7 @@ class VolumeGroup:
         return self.services[claim.service].spec.task.placement.volume_affinity is VolumeAffinity.PREFER
 
     def _waits_for(self, name: str, slot: int, node_id: str) -> bool:
-        """Return whether a member's slot waits for a node by its own volume affinity."""
+        """Return whether a slot of the service `name` must wait for a node because of its own data, group aside."""
         binding = affinity_of(self._view, next_task(self.services[name], slot)).binding
         return any(claim.node_id == node_id for claim in binding)
 
@@ -304,10 +319,10 @@ class VolumeGroup:
 
 
 def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None:
-    """Return the group of a service version, or None if it has none. A hook counts as its service.
+    """Return the group of services that share local volumes with a service version, or None if there is no group.
 
-    A service is a group by itself while a deploy has yet to create the others, or if it reads data that a removed
-    service or a transfer has left in a volume.
+    A before-update job has the group of its service. A service is a group by itself while a deploy has yet to create
+    the other services, or if it reads data that a removed service or a transfer has left in a volume.
     """
     mounts = shareable_mounts(version.task)
     if not mounts or not cluster_spec(view).has_safe_defaults:
@@ -317,7 +332,8 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
         return None
     services, users = _connected(view, service, mounts)
     shared = {volume for volume, count in users.items() if count > 1}
-    # A deployer can put any names in the label, so trust only mounted volumes and the stack's own local volumes.
+    # A non-admin user can put any volume names in this label. So accept only volumes that the group mounts, and the
+    # stack's own local volumes.
     for volume in listed_in(service.spec, GROUP_LABEL):
         if volume in users or (volume.startswith(f"{service.stack}_") and not _is_remote(view, volume)):
             shared.add(volume)
@@ -334,7 +350,7 @@ def group_of_service(view: StoreView, service: Service) -> VolumeGroup | None:
 
 
 def placement_affinity(view: StoreView, task: Task, version: ServiceVersion | None = None) -> VolumeNodeAffinity:
-    """Return the volume affinity by which a task is placed: its own, or that of a member of its group.
+    """Return the volume affinity that places a task. If its service shares volumes, the whole group's data counts.
 
     Args:
         version: the version that the task would have; by default its own.
@@ -354,14 +370,14 @@ def required_copies(view: StoreView, task: Task, version: ServiceVersion) -> dic
 
 
 def stays_with_volumes(view: StoreView, version: ServiceVersion) -> bool:
-    """Return whether the tasks of a version belong on the node with their own data, or with their group."""
+    """Return whether a version's tasks are placed by where their data is: their own, or that in shared volumes."""
     return has_affinity(version) or volume_group(view, version) is not None
 
 
 def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: VolumeClaim) -> bool:
-    """Return whether a claim that makes a task wait belongs to another slot, which writes to the volume and is active.
+    """Return whether the claim that `task` waits for belongs to another slot that actively writes to the volume.
 
-    Only that slot may release the claim.
+    The data can then be abandoned only for that other slot.
     """
     name = owner_name(service_name).casefold()
     if claim.service == name and (claim.slot == task.slot or is_hook_job(service_name)):
@@ -411,7 +427,7 @@ def _can_join(service: Service) -> bool:
 
 
 def _is_remote(view: StoreView, volume: str) -> bool:
-    """Return whether a node runs a task with this volume but does not have it, so that it is on a file server."""
+    """Return whether a volume is on a file server: a task uses it on a node that has no local volume of that name."""
     tasks = (view.get(TASKS, claim.task_id) for claim in claims_by(view, "volume", volume) if claim.is_void)
     return any(task is not None and task.occupies_node for task in tasks)
 
@@ -419,7 +435,8 @@ def _is_remote(view: StoreView, volume: str) -> bool:
 def _is_same_volume(mount: Mount, other: Mount) -> bool:
     """Return whether two mounts with the same volume name can share the volume.
 
-    They cannot if they belong to different stacks and one is a deployer's, since nodes refuse such a mount.
+    They cannot if they belong to different stacks and a user with the deployer role owns one of them. Nodes refuse such
+    a mount.
     """
     stacks = {mount.labels.get(OWNER_LABEL) or mount.labels.get(STACK_LABEL) for mount in (mount, other)} - {None}
     return len(stacks) < 2 or not any(OWNER_LABEL in mount.labels for mount in (mount, other))

@@ -58,7 +58,8 @@ def can_store_hostnames(view: StoreView) -> bool:
 def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
     """Return the hostname under which a claim's data was last written; empty if it is unknown or cannot be stored.
 
-    If an older task has outlived the claim's task, as after a failed start-first update, it is the older task's name.
+    An older task may have outlived the claim's task, as after a failed start-first update. The result is then the older
+    task's hostname.
     """
     if not can_store_hostnames(view) or not claim.task_id:
         return claim.hostname

@@ -75,9 +75,10 @@ def record_image_volumes(node_id: str, task_id: str, paths: Collection[str], tx:
 
 
 def _stopped_misplaced_tasks(view: StoreView, before: ServiceVersion, version: ServiceVersion) -> Iterator[Task]:
-    """Yield, as stopped, the waiting tasks that were scheduled without knowing of their data, as after `stack rm`.
+    """Yield stopped copies of the waiting tasks that were scheduled before their existing data was known.
 
-    Even on the right node, they lack the replica's hostname and the check that its data is still there.
+    That happens after `stack rm`, for example. Such a task is stopped even if it is on the right node, because it lacks
+    the replica's hostname and the check that the data is still there.
     """
     for task in list(view.find(TASKS, "service_id", version.service_id)):
         is_waiting = task.is_wanted and TaskState.ASSIGNED <= task.state <= TaskState.PREPARING
@@ -93,7 +94,10 @@ def _stopped_misplaced_tasks(view: StoreView, before: ServiceVersion, version: S
 
 
 def keep_legacy_volumes(view: StoreView, service: Service, before: ServiceSpec) -> Service:
-    """Return a service that keeps, as image volumes, the data volumes of release 0.5.0 that its new spec lacks."""
+    """Return `service` with the data volumes that release 0.5.0 added to its old spec, if the new spec lacks them.
+
+    They are kept as image volumes, the automatic volumes for an image's `VOLUME` paths.
+    """
     dropped = own_volumes(before).keys() - own_volumes(service.spec).keys() - uncovering_paths(service.spec.task)
     paths = sorted(path for path in dropped if not is_scratch(path))
     if with_image_volumes(service.spec, paths) is service.spec or cluster_level(view) < features.IMAGE_VOLUMES:
@@ -102,9 +106,10 @@ def keep_legacy_volumes(view: StoreView, service: Service, before: ServiceSpec) 
 
 
 def keep_engine_data(tx: Transaction, service: Service) -> Service:
-    """Return a new or changed service with its `engine_volumes`, and mount those in its old tasks' versions too.
+    """Return `service` with automatic volumes at the paths where a known server saves data without a `VOLUME`.
 
-    The old tasks then have claims, so their successors start on the same nodes, which move the files into the volumes.
+    The volumes are also added to the versions of the existing tasks, which gives those tasks volume claims. Their
+    replacements therefore start on the same nodes, and the nodes move the files into the volumes.
     """
     paths = [path for path in engine_volumes(service.spec) if path not in service.image_volumes]
     if not paths or not service.has_safe_defaults or cluster_level(tx) < features.ENGINE_VOLUMES:
@@ -134,7 +139,7 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
 
 
 def _owner(view: StoreView, version: ServiceVersion) -> Service | None:
-    """Return the service whose volumes a version's tasks mount, which for a hook is not its own."""
+    """Return the service whose volumes a version mounts. For a before-update job, that is the updated service."""
     if is_hook_job(version.name):
         return next(iter(view.find(SERVICES, "name", owner_name(version.name))), None)
     return view.get(SERVICES, version.service_id)

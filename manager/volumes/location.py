@@ -111,7 +111,7 @@ def claims_by(
 
 
 def with_implied(view: StoreView, stored: Iterable[VolumeClaim], tasks: Iterable[Task]) -> list[VolumeClaim]:
-    """Return stored claims as they will be once the tasks are recorded, newest first."""
+    """Return the `stored` claims, merged with the claims that `tasks` imply by having run; newest first."""
     claims = {claim.id: claim for claim in stored}
     for claim in (claim for task in tasks for claim in implied_claims(view, task)):
         if claim.id not in claims or claims[claim.id].used_at < claim.used_at:
@@ -163,9 +163,10 @@ def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
 
 
 def _of_successors(claims: Sequence[VolumeClaim], others: Sequence[VolumeClaim]) -> list[VolumeClaim]:
-    """Return the claims of the other services that have taken over one of these copies, directly or from each other.
+    """Return the claims in `others` of the services that have taken over the data in `claims`.
 
-    A service that only had a volume of the same name on another node is no successor.
+    A service may have taken the data over directly, or from another such successor. A service that only had a volume of
+    the same name on another node is not a successor.
     """
     names = {
         claim.service

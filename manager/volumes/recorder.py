@@ -35,7 +35,7 @@ from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 
 MAX_ORPHANS_PER_NODE: Final = 1000
-"""The limit, per node, on the claims of removed services and the claims on deleted tasks' directories.
+"""The maximum number of claims per node that belong to removed services or to the directories of deleted tasks.
 
 Above the limit, the claims on directories are deleted first, and then the oldest claims.
 """
@@ -45,7 +45,7 @@ _log = structlog.get_logger()
 
 
 class VolumeClaimRecorder:
-    """Writes `VOLUME_CLAIMS` from the tasks that have run and the volumes that workers report.
+    """The control loop that records where each replica's data is, from tasks that ran and workers' volume reports.
 
     A worker reports a new volume before the status of the task that uses it. Without a report, as from a node that is
     down or of an earlier release, volumes are assumed to be local and to exist.
@@ -66,7 +66,8 @@ class VolumeClaimRecorder:
             return
         before, self._volumes[node_id] = self._volumes.get(node_id), report
         if report.copies.keys() - (before.copies.keys() if before else ()):
-            # A running task's anonymous volume may have become an image volume, which does not change the task's row.
+            # The node may have turned a running task's anonymous volume into a named one. That does not change the
+            # stored task, so check the running tasks again.
             view = self._store.view()
             running = (task for task in view.find(TASKS, "node_id", node_id) if task.state is TaskState.RUNNING)
             self._tasks.update(task.id for task in running if task.is_wanted and _has_local_mounts(view, task))
@@ -217,7 +218,7 @@ class VolumeClaimRecorder:
         return with_reports(self._store.view(), claim, self._volumes)
 
     def _with_copy(self, view: StoreView, task: Task, claim: VolumeClaim) -> VolumeClaim:
-        """Return a new task's claim with the copy that the task has run on.
+        """Return a new task's claim, with the identity of the volume copy that the task has run on.
 
         If the node reports no copy, use the copy of the slot's previous task, since the disk may have failed after the
         task started. This applies even if that copy is already marked as missing, because a node's volumes may be
@@ -235,7 +236,7 @@ def _has_local_mounts(view: StoreView, task: Task) -> bool:
 
 
 def _ran_without(view: StoreView, task: Task, claim: VolumeClaim) -> bool:
-    """Return whether a task was knowingly started without a claim's missing copy."""
+    """Return whether a task was allowed to start, with a warning, although the claim's data was missing."""
     is_warned = claim.is_missing and bool(task.volume_warning)
     return is_warned and claim not in affinity_of(view, task, as_of=task.created_at).binding
 
@@ -264,7 +265,7 @@ def _lacking_data(view: StoreView, task: Task, service: str) -> list[VolumeClaim
 
 
 def _displaced_claims(view: StoreView, task: Task, lacking: Iterable[VolumeClaim]) -> list[VolumeClaim]:
-    """Return the claims of the slots that share the data which a task has left, and should follow that task."""
+    """Return other slots' claims on the shared data that `task` has left, if those slots should follow the task."""
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     group = None if version is None else volume_group(view, version)
     return [] if group is None else [other for claim in lacking for other in group.displaced_with(claim)]

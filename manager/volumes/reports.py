@@ -1,4 +1,4 @@
-"""What the nodes' reports of their volumes mean for a volume claim. Pure.
+"""Updates of volume claims from the nodes' reports of their volumes. Pure.
 
 A claim records the first copy that its node reports, and from then on compares each report with that copy:
 
@@ -41,7 +41,7 @@ def report_from_proto(message: pb.LocalVolumeNames) -> VolumeReport | None:
 
 
 def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> VolumeClaim:
-    """Return a claim as the reports show it. It stays as it is while its node has not reported.
+    """Return `claim`, updated from the nodes' volume reports. A node that has not reported is assumed unchanged.
 
     Args:
         reports: by node id.
@@ -86,7 +86,7 @@ def rejoined_host(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Vol
 
 
 def depends_on_other_nodes(view: StoreView, claim: VolumeClaim) -> bool:
-    """Return whether the reports of other nodes than its own can change a claim."""
+    """Return whether a claim can be changed by the report of a node other than the claim's node."""
     return claim.is_missing or claim.is_unchecked or is_away(view, claim.node_id) or _is_from_snapshot(view, claim)
 
 
@@ -96,7 +96,10 @@ def _is_yet_to_report(node: Node, reports: Mapping[str, VolumeReport]) -> bool:
 
 
 def _is_from_snapshot(view: StoreView, claim: VolumeClaim) -> bool:
-    """Return whether the claim's task is from before a recovery. Otherwise the managers know of all later copies."""
+    """Return whether the claim's task predates a recovery of the swarm, such as a restore from a snapshot.
+
+    Only then can a newer copy of the data exist that the managers do not know about.
+    """
     cluster = find_cluster(view)
     return cluster is not None and bool(claim.task_id) and claim.used_at < cluster.recovered_at
 
@@ -104,7 +107,8 @@ def _is_from_snapshot(view: StoreView, claim: VolumeClaim) -> bool:
 def _is_uncommitted(view: StoreView, transfer_id: str) -> bool:
     """Return whether a transfer is known not to have committed.
 
-    For a transfer from before a recovery that is unknown, since it may have committed after the snapshot was saved.
+    The result is False for a transfer that predates a restore of the swarm, since the transfer may have committed after
+    the snapshot was saved.
     """
     transfer, cluster = view.get(VOLUME_TRANSFERS, transfer_id), find_cluster(view)
     if transfer is None or cluster is None:
@@ -115,7 +119,7 @@ def _is_uncommitted(view: StoreView, transfer_id: str) -> bool:
 def _other_copy(
     view: StoreView, claim: VolumeClaim, known: VolumeCopy, reports: Mapping[str, VolumeReport]
 ) -> OtherCopy | None:
-    """Return the best volume with files that has the name of a claim's missing copy."""
+    """Return the best substitute for a claim's missing data: a non-empty volume of the same name on any node."""
 
     def is_newer(copy: VolumeCopy) -> bool:
         known_at = max(known.created_at, known.used_at)

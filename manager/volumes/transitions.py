@@ -1,6 +1,6 @@
-"""Every change of a volume claim. Pure.
+"""The functions that create, change and delete volume claims. Pure.
 
-A claim that is passed in may not be stored yet, but only implied by a task. It is then created.
+A claim that is passed in may only be implied by a task, and not be stored yet. Such a claim is created.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def apply_reports(reports: Mapping[str, VolumeReport], tx: Transaction, claim: V
 
 
 def leave_behind(tx: Transaction, claim: VolumeClaim) -> None:
-    """Store a claim with its `left_at`, unless the slot has returned to that copy since."""
+    """Store a claim that is marked as left behind, unless its slot has used that data again in the meantime."""
     if (tx.get(VOLUME_CLAIMS, claim.id) or claim).used_at <= claim.used_at:
         _put(tx, claim)
 
@@ -70,13 +70,13 @@ def release(tx: Transaction, claim: VolumeClaim) -> None:
 
 
 def supersede(tx: Transaction, claim: VolumeClaim) -> None:
-    """Stop counting a copy, unless the slot has returned to it since."""
+    """Mark a claim's copy of the data as obsolete, unless its slot has used that copy again in the meantime."""
     if (stored := tx.get(VOLUME_CLAIMS, claim.id) or claim).used_at <= claim.used_at:
         _put(tx, replace(stored, is_superseded=True))
 
 
 def forget(tx: Transaction, claim: VolumeClaim) -> None:
-    """Delete a claim, unless it has changed."""
+    """Delete a claim, unless the stored claim has changed since the caller read it."""
     if tx.get(VOLUME_CLAIMS, claim.id) == claim:
         tx.delete(VOLUME_CLAIMS, claim.id)
 
@@ -91,24 +91,29 @@ def pin(tx: Transaction, claims: Collection[VolumeClaim]) -> None:
 def after_recovery(claim: VolumeClaim, *, has_backups: bool) -> VolumeClaim:
     """Return a claim as it should be after the swarm is restored from a snapshot.
 
-    It is marked as unchecked, so that the replica does not start on an outdated copy. If the volume has backups, the
-    claim is also pinned, so that the replica does not start on an empty volume if all the old nodes are gone.
+    The claim is marked as unchecked until all nodes have reported their volumes, so that the replica does not start on
+    an outdated copy. If the volume has backups, the claim is also pinned to its node, so that the replica does not
+    start on an empty volume if all the old nodes are gone.
     """
     protected = replace(claim, is_pinned=claim.is_pinned or has_backups, is_unchecked=claim.copy is not None)
     return protected if claim.has_data else claim
 
 
 def give_up_missing_data(tx: Transaction, service: Service) -> None:
-    """Give up a service's missing volumes as if a user had removed them, as many as fit in the transaction."""
+    """Stop waiting for a service's missing volumes, as if a user had removed them.
+
+    Only as many volumes as fit in the transaction are handled.
+    """
     missing = [claim for claim in claims_by(tx, "service", service.name.casefold()) if claim.is_missing]
     for claim in missing[: MAX_CHANGES // 2]:
         supersede(tx, claim)
 
 
 def expect_data(tx: Transaction, transfer: VolumeTransfer) -> None:
-    """Record a removed volume as missing, if its restore precedes the deploy of its service.
+    """Record the volumes of a restore as missing, if they were removed and their service is not deployed yet.
 
-    The transfer holds the service's tasks only until it ends. If it fails, they must keep waiting, not start empty.
+    The restore keeps the service's tasks from starting only while it runs. If the restore fails, the tasks must keep
+    waiting instead of starting on an empty volume.
     """
     if not transfer.precedes_deploy or transfer.old_node_id or cluster_level(tx) < features.VOLUME_COPIES:
         return
@@ -118,7 +123,7 @@ def expect_data(tx: Transaction, transfer: VolumeTransfer) -> None:
 
 
 def hand_over(tx: Transaction, volume: str, old_node_id: str, node: Node, copy: VolumeCopy | None = None) -> None:
-    """Send the replicas that had their data on the old node to `node`. Their tasks on the old node are given up."""
+    """Point the replicas that had their data on the old node at `node`, and shut down their tasks on the old node."""
     users = [user for user in volume_users(tx, (volume,)) if user.task.is_wanted and user.task.node_id]
     repoint(tx, {volume: copy or VolumeCopy()}, old_node_id, node)
     for task in (user.task for user in users if user.task.node_id == old_node_id and user.task.slot):
@@ -133,7 +138,7 @@ def repoint(
     node: Node,
     others: Collection[VolumeClaim] = (),
 ) -> None:
-    """Point the replicas' claims at `node`.
+    """Change the replicas' volume claims to say that their data is now on `node`.
 
     This applies to replicas whose data was on the old node, is in one of the claims `others`, or no longer exists.
 

@@ -33,7 +33,7 @@ class VolumeUser(NamedTuple):
 
     @property
     def slot(self) -> Slot:
-        """The service and the slot, as in its claims."""
+        """The task's case-folded service name and slot number, the form in which volume claims store them."""
         return owner_name(self.version.name).casefold(), self.task.slot
 
 
@@ -81,7 +81,7 @@ def is_away(view: StoreView, node_id: str) -> bool:
 def require_stopped(view: StoreView, volumes: Collection[str], node_id: str) -> None:
     """Raise UNAVAILABLE, which clients retry, while a replica that was scaled away may still write to the volumes.
 
-    `service scale` does not wait for that, and its user then expects the files to be at rest.
+    `service scale` returns before the replica has stopped, but its user then expects the files not to change.
     """
     if is_away(view, node_id):
         return
@@ -148,7 +148,7 @@ def holding_transfers(view: StoreView) -> list[VolumeTransfer]:
 
 
 def held_by(view: StoreView, transfers: Iterable[VolumeTransfer], task: Task) -> VolumeTransfer | None:
-    """Return the first of these transfers that has a volume which a pending task would mount."""
+    """Return the first of `transfers` that involves a volume which the pending `task` would mount."""
     for transfer in transfers:
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
         node = view.get(NODES, task.pinned_to or transfer.node_id) or Node(id=transfer.node_id)

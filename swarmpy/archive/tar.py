@@ -265,7 +265,7 @@ class _Extractor:
             self._apply_metadata(destination, info)
 
     def finish(self) -> None:
-        """Set the modes and times of directories. This comes last because extracting into them changes them."""
+        """Set the directories' modes and times. This comes last because extracting files would change them again."""
         for destination, info in reversed(self._directories):
             self._apply_metadata(destination, info)
 

@@ -38,7 +38,10 @@ class BaseImages(Protocol):
 
 
 class BaseImageProvider:
-    """Provides the base images of one build. `directory` holds temporary archives; `refresh` always pulls."""
+    """Provides the base images of one build.
+
+    `directory` holds temporary archives. With `refresh`, an image is pulled even if the node already has it.
+    """
 
     def __init__(
         self, client: Client, buildah: Buildah, credentials: CredentialsProvider, directory: Path, *, refresh: bool
@@ -46,7 +49,7 @@ class BaseImageProvider:
         self.have_triggers = False
         """Whether a base has ONBUILD instructions, which may name further images."""
         self.layers: list[ImageLayer] = []
-        """The layers of the provided images, which the node has."""
+        """The layers of all base images provided so far. The node already stores these layers."""
         self._client = client
         self._images = client.images
         self._buildah = buildah
@@ -102,8 +105,9 @@ async def find_local_image(client: Client, name: str, platform: str) -> ImageDet
 
 
 def with_full_history(config: bytes, layers: int) -> bytes:
-    """Return an image config with one history entry for each layer. OCI makes history optional, but
-    buildah needs it.
+    """Return an image config with one history entry for each layer.
+
+    OCI makes the history optional, but buildah needs it.
     """
     document = json.loads(config)
     history = document.get("history") or []

@@ -106,7 +106,7 @@ async def build(
         built = await run_build(buildah, spec, bases, directory)
         if spec.output:
             return ""
-        # The previous build under this name has the layers that buildah took from its cache.
+        # Layers that buildah took from its cache are usually in the previous image of this name, which the node has.
         previous = await find_local_image(client, first_name, str(platform)) if first_name else None
         stored = _describe_layers([*(previous.layers if previous else ()), *bases.layers])
         try:
@@ -201,7 +201,10 @@ def _find_dockerfile(spec: BuildSpec) -> Path | None:
 async def _provide_bases(
     buildah: Buildah, spec: BuildSpec, platform: Platform, bases: BaseImages, directory: Path
 ) -> tuple[BuildSpec, bool]:
-    """Supply the base images to buildah; return the `BuildSpec` to use, and whether all needed images are known."""
+    """Supply the base images to buildah.
+
+    Return the `BuildSpec` to build with, and whether all the images that the build needs are known in advance.
+    """
     file = await asyncio.to_thread(_find_dockerfile, spec)
     text = "" if file is None else await asyncio.to_thread(file.read_text, "utf-8-sig", "surrogateescape")
     arguments = {**platform_arguments(host_platform(), platform), **spec.arguments}

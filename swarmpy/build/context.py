@@ -70,7 +70,8 @@ def parse_patterns(text: str) -> tuple[str, ...]:
 def sendable_patterns(all_patterns: Sequence[str]) -> tuple[str, ...]:
     """Return the patterns that can be sent to the client, since gRPC metadata must be ASCII.
 
-    The client may then send too many files, but never too few: if a negation cannot be sent, no patterns are.
+    Without some ignore patterns, the client may send too many files, but it must never send too few. So if a negated
+    pattern cannot be sent, the result is empty.
     """
     sendable = tuple(pattern for pattern in all_patterns if pattern.isascii() and pattern.isprintable())
     return () if any(pattern.startswith(_NEGATION) for pattern in set(all_patterns) - set(sendable)) else sendable

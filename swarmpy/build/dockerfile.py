@@ -20,7 +20,10 @@ _HEREDOC: Final = re.compile(r"(?:^|\s)\d*<<-?([\"']?)(\w+)\1(?=\s|$)")
 _MAY_HAVE_HEREDOCS: Final = ("RUN", "COPY", "ADD")
 _VARIABLE: Final = re.compile(r"\$(?:(\w+)|\{(\w+)(?::-((?:[^}$]|\$(?!\{))*))?\})")
 _MAX_VALUE_CHARACTERS: Final = 4096
-"""No image name is longer, and a chain of ARGs could otherwise double a value on every line."""
+"""The maximum length of an expanded variable.
+
+No image name is longer. Without a limit, a chain of ARGs could double a value on every line.
+"""
 _MOUNT: Final = "--mount="
 _FROM: Final = "--from="
 _PLATFORM: Final = "--platform="

@@ -47,7 +47,10 @@ async def export_image(buildah: Buildah, image_id: str, directory: Path, skip: C
 
 
 def write_archive(path: Path, image: ExportedImage, stored: Mapping[str, Descriptor]) -> None:
-    """Write an image as an OCI archive. It only refers to the layers that were skipped, which `stored` describes."""
+    """Write an image as an OCI archive.
+
+    Layers that were not exported are listed in the manifest, with their descriptors from `stored`, but have no data.
+    """
     layers = tuple(
         image.layers[diff_id][0] if diff_id in image.layers else stored[diff_id] for diff_id in image.diff_ids
     )

@@ -7,7 +7,8 @@ variables in its argument, so this module follows those through the stages:
     WORKDIR $APP
     RUN --mount=type=bind,source=uv.lock,target=uv.lock uv sync      becomes      target=/srv/app/uv.lock
 
-A value that cannot be known keeps a `$`. A step that depends on such a working directory is refused, not guessed.
+A variable whose value is unknown stays unexpanded. A step whose working directory depends on such a variable is
+refused.
 
 In buildah 1.28, a mount without a `type` inherits the type of the previous mount. So this module also adds the default,
 `type=bind`, explicitly.

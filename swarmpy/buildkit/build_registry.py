@@ -91,7 +91,7 @@ class BuildRegistry:
         return build
 
     def end(self, build: Build) -> None:
-        """Mark a build as finished. It is kept until newer ones evict it, because a status request may arrive late."""
+        """Mark a build as finished. It is kept until newer builds evict it, since a status request may arrive late."""
         build.statuses.end()
         self._ended.append(build)
         if len(self._ended) > _MAX_FINISHED_BUILDS:

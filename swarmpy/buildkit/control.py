@@ -71,7 +71,7 @@ class _ControlService(ControlServicer):
     async def Session(  # type: ignore[override]  # it writes its responses instead of yielding them
         self, messages: AsyncIterator[BytesMessage], context: Context
     ) -> None:
-        """Open a session tunnelled through this call, by which a client serves directories shared between builds."""
+        """Open a session that is tunnelled through this call. Clients use it for directories that builds share."""
         name = _metadata(context, SESSION_HEADER.lower())
         await tunnel.run_client(tunnel.GrpcByteStream(messages, context.write), partial(self._sessions.register, name))
 
@@ -185,7 +185,7 @@ def _metadata(context: Context, name: str) -> str:
 
 @contextlib.asynccontextmanager
 async def _abort_on_error(context: Context) -> AsyncIterator[None]:
-    """Report errors with status UNKNOWN, the only status whose name clients do not prefix to the message."""
+    """Report errors with gRPC status UNKNOWN. For any other status, clients put its name before the message."""
     try:
         yield
     except SwarmError as error:

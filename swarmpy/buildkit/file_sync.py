@@ -64,9 +64,7 @@ async def receive(
 
 
 def _wildcard(path: str) -> str:
-    """Replace the characters of a path that gRPC metadata cannot carry, such as non-ASCII ones,
-    with the wildcard `?`.
-    """
+    """Return `path` with the wildcard `?` for each character that gRPC metadata cannot carry, such as non-ASCII."""
     return "".join(letter if letter.isascii() and letter.isprintable() else "?" for letter in path)
 
 

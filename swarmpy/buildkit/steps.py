@@ -44,7 +44,7 @@ class BuildStepTracker:
         return pb.StatusResponse(vertexes=self._complete_step(error), logs=logs)
 
     def feed(self, text: str) -> Iterator[pb.StatusResponse]:
-        """Parse a chunk of buildah's output and yield status updates, with each step's log lines batched into one."""
+        """Parse a chunk of buildah's output and yield status updates. A step's log lines are sent in one update."""
         *lines, self._partial_line = (self._partial_line + text).split("\n")
         pending_logs = ""
         for line in lines:

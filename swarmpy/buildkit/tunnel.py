@@ -62,8 +62,9 @@ async def serve(connection: Connection, server: grpc.aio.Server) -> None:
 async def run_client(
     connection: Connection, register: Callable[[grpc.aio.Channel], contextlib.AbstractContextManager[None]]
 ) -> None:
-    """Open a channel to the server at the other end of `connection`, and keep it registered with `register`
-    until EOF.
+    """Open a gRPC channel to the server at the other end of `connection`.
+
+    The channel is passed to `register`, whose context stays entered until the connection ends.
     """
     with tempfile.TemporaryDirectory(prefix="grpc-") as directory, socket.socket(socket.AF_UNIX) as listening:
         path = Path(directory, "s")

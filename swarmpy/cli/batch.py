@@ -34,8 +34,9 @@ async def collect_each_async(
     *,
     absent_is_fine: bool = False,
 ) -> tuple[list[tuple[str, T]], int]:
-    """Await `get` for each name or ID, printing errors. Return the successful (ref, result) pairs
-    and the exit status.
+    """Await `get` for each name or ID, printing errors.
+
+    Return the successful (ref, result) pairs and the exit status.
     """
     found, failed = [], 0
     for ref in refs:

@@ -1,4 +1,4 @@
-"""The terminal and the signals of a command, as `swarmpy.deploy` uses them."""
+"""The CLI's implementation of the `Console` that `swarmpy.deploy` uses for output, prompts and signals."""
 
 from __future__ import annotations
 
@@ -63,7 +63,8 @@ class SessionConsole(Console):
     def cancel_on_sigterm(self) -> Iterator[None]:
         """Make SIGTERM cancel the block before it ends the process.
 
-        CI systems cancel jobs that way, which must stop the builder and remove the files, build secrets among them.
+        CI systems cancel jobs with SIGTERM. The command must then stop the image builder and remove its temporary
+        files, which include build secrets.
         """
         import asyncio
 
@@ -95,7 +96,7 @@ class SessionConsole(Console):
 
 
 class PromptingConsole(SessionConsole):
-    """The console of a command that may ask whether to run the commands of a stack's secrets."""
+    """A console that can ask for confirmation, as before it runs the commands that produce a stack's secrets."""
 
     def confirm(self, question: str) -> bool:
         return confirm(self._session, question)

@@ -34,7 +34,7 @@ class ProgressFollower:
         self._session, self._shown, self._timeout_s = session, shown, timeout_s
 
     async def poll(self, read: Callable[[], Awaitable[T]]) -> T:
-        """Wait for one interval and return what `read` returns, repeating both while no manager responds."""
+        """Sleep for one polling interval, then return the result of `read`. Retry while no manager responds."""
         import asyncio
         import time
 

@@ -173,7 +173,10 @@ class Session:
             )
 
     def version(self, own: str) -> str:
-        """Return `own`, or the emulated Docker Engine version if invoked as `docker`, because scripts compare it."""
+        """Return the version to display: `own`, or the emulated Docker Engine version if invoked as `docker`.
+
+        Scripts that call `docker` compare its version with the one they need.
+        """
         if self.program_name != DOCKER_PROGRAM_NAME:
             return own
         from swarmpy.docker_json.node_info import ENGINE_VERSION

@@ -8,7 +8,7 @@ import sys
 from typing import Final
 
 GC_THRESHOLD: Final = 100_000
-"""Most commands end before they have allocated this many objects, and so never collect garbage."""
+"""The number of allocations before a garbage collection. Most commands end sooner, and so never collect."""
 
 
 def main() -> None:

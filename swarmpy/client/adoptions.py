@@ -46,7 +46,10 @@ class Adoptions:
         return adoption
 
     async def store(self, adoption: model.Adoption) -> model.Adoption:
-        """Store an adoption record. Raises OUT_OF_SEQUENCE if the stored record has changed since it was read."""
+        """Store the record of a Compose project's takeover.
+
+        Raises OUT_OF_SEQUENCE if the stored record has changed since it was read.
+        """
         request = pb.SetAdoptionRequest(request_id=self._call.request_id(), adoption=pack(adoption).data)
         stored: model.Adoption = unpack(await self._call(self._stub.SetAdoption, request, _TIMEOUT_S), model.Adoption)
         return stored

@@ -24,7 +24,7 @@ _RECEIVER_TIMEOUT_S: Final = 60.0
 
 
 class Alerts:
-    """The webhooks, email addresses and heartbeat URLs that the leader notifies, and mutes (`client.alerts`).
+    """The calls that manage alert receivers (webhooks, email addresses, heartbeat URLs) and mutes (`client.alerts`).
 
     URLs, passwords and the values of headers cannot be read back.
     """
@@ -134,7 +134,7 @@ class Alerts:
     ) -> AlertMute:
         """Start no alerts for a node, stack or service, or for the cluster (whose `name` is empty), for a while.
 
-        This replaces any mute of the same object. Issues that remain when it ends cause alerts then.
+        This replaces any mute of the same object. When the mute ends, alerts are sent for the issues that remain.
         """
         check_mute(duration_s, comment)
         request = pb.MuteRequest(

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
 _SERVER_WAIT_S: Final = 5.0
 _FOLLOW_ATTEMPTS: Final = 4
-"""More than one attempt is needed: a call to a hung manager times out, and only the next call fails over."""
+"""How often to try each read while following the log. A call to a hung manager times out; only the next fails over."""
 
 
 class Audit:

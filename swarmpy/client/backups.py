@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from swarmpy.api.v1.restores_pb2_grpc import RestoresAsyncStub
 
 TARGET_TIMEOUT_S: Final = 260.0
-"""The timeout of calls for which the leader contacts a target. It is longer than the leader's own two attempts."""
+"""The timeout of calls for which the leader contacts a backup target. It covers both of the leader's attempts."""
 _WORK_TIMEOUT_S: Final = 86400.0
 _POLL_INTERVAL_S: Final = 0.25
 _NO_CREDENTIALS: Final = TargetCredentials()
@@ -150,7 +150,9 @@ class Backups:
     async def wait(
         self, started: Sequence[BackupStatus], work: BackupWork = BackupWork.BACKUP
     ) -> Sequence[BackupStatus]:
-        """Wait for the runs that `start` has requested, and return the statuses. `work(work).error` is each outcome.
+        """Wait for the runs that `start` has requested, and return their statuses.
+
+        For each status, `status.work(work).error` tells whether the run failed.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if a run was dropped because its settings have changed.
@@ -172,7 +174,10 @@ class Backups:
     async def plan_restore(
         self, volumes: Sequence[str], *, at: float = 0.0, backup: str = "", node: str = "", target: str = ""
     ) -> TransferPlan:
-        """Return what `restore` would do in place, or raise its error. Managers of 0.4.0 raise NOT_SUPPORTED."""
+        """Return what `restore` would do to the existing volumes, or raise the error that it would raise.
+
+        Managers of release 0.4.0 raise NOT_SUPPORTED.
+        """
         request = restores_pb2.RestoreVolumesRequest(volumes=volumes, at=at, backup=backup, node=node, target=target)
         response = await self._call(self._restores.PlanRestore, request, TARGET_TIMEOUT_S)
         transfer = from_proto(response.transfer, VolumeTransfer)
@@ -221,7 +226,7 @@ class Backups:
     async def restore_stack(self, stack: str, plan: StackRestorePlan, *, force: bool = False) -> StackDeploy:
         """Start rolling a stack back to the images and data from before its latest update that made backups.
 
-        All writes since then are lost. The managers carry it out as a deploy: see `client.deploys.follow`.
+        Data written since that update is lost. The managers run the rollback as a deploy: see `client.deploys.follow`.
         """
         request = restores_pb2.RestoreStackRequest(
             request_id=self._call.request_id(), stack=stack, force=force, deploy_number=plan.point.deploy_number
@@ -241,7 +246,7 @@ class Backups:
 
 
 class NodeBackups:
-    """One node's part in backups. These calls are for the leader and `swarm restore`, and are not a stable API."""
+    """The backup calls to a single node. They are for the leader and `swarm restore`, and are not a stable API."""
 
     def __init__(self, stub: NodeBackupsAsyncStub, call: Caller) -> None:
         self._stub = stub

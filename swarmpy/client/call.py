@@ -162,9 +162,7 @@ class Caller:
             call.cancel()
 
     async def read(self, open_call: Callable[[], Any], convert: Callable[[Any], T]) -> AsyncGenerator[T, None]:
-        """Yield the responses of a read-only streaming call, retrying transient errors until the first response
-        arrives.
-        """
+        """Yield the responses of a read-only streaming call. Transient errors are retried until the first response."""
 
         async def start() -> tuple[AsyncGenerator[T, None], list[T]]:
             responses = self.stream(open_call, convert)

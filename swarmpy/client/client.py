@@ -77,7 +77,9 @@ class Client:
         transport: Callable[..., Transport] = GrpcTransport,
         remote: RemoteSockets | None = None,
     ) -> None:
-        """Create a client for the node with these sockets, or on a user's transport. Needs a running event loop.
+        """Create a client that connects through `at`: a node's sockets, or a remote user's connection.
+
+        This needs a running event loop.
 
         Args:
             timeout_s: the default timeout of a call.
@@ -167,7 +169,10 @@ class Client:
 
     @property
     def has_node(self) -> bool:
-        """Whether the client reaches a node's own API. On the user port it does only through `on_node`."""
+        """Whether the client is connected to a node's own API.
+
+        A client on the managers' port for remote users is not, and reaches nodes only through `on_node`.
+        """
         return not isinstance(self._transport, UserTransport)
 
     def watch(
@@ -186,7 +191,7 @@ class Client:
     async def recent_events(
         self, *, since: float, until: float = 0.0, detailed: bool = False
     ) -> tuple[list[NodeEvent], int]:
-        """Return the swarm events in this manager's history, and the store revision that they extend to.
+        """Return the swarm events in this manager's history, and the store revision up to which they are complete.
 
         Args:
             since, until: Unix timestamps; 0 is no limit.
@@ -292,7 +297,7 @@ class Client:
         return tuple((await self._call(stub.QuoteLogs, logs_pb2.QuoteLogsRequest(ref=ref), None)).lines)
 
     async def purge_logs(self, ref: str) -> PurgedLogs:
-        """Delete what a service or a task has logged so far, on all nodes that respond. It may have been removed."""
+        """Delete the logs of a service or a task, even a removed one, on all nodes that respond."""
         from swarmpy.api.v1 import logs_pb2
         from swarmpy.client.log_search import purge_logs
 
@@ -317,7 +322,7 @@ class Client:
     async def converge(
         self, service: Service, *, rollback: bool = False, show: Callable[[Progress], None] = lambda progress: None
     ) -> Progress:
-        """Wait until a service's tasks match its spec, and the managers have found its version good.
+        """Wait until a service's tasks match its spec, and the managers have confirmed that the new version works.
 
         The wait also ends if the update needs a call to `promote` or `resume`; `awaits` in the result says which.
 
@@ -560,13 +565,14 @@ class Client:
             await reach.check_control(at, self._info)
 
     async def _fail_over(self) -> None:
-        """Choose a manager again for the next call, since one that is hung or has no quorum stays connected."""
+        """Choose a manager again for the next call. A manager that hangs or has no quorum does not disconnect."""
         if self.remote is not None and self._transport.is_connected:
             await self.remote.check_control()
 
     async def _check_member(self) -> None:
-        """Raise if this node was removed from the swarm. Its manager cannot know, because its peers
-        stop contacting it.
+        """Raise if this node was removed from the swarm.
+
+        The node's own manager process cannot know that, because the other managers just stop contacting it.
         """
         try:
             node = await self.node.info(timeout_s=1.0)
@@ -579,7 +585,7 @@ class Client:
         return await self.node.info()
 
     async def aclose(self) -> None:
-        """Close both connections."""
+        """Close the connections to the node and to the manager."""
         try:
             await self._transport.close()
         finally:

@@ -102,7 +102,7 @@ class CommandRuns:
 
     @asynccontextmanager
     async def _job(self, request: pb.RunCommandRequest) -> AsyncIterator[str]:
-        """Create a job, yield its id, and remove it."""
+        """Create a job and yield its id. The job is removed when the block ends."""
         request.request_id = self._call.request_id()
         job_id = (await self._call(self._stub.RunCommand, request)).service.id
         try:

@@ -15,7 +15,7 @@ from swarmpy.model.task import Task
 
 
 def run_to_wait_for(service: Service) -> int:
-    """Return the number of the run to wait for after a job was changed, or 0 if it just waits for its schedule."""
+    """Return the number of the run to wait for after a job was changed; 0 if the job only runs later, on schedule."""
     is_forced = any(run.is_active and run.started_at == service.updated_at for run in service.runs[-1:])
     return service.iteration if service.spec.mode.schedule is None or is_forced else 0
 
@@ -29,7 +29,7 @@ def run_progress(service: Service, iteration: int, tasks: Iterable[Task], nodes:
 
     Args:
         tasks: all tasks of the service.
-        nodes: all nodes; once the run is over, those with a global job's tasks suffice.
+        nodes: all nodes. Once the run is over, the nodes that ran a global job's tasks are enough.
     """
     tasks_by_slot: defaultdict[SlotId, list[Task]] = defaultdict(list)
     for task in tasks:

@@ -20,7 +20,7 @@ CONTEXT_VARIABLE: Final = "SWARMPY_CONTEXT"
 DEFAULT_CONTEXT: Final = "default"
 """The built-in context: the node on this machine."""
 HOST_CONTEXT: Final = f"${HOST_VARIABLE}"
-"""The name of the context that this environment variable defines. No stored context can have it."""
+"""The name of the context that the variable `HOST_VARIABLE` defines. No stored context can have this name."""
 MAX_URL_LENGTH: Final = 2048
 URL_FORMAT: Final = "ssh://[USER@]HOST[:PORT][,HOST...][/STATE_DIR]"
 

@@ -92,7 +92,8 @@ class DataObjects(Generic[SpecT, RowT, UpdatedT]):
     async def find_payload(self, row: RowT, data: bytes, *, timeout_s: float | None = None) -> str:
         """Return the id of the data version in `row` if its content equals `data`, and otherwise "".
 
-        Only a digest is sent. It needs feature level 9, and the permission to update the object.
+        Only a digest of `data` is sent. The call needs cluster feature level 9, and the permission to update the
+        object.
         """
         options = pb.DataUpdate(dry_run=True, digest=sha256(data).digest())
         method, request = self._prepare("Update{}", request_id=self._call.request_id(), ref=row.id, options=options)
@@ -105,7 +106,7 @@ class DataObjects(Generic[SpecT, RowT, UpdatedT]):
         return str(getattr(await self._call(method, request, timeout_s), f"{self._noun}_id"))
 
     def _prepare(self, pattern: str, **fields: object) -> tuple[Any, Any]:
-        """Return the method that `pattern` names with this kind of object filled in, and its request."""
+        """Return an RPC method and its request. `pattern` is its name, with `{}` for `Config` or `Secret`."""
         name = pattern.format(self._noun.title())
         return getattr(self._stub, name), getattr(pb, f"{name}Request")(**fields)
 

@@ -27,9 +27,10 @@ _OUTAGE_S: Final = 120.0
 
 
 class Deploys:
-    """Stack deploys (`client.deploys`). `run` has the managers carry one out.
+    """The calls for stack deploys (`client.deploys`). `run` asks the managers to execute a deploy.
 
-    With older managers, a deploy takes a `ticket`, builds, calls `begin`, makes its own writes, and calls `end`.
+    Older managers cannot do that. With them, the client gets a `ticket`, builds the images, calls `begin`, makes the
+    changes itself, and calls `end`.
     """
 
     def __init__(self, stub: DeploysAsyncStub, call: Caller) -> None:
@@ -53,11 +54,11 @@ class Deploys:
 
         Args:
             services: with their full names, such as `shop_web`. They get the stack's label.
-            prune: remove the stack's other services once these have proved good.
+            prune: remove the stack's other services once `services` are confirmed to work.
             unused: the networks, secrets and configs to remove after that.
             begun: the result of `begin` with `is_staged`, for a caller that has made other writes of this deploy.
             skip_backup: make no backups before a ready-made image changes.
-            allow_regressions: do not judge the deploy against what worked before (feature level 11).
+            allow_regressions: accept that a task, a listener or a route stops working (needs feature level 11).
 
         Raises:
             SwarmError: the deploy was refused, and changed no service; or as `follow`.
@@ -153,7 +154,7 @@ class Deploys:
 
     @contextmanager
     def writing(self, deploy: StackDeploy) -> Iterator[None]:
-        """Make the block's writes part of a deploy. They fail with OUT_OF_SEQUENCE once a later one has begun."""
+        """Make the block's writes part of a deploy. They fail with OUT_OF_SEQUENCE once a later deploy has begun."""
         previous = CURRENT_DEPLOY.set(deploy.id)
         try:
             yield
@@ -167,7 +168,7 @@ class Deploys:
             yield
         except SwarmError as error:
             if not error.retryable:
-                # The deploy's own error is the one to report. Without this call, it is listed as interrupted.
+                # Report the deploy's own error, even if `end` fails. The deploy is then listed as interrupted.
                 with suppress(SwarmError):
                     await self.end(deploy, has_failed=True)
             raise
@@ -202,7 +203,7 @@ def _can_be_left(deploy: StackDeploy) -> bool:
 
 
 def _checked(deploy: StackDeploy) -> StackDeploy:
-    """Return a deploy that has succeeded, and raise the error of any other."""
+    """Return `deploy` if it has succeeded. Otherwise raise its error."""
     if deploy.result is DeployResult.SUCCEEDED:
         return deploy
     code = Code.OUT_OF_SEQUENCE if deploy.result is DeployResult.SUPERSEDED else Code.FAILED_PRECONDITION

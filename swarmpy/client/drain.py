@@ -24,7 +24,7 @@ from swarmpy.model.task_waits import find_waits
 POLL_INTERVAL_S: Final = 0.5
 STALL_TIMEOUT_S: Final = 600.0
 UNSCHEDULABLE_AFTER_S: Final = 3.0
-"""A task may be pending for a moment while another one stops. After this long, it has no node to go to."""
+"""How long a task must be pending to count as unschedulable. A short wait is normal while another task stops."""
 MAX_RESTARTS: Final = 3
 """A replacement that has been restarted this often during the drain is not waited for any longer."""
 

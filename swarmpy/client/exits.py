@@ -12,7 +12,10 @@ from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 
 EARLY_S: Final = 60.0
-"""A task that exits within this time has failed to start. Exits more than this long before the wait are ignored."""
+"""A task that exits within this time has failed to start.
+
+Exits that happened more than this long before the client began to wait are ignored.
+"""
 
 
 class ExitHistory:

@@ -35,7 +35,7 @@ class SocketFailure(msgspec.Struct, frozen=True):
 
 
 class SocketStatus(msgspec.Struct, frozen=True):
-    """Why the node's socket and the manager's cannot be used; None if they can."""
+    """The errors from connecting to the node's socket and to the manager's socket. None means that a socket works."""
 
     node: SocketFailure | None
     control: SocketFailure | None

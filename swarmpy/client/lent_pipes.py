@@ -10,7 +10,7 @@ from typing import Final, Self
 
 PIECE_BYTES: Final = 256 * 1024
 MAX_REMAINING_BYTES: Final = 2 * 1024 * 1024
-"""The most that stdout and stderr can buffer when the command exits. Any more comes from its background processes."""
+"""The maximum output that can be left in the pipes when a command exits. More comes from background processes."""
 MOST_LEFT_BYTES: Final = MAX_REMAINING_BYTES
 """The former name of `MAX_REMAINING_BYTES`."""
 _OUTPUTS: Final = ("stdout", "stderr")

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from swarmpy.api.v1.node_pb2_grpc import LocalNodeAsyncStub  # exists only in the type stubs
 
 CHANGE_TIMEOUT_S: Final = 60.0
-"""Init, join and leave start or stop a manager and fetch certificates."""
+"""The timeout of `unlock`, `reconnect` and `leave`, and of the wait for the node to restart."""
 START_TIMEOUT_S: Final = 360.0
 """The timeout of calls that start a manager, which can take minutes on a busy host. The node times out first."""
 ANSWER_TIMEOUT_S: Final = 5.0

@@ -26,7 +26,7 @@ class LogLine(Model, frozen=True):
 
 
 class MissingNode(Model, frozen=True):
-    """A node whose logs were not all reached. `reason` continues a sentence that starts with the node's name."""
+    """A node whose logs could not all be read. `reason` continues a sentence that starts with the node's name."""
 
     node_id: str
     name: str
@@ -39,8 +39,8 @@ class MissingNode(Model, frozen=True):
 class LogBatch(Model, frozen=True):
     """A batch of log lines, with warnings about missing ones (for example from an unresponsive node).
 
-    Only `search_logs` sets the last two fields. `warnings` also has a message for each `missing` node. `caught_up`
-    marks the batch after which all stored lines have been sent.
+    Only `search_logs` sets `missing` and `caught_up`. `warnings` also has a message for each `missing` node.
+    `caught_up` marks the batch after which all stored lines have been sent.
     """
 
     lines: tuple[LogLine, ...] = ()

@@ -147,7 +147,7 @@ class Nodes:
     async def remove(self, ref: str, *, force: bool = False, timeout_s: float | None = None) -> str:
         """Remove a node that is down, and return its id. `force` removes any worker.
 
-        Without it, the node must not have a replica's only data, or a task with `at_most_one` that may still run.
+        Without `force`, the node must not have a replica's only data, or a task with `at_most_one` that may still run.
         """
         request = pb.RemoveNodeRequest(request_id=self._call.request_id(), ref=ref, force=force)
         return (await self._call(self._stub.RemoveNode, request, timeout_s)).node_id

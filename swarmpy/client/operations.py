@@ -27,7 +27,7 @@ class Operations:
         return [from_proto(operation, Operation) for operation in response.operations]
 
     async def cancel(self, ref: str, *, timeout_s: float | None = None) -> Operation:
-        """Cancel the operation with this id, and return its state from before. A canceled upgrade is rolled back.
+        """Cancel an operation by id, and return it as it was before the call. A canceled upgrade is rolled back.
 
         Raises:
             SwarmError: NOT_FOUND if it is not in progress; FAILED_PRECONDITION if it cannot be canceled.

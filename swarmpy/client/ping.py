@@ -28,9 +28,9 @@ class Ping:
     ) -> list[PingResult]:
         """Return the round trip, loss and MTU of each direction of each pair, ordered by the nodes' names.
 
-        One node selects its pairs with all others, and several select the pairs among them. A node that cannot test its
-        pairs has one result without a target. `on_mesh` tests the mesh addresses, even before a conversion has made
-        them the data addresses. The timeout applies to the start of the test.
+        If `refs` names one node, it is tested against all others. If it names several, they are tested against each
+        other. A node that cannot run its tests has one result without a target. `on_mesh` tests the WireGuard mesh
+        addresses, even before the swarm's traffic uses them. The timeout applies to the start of the test.
         """
         request = pb.PingNodesRequest(refs=refs, on_mesh=on_mesh)
         async with aclosing(self._call.stream(lambda: self._stub.PingNodes(request), _decode, timeout_s)) as batches:

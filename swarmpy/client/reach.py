@@ -97,7 +97,7 @@ def unreachable(path: Path, failure: int) -> SwarmError:
 
 
 def _access_advice(run_dir: Path) -> str:
-    """Return advice for a user who lacks access to the sockets in `run_dir`, which its group may use."""
+    """Return advice for a user who cannot access the sockets in `run_dir`. The directory's group has access."""
     import grp
     import pwd
 

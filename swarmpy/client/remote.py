@@ -36,13 +36,16 @@ DIAGNOSIS_TIMEOUT_S: Final = 2.0
 
 
 def arrange_hosts(hosts: Sequence[SshHost], node_ids: Mapping[str, str], members: MembersStatus) -> tuple[SshHost, ...]:
-    """Return the hosts of managers and of unknown nodes, followed by those of workers, which may be promoted again."""
+    """Return the hosts in the order to try: managers and unknown nodes first, then workers.
+
+    Workers are kept because they may be promoted again. The hosts of removed nodes are dropped.
+    """
     first = (host for host in hosts if str(host) not in node_ids or node_ids[str(host)] in members.managers)
     return (*first, *(host for host in hosts if node_ids.get(str(host)) in members.workers))
 
 
 class ContextConnection:
-    """The SSH logins of a context. Clients may share it one after another; calls must not overlap.
+    """The SSH logins of a context. Clients may use this object one after another, but calls must not overlap.
 
     Calls to the cluster go to the first host that runs a manager with a quorum, and move on when that fails, but never
     to another cluster. Calls to the node stay with the host that they first went to: a retried `rm` must not reach
@@ -125,8 +128,8 @@ class ContextConnection:
     async def update_hosts(self) -> None:
         """Remove the hosts of removed nodes from the stored context, and put those of workers last.
 
-        Otherwise every later command would try them first. Hosts are matched by the node that was last seen on them,
-        since a login's name may be an alias, or an address that the swarm does not know.
+        Otherwise every later command would try those hosts first. A host is identified by the node that was last seen
+        on it, since its SSH name may be an alias, or an address that the swarm does not know.
         """
         name, chosen = self.context.name, self.manager_host
         if chosen is None or len(self.context.hosts) == 1 or name not in self._store.names():
@@ -173,7 +176,7 @@ class ContextConnection:
         if status.control is not None:
             raise status.control.to_error()
         if len(self.context.hosts) == 1:
-            return True  # skip the cluster check: there is no other host, and it would make this one load gRPC
+            return True  # with no other host to choose, skip the cluster check, which loads gRPC on the host
         cluster = await self._request(host, CLUSTER_REQUEST, ClusterStatus)
         if not cluster.cluster_id:
             raise SwarmError(Code.UNAVAILABLE, "its manager does not respond: check `journalctl -u swarmpyd` there")
@@ -269,7 +272,7 @@ class RemoteSockets:
         return self._connection.manager_host
 
     async def check_control(self) -> None:
-        """Choose a manager. If it is another one than before, end the connection to the old one."""
+        """Choose a manager. If the choice has changed, end the connection to the previous manager."""
         async with self._lock:
             before = self._connection.manager_host
             await self._connection.check_control()

@@ -98,9 +98,7 @@ class ObjectKind(enum.IntEnum):
 
 
 class UpdatedConfig(Model, frozen=True):
-    """The result of a config update: the config without its data, the services that get the new
-    version, and warnings.
-    """
+    """The result of a config update: the config without its data, the services that get the new data, and warnings."""
 
     config: Config
     service_ids: tuple[str, ...] = ()
@@ -108,9 +106,7 @@ class UpdatedConfig(Model, frozen=True):
 
 
 class UpdatedSecret(Model, frozen=True):
-    """The result of a secret update: the secret without its data, the services that get the new
-    version, and warnings.
-    """
+    """The result of a secret update: the secret without its data, the services that get the new data, and warnings."""
 
     secret: Secret
     service_ids: tuple[str, ...] = ()

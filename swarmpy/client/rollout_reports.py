@@ -20,7 +20,10 @@ def rollout_lines(service: Service) -> tuple[str, ...]:
 
 
 def hook_output(service: Service) -> str:
-    """Return the last lines of the hook that stopped the latest update, if one did, each indented on a new line."""
+    """Return the last output lines of the before-update command that stopped the latest update; empty if none did.
+
+    Each line is indented, and starts with a newline.
+    """
     run = failed_hook(service)
     return "".join(f"\n  | {line}" for line in run.last_lines) if run else ""
 

@@ -1,4 +1,4 @@
-"""One rsync pass of a move: connects the `Send` call on the old node with the `Receive` call on the new one."""
+"""One rsync pass of a volume move: connects the old node's `Send` call with the new node's `Receive` call."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Result types of service calls, kept apart from `results` so that service commands need not import it."""
+"""Result types of service calls. They have their own module so that service commands need not import `results`."""
 
 from __future__ import annotations
 
@@ -49,10 +49,10 @@ class Rebalanced(Model, frozen=True):
 class SpecCheck(Model, frozen=True):
     """The result of a dry run: what is refused to `user` and, for a service, the spec that would be stored.
 
-    `warnings` say what storing it would mean for the service's data. `conflicts` are the names, ports and routes that
-    are taken, and other reasons for which the write would fail; they are reported only if nothing is refused.
-    `data_image` is the image of a new service's tag that last ran on the data it would find, if any did.
-    `notes` need no action in most cases.
+    `warnings` say what storing the spec would mean for the service's data. `conflicts` are the names, ports and routes
+    that are taken, and other reasons for which the write would fail; they are reported only if nothing is refused.
+    `data_image` is set for a new service that would find existing data: it is the exact image, with the same tag, that
+    last ran on that data. `notes` need no action in most cases.
     """
 
     refusals: tuple[Problem, ...] = ()

@@ -1,4 +1,4 @@
-"""Watch-based waiting for the managers' verdict on a service."""
+"""Waiting, with a store watch, until the managers decide whether a service's new version works."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ class ServiceWait:
         return await wait_for_verdict(self._client, self.state, show, until)
 
     async def follow_rollback(self) -> None:
-        """Wait for the automatic rollback that has ended the mutation's update."""
+        """Wait for the automatic rollback that the managers started because the update failed."""
         self.state.follow_rollback()
         await self.follow(lambda progress: None)
 
@@ -79,7 +79,7 @@ async def wait_for_verdict(
     until: Condition,
     patience_s: float = PROGRESS_TIMEOUT_S,
 ) -> Progress:
-    """Keep `state` current until its service matches its spec, and the managers have found its version good.
+    """Update `state` until the service matches its spec, and the managers have confirmed that its version works.
 
     The wait also ends if the update needs the user to promote or resume it: see `awaits` in the returned progress.
 

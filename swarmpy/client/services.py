@@ -109,7 +109,7 @@ class Services:
             auth: registry credentials for pulling the image; None keeps the previous ones.
             deploy_id: as in `create`.
             take_routes, source: as in `create`.
-            allow_regressions: do not judge the version against what worked before (feature level 11).
+            allow_regressions: accept a version that stops doing what the previous one did (needs feature level 11).
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the service has changed since it was read.
@@ -137,7 +137,7 @@ class Services:
     async def _check_feature_level(self, spec: ServiceSpec, timeout_s: float | None) -> None:
         """Raise if a spec sets environment variables from secrets, and the managers are too old for that.
 
-        Their own error would be a misleading complaint about a file's path.
+        Those managers would reject the spec with a misleading error about a file path.
         """
         if variables := secret_variables(spec.task.container):
             response = await self._call(self._stub.GetCluster, pb.GetClusterRequest(), timeout_s)

@@ -28,7 +28,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 T = TypeVar("T")
 
 LOGIN_TIMEOUT_S: Final = 120.0
-"""Long enough to type a password. An unreachable host usually fails much sooner: see `connect_options`."""
+"""The SSH login timeout, long enough to type a password. Unreachable hosts usually fail sooner (`connect_options`)."""
 CONFIG_TIMEOUT_S: Final = 10.0
 RESPONSE_TIMEOUT_S: Final = 30.0
 EXIT_TIMEOUT_S: Final = 2.0
@@ -105,7 +105,8 @@ def _parse_configuration(configuration: str) -> dict[str, str]:
 def connect_options(configuration: str) -> tuple[str, ...]:
     """Return our connect timeout, unless the output of `ssh -G` shows a proxy or the user's own timeout.
 
-    The timeout includes the wait for the host's greeting, and so the whole login at a jump host.
+    ssh's timeout includes the wait for the host's greeting. With a jump host, it would also cover the whole login to
+    that jump host, which can take longer.
     """
     settings = _parse_configuration(configuration)
     is_custom = any(settings.get(key, "none") != "none" for key in ("connecttimeout", *_PROXY_SETTINGS))

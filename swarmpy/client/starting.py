@@ -11,7 +11,7 @@ from swarmpy.linux import proc
 
 
 def is_coming_up(state_dir: Path) -> bool:
-    """Return whether a swarmpyd runs in this state directory, or has just started and not yet chosen one."""
+    """Return whether a swarmpyd runs in this state directory, or one has just started whose directory is not known."""
     try:
         youngest_first = sorted(proc.all_pids(), reverse=True)
     except FileNotFoundError:  # no /proc: this system cannot run a node

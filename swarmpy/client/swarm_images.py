@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 _CHUNK_BYTES: Final = 512 * 1024
 _COPY_TIMEOUT_S: Final = 1800.0
-"""For calls during which nodes copy or verify layers."""
+"""The timeout of calls during which nodes copy or verify layers."""
 _WRITE_TIMEOUT_S: Final = 24 * 3600.0
 _RECONNECT_S: Final = 15.0
 """How long each attempt of an upload waits for a lost connection or a new leader."""
@@ -128,14 +128,14 @@ class ImageUpload:
         self._files[digest] = path
 
     async def write_part(self, name: str, layers: Sequence[ImageBlob]) -> str:
-        """Send the layers of a part that the stack lacks, and return the part's id."""
+        """Upload an image's first `layers`, except those that the stack already has. Return an id for this part."""
         begin = pb.BeginUploadRequest(stack=self._stack, name=name)
         for layer in layers:
             fill(begin.part.add(), layer)
         return await self._write(begin)
 
     async def commit_part(self, part_id: str) -> None:
-        """Wait until a node has checked a part. Another node then starts to copy it."""
+        """Wait until a node has verified the layers from `write_part`. Another node then starts to copy them."""
         await self._commit(part_id)
 
     async def finish(

@@ -41,7 +41,7 @@ async def dial_any(
             if error.reason is Reason.PORT_CLOSED:
                 may_retry = now_s < first_refusal_s.setdefault(task_id, now_s) + CLOSED_PORT_WAIT_S
             else:
-                # Connecting has no effect, so it is safe to retry even where another call would not be.
+                # Connecting has no side effects, so it is safe to retry after errors where other calls must not be.
                 may_retry = error.code is Code.UNAVAILABLE or error.reason is Reason.NO_RUNNING_TASK
             if not may_retry or now_s >= deadline_s:
                 raise

@@ -1,4 +1,4 @@
-"""Tracking of a service's progress and of its stored verdict, computed from store changes without I/O."""
+"""Tracking of a service's progress, and of the managers' verdict on its version, from store changes. No I/O."""
 
 from __future__ import annotations
 
@@ -50,7 +50,9 @@ _ROLLED_BACK: Final = frozenset(
 
 
 class ProgressTracker:
-    """Tracks one service's progress toward its spec after a mutation. The managers decide whether it is good.
+    """Tracks one service's progress toward its spec after a create, update or rollback (the "mutation").
+
+    The managers, not this class, decide whether the new version works.
 
     Args:
         service: as returned by the mutation. Its update status at that time predates the mutation.
@@ -100,7 +102,10 @@ class ProgressTracker:
         }
 
     def learn(self, version: ServiceVersion) -> None:
-        """Record an older template, to recognize tasks that the update keeps because only their placement changed."""
+        """Record an older version's task template.
+
+        It shows which old tasks the update keeps running because only their placement settings changed.
+        """
         self._templates[version.number] = version
 
     def apply(self, changes: Iterable[Change]) -> None:
@@ -128,7 +133,7 @@ class ProgressTracker:
                 self._exits.add(self._service, task)
 
     def _is_submitted(self, task: Task) -> bool:
-        """Return whether a task runs what this mutation asked for."""
+        """Return whether a task runs the version, or for a job belongs to the run, that is being tracked."""
         if self._service.spec.mode.kind.is_job:
             return task.iteration == self._run
         is_latest = self._service.spec_version == self._spec_version
@@ -150,7 +155,7 @@ class ProgressTracker:
 
     @property
     def awaits_verdict(self) -> bool:
-        """Whether the managers have yet to find the current version good."""
+        """Whether the managers have not yet confirmed that the service's current version works."""
         verdict = self._service.current_verdict
         return verdict is None or verdict.state is not VerdictState.GOOD
 
@@ -172,7 +177,7 @@ class ProgressTracker:
         return self._exits.count > before
 
     def rollout(self) -> Rollout:
-        """Return the state behind `progress`, for messages about it."""
+        """Return the tasks and other details from which `progress` is computed, for use in messages."""
         tasks = sorted(self._tasks.values(), key=_recency_key)
         return Rollout(
             service=self._service,
@@ -248,7 +253,8 @@ class ProgressTracker:
     def _awaited_action(self, *, has_all_slots: bool) -> RolloutAction:
         """Return the user action that the update waits for, such as promote or resume.
 
-        The action is reported only once added replicas are up and, for a promotion, the canaries have been judged.
+        The action is reported only once any added replicas are up. A promotion is reported only once the managers have
+        also checked the canaries.
         """
         action = awaited_action(self._service)
         if action is RolloutAction.NONE or (action is RolloutAction.PROMOTE and awaits_verdict(self._service)):
@@ -342,23 +348,27 @@ class ProgressTracker:
         return not serving.is_initializing
 
     def _is_between_batches(self, tasks: list[Task]) -> bool:
-        """Return whether a background worker of a good version has finished a batch, and is waiting for its restart.
+        """Return whether a slot runs a batch worker that has exited successfully, and is waiting for its restart.
 
-        Such a slot counts as done, since several such workers are rarely all running at the same time.
+        This applies only to a version that is confirmed to work. Such a slot counts as done, since several batch
+        workers are rarely all running at the same time.
         """
         ended = max((task for task in tasks if task.state.is_stopped), key=_recency_key, default=None)
         is_good = (verdict := self._service.current_verdict) is not None and verdict.state is VerdictState.GOOD
         return is_good and ended is not None and self._is_current(ended) and has_finished_a_batch(self._service, ended)
 
     def _verdict_message(self) -> str:
-        """Return the message of a bad verdict. If it has ended an update, the update's status has that message."""
+        """Return the managers' reason for judging the current version as bad; empty if there is none to report.
+
+        If that verdict has ended an update, the update's status carries the message instead.
+        """
         service, verdict = self._service, self._service.current_verdict
         if verdict is None or verdict.state is not VerdictState.BAD or is_update_open(service) or self.awaits_recovery:
             return ""
         return f"service {service.name}: {verdict.message}"
 
     def _outage(self, task: Task) -> str:
-        """Return a reason if the task's node is down. A task that is kept there still has its last state."""
+        """Return a message if the task's node is down. The task itself still shows its last reported state."""
         node = self._nodes.get(task.node_id)
         return f"node {node.name} is down" if node is not None and node.state is NodeState.DOWN else ""
 
@@ -367,7 +377,8 @@ class ProgressTracker:
         absences = [absence.since for absence in map(node_absence, self._nodes.values()) if absence is not None]
         if not absences:
             return ""
-        # `now` may lie in the past. That is harmless: if a task has stopped waiting since then, its state shows that.
+        # This estimate of the current time may be too early. That is harmless: if a task has stopped waiting in the
+        # meantime, its state shows that.
         now = max(self._started_at, *absences)
         waits = find_waits(self._service, self._tasks.values(), self._nodes.get, now)
         return next((f"{wait.task_name} {wait.description}" for wait in waits if not wait.is_for_data), "")

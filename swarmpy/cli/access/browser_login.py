@@ -1,4 +1,4 @@
-"""The loopback server to which the provider sends the browser during `swarmpy user login`."""
+"""The loopback server to which the identity provider redirects the browser during `swarmpy user login`."""
 
 from __future__ import annotations
 
@@ -20,7 +20,10 @@ LOGIN_TIMEOUT_S: Final = 300.0
 
 
 def authorization_code(query: Mapping[str, str]) -> str:
-    """Return the code in the query of a provider's redirect. Raises UNAUTHENTICATED with its error if there is none."""
+    """Return the authorization code in the query string of an identity provider's redirect.
+
+    If there is no code, raise UNAUTHENTICATED with the provider's error.
+    """
     if not query.get("code"):
         reason = ": ".join(filter(None, (query.get("error", "no code"), query.get("error_description"))))
         raise SwarmError(Code.UNAUTHENTICATED, f"the provider refused the login: {reason[:300]!r}")

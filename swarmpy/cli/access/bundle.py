@@ -1,4 +1,4 @@
-"""`swarmpy user bundle`: the files with which Docker's client logs in to the user port."""
+"""`swarmpy user bundle`: the TLS files with which Docker's CLI logs in to the managers' port for remote users."""
 
 from __future__ import annotations
 
@@ -66,7 +66,10 @@ def bundle(session: Session, user: str, output: str, name: str, ttl: str) -> Non
 
 
 async def _docker_host(client: Client, access: AccessSpec) -> str:
-    """Return a URL of the user port that its certificate is valid for. Raise FAILED_PRECONDITION if it is off."""
+    """Return a URL of the managers' port for remote users, with a host name that the port's certificate covers.
+
+    Raise FAILED_PRECONDITION if that port is turned off.
+    """
     from swarmpy.addresses import Address, parse_address
 
     if not access.port:

@@ -74,7 +74,7 @@ def split_patterns(values: Iterable[str]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class GrantChange:
-    """The values of `--allow`, `--allow-rm` and `--quota`. What they do not mention stays as it is."""
+    """A change to a grant, from `--allow`, `--allow-rm` and `--quota`. Settings that they omit stay unchanged."""
 
     allow: Sequence[str] = ()
     allow_rm: Sequence[str] = ()
@@ -98,13 +98,16 @@ def parse_grants(role: str | None, stacks: Sequence[str], change: GrantChange) -
 
 
 def new_grant(session: Session, grant: Grant) -> Grant:
-    """Check that the managers support a new grant, and return it with the `managers` exception if it needs that."""
+    """Check that the managers support a new grant, and return the grant.
+
+    If the user's tasks would have no other node to run on, the returned grant also allows manager nodes.
+    """
     _require_quota_support(session, grant)
     return _allow_managers_if_needed(session, grant)
 
 
 def merged_grant(session: Session, existing: Iterable[Grant], requested: Grant, change: GrantChange) -> Grant:
-    """Apply `change` to the existing grant that has the role and stacks of `requested`, or else to a new grant."""
+    """Apply `change` to the existing grant with the same role and stacks as `requested`, or else to a new grant."""
     same = [grant for grant in existing if is_same_scope(grant, requested)]
     return changed_grant(session, same[0], change) if same else new_grant(session, change.apply(requested))
 

@@ -1,4 +1,4 @@
-"""`swarmpy sso`: the issuers that people and CI jobs log in with, and their rules."""
+"""`swarmpy sso`: the OpenID Connect issuers that people and CI jobs log in with, and the rules that give roles."""
 
 from __future__ import annotations
 
@@ -199,7 +199,10 @@ def rm(session: Session, names: Sequence[str]) -> int:
 
 
 def read_text(session: Session, flag: str, file: str) -> str:
-    """Return the text of a file, or of standard input for `-`. Errors omit `file`, which could be the secret."""
+    """Return the text of a file, or of standard input for `-`.
+
+    Error messages omit `file`, in case the user has passed the secret itself instead of a file name.
+    """
     try:
         if file == "-":
             text = session.stdin().read(MAX_FILE_BYTES + 1)

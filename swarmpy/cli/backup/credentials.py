@@ -27,7 +27,10 @@ _VARIABLES: Final[Mapping[str, tuple[str, str]]] = {
     S3: ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
     REST: ("RESTIC_REST_USERNAME", "RESTIC_REST_PASSWORD"),
 }
-"""restic's own variables, so that the same environment also works for a restore without swarmpy."""
+"""The names of the credentials' environment variables.
+
+They are restic's own names, so that the same environment also works for a restore without swarmpy.
+"""
 _HOST_KEY: Final = re.compile(
     r"^(?:[^#@\s]+ )??((?:ssh|ecdsa)-[\w.-]+ [A-Za-z0-9+/]+=*)(?:\s|$)", re.MULTILINE | re.ASCII
 )

@@ -139,7 +139,7 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
 
 
 def _read_only(flags: FlagValues, *opposites: str) -> bool | None:
-    """Return whether the flags make the target read-only; None if neither `--read-only` nor an opposite is set."""
+    """Return whether the flags make the target read-only; None if neither `--read-only` nor `opposites` are set."""
     opposite = next(filter(flags.enabled, opposites), None)
     if opposite and flags.enabled("read-only"):
         raise usage_error(f"specify either --read-only or --{opposite}")

@@ -29,7 +29,7 @@ _STDIO: Final = "-"
 
 @dataclass(frozen=True, slots=True)
 class CopyEndpoint:
-    """The container `ref` among a node's `containers`.
+    """The container side of a copy: `ref` names the container, and `containers` is the API of its node.
 
     Attributes:
         directory: where relative paths start; empty for the root.
@@ -252,7 +252,7 @@ async def stream_from_thread(write: Callable[[IO[bytes]], None]) -> AsyncIterato
 
 
 async def _unpack_file(chunks: AsyncIterator[bytes], local_path: Path, *, rename: str, owners: bool) -> None:
-    """Extract one file, and replace an existing one only when the new one is complete."""
+    """Extract a single file. An existing file is replaced only once the new file is complete."""
     import tempfile
 
     with tempfile.TemporaryDirectory(prefix=".swarmpy-cp-", dir=local_path) as staging:

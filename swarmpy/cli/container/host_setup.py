@@ -18,7 +18,8 @@ from swarmpy.parsing.mounts import parse_volume
 def create_bind_directories(volumes: Iterable[str]) -> None:
     """Create missing host directories for `-v` bind mounts. They belong to the current user, not root as in Docker.
 
-    Engine paths such as the Docker socket, and paths that this user cannot access, are skipped. The node checks those.
+    Docker's own paths, such as its socket, are skipped. So are paths that this user cannot access. The node checks the
+    skipped paths.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if a directory cannot be created.

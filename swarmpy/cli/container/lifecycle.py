@@ -76,7 +76,7 @@ def start(session: Session, refs: Sequence[str], attached: bool, interactive: bo
 
 
 def report_exit(session: Session, ended: Ended) -> int:
-    """Print the session's error, if any, and return the exit status for the attached CLI command."""
+    """Print the error that ended an attach or exec session, if any, and return the CLI's exit status."""
     if ended.error:
         session.warn(f"Error: {ended.error}")
         return 1 if ended.exit_code is None else ended.exit_code

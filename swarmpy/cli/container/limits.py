@@ -1,4 +1,4 @@
-"""cgroup limit flags of `run`, `create` and `update`, beyond those that services also have."""
+"""The cgroup limit flags that `run`, `create` and `update` have for containers, but services do not have."""
 
 from __future__ import annotations
 

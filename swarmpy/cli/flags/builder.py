@@ -1,4 +1,4 @@
-"""The `--builder` option of the commands that use images on the client."""
+"""The `--builder` option, for commands that build or read images on the client's machine."""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from swarmpy.model.spec_fields import fields_by_path
 
 _PATH_SEGMENT: Final = re.compile(r"(?P<name>[a-z_]+)|\[(?:\d+|'(?P<item>[^']*)')\]")
 _BROAD_FIELDS: Final = ("task", "task.container")
-"""Field paths that cover too many flags to name one. They are dropped from the message."""
+"""Field paths that so many flags set that no single flag can be named. Error messages omit these paths."""
 
 _FLAGS_BY_FIELD: Final = {
     "ports": "publish",

@@ -27,7 +27,7 @@ COLUMNS: Final = {
 
 
 def list_images(session: Session, name: str, *, no_trunc: bool, format_: str, quiet: bool) -> None:
-    """Print the swarm's images: all, or those of the stack or the `STACK/NAME` in `name`."""
+    """Print the images that the swarm stores. `name` selects a stack or one `STACK/NAME`; empty selects all."""
     found = session.run(lambda client: client.swarm_images.list())
     rows = [_row(status, session.now(), no_trunc=no_trunc) for status in found]
     rows = [row for row in rows if not name or name.removeprefix(f"{DOMAIN}/") in (row["Stack"], row["Name"])]

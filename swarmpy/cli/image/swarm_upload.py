@@ -100,7 +100,8 @@ async def _pack_named(
 ) -> PackedImage:
     """Pack an image from the first image store that has it.
 
-    The node's store is searched before the builders' if the node is on this machine, and after them if it is remote.
+    If the node is on this machine, its image store is searched before the stores of the installed image builders. A
+    remote node's store is searched last.
     """
     stores = list(builder_names(session.environ, choice))
     if choice is None and client.has_node:

@@ -98,7 +98,10 @@ async def _describe(client: Client, node: Node, *, move_volumes: bool) -> list[s
 
 
 async def _move_volumes(session: Session, client: Client, node: Node) -> None:
-    """Move the volumes one by one. The node is still active, so a replica whose move fails returns to its data."""
+    """Move the node's volumes to other nodes, one by one.
+
+    The node is not drained yet, so a replica whose move fails can restart there on its data.
+    """
     from swarmpy.cli.volume.transfers import follow
 
     while volumes := (await client.nodes.drain_impact(node.id, move_volumes=True)).volumes:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 POLL_INTERVAL_S: Final = 0.25
 REPORT_TIMEOUT_S: Final = 300.0
 RECHECK_TIMEOUT_S: Final = 15.0
-"""How long to wait before trusting a reported problem. A node reports a fixed problem until its next check."""
+"""How long to wait before believing a node's firewall problem. A fixed problem is reported until the next check."""
 
 
 def print_rules_for_first(session: Session, spec: ClusterSpec, host: ExaminedHost, control_port: int) -> None:

@@ -176,7 +176,10 @@ def warn_of_two_managers(session: Session, roles: Iterable[NodeRole]) -> None:
 
 
 async def _warn_of_broken_pairs(session: Session, client: Client, earlier: Set[str]) -> None:
-    """Warn if a new node (one not in `earlier`) cannot reach all other nodes. Joining the mesh tests only one path."""
+    """Warn if a new node (one not in `earlier`) cannot reach all other nodes.
+
+    Joining the WireGuard mesh tests only one connection between nodes, so the others may still be broken.
+    """
     try:
         new = {node.id for node in await client.nodes.list()} - earlier
         results = await client.ping.nodes(list(new) if len(new) == 1 else ()) if new else []

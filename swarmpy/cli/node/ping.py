@@ -87,7 +87,7 @@ def _row(result: PingResult) -> dict[str, Any]:
 
 
 def explain_problems(session: Session, results: Sequence[PingResult]) -> None:
-    """Print the cause and the fix of the first problems, once for both directions of a pair."""
+    """Print the cause and the fix of the first few problems. A problem in both directions is printed only once."""
     problems: dict[tuple[frozenset[str], str], PingResult] = {}
     for result in sorted(results, key=lambda other: not other.is_failure):
         if result.cause:

@@ -130,7 +130,7 @@ async def _follow(session: Session, client: Client, nodes: Sequence[Node]) -> No
 
 
 def _progress(before: Node, node: Node | None) -> tuple[str, bool | None]:
-    """Return a node's progress as text, and whether it was rebooted; None while the reboot has not ended."""
+    """Return a node's progress as text, and whether it was rebooted. The second value is None until the reboot ends."""
     if node is None:
         return "removed from the swarm", False
     if node.reboot is not None and not node.reboot.is_canceled:

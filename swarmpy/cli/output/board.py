@@ -1,4 +1,7 @@
-"""The status display of a long command: live rows on a terminal, or a status line after a quiet period in a pipe."""
+"""The status display of a long-running command.
+
+On a terminal, rows are redrawn in place. In a pipe, a status line is printed after a period without output.
+"""
 
 from __future__ import annotations
 
@@ -176,7 +179,7 @@ class StatusBoard(DeployListener):
             self._drawn, self._written_s = lines, self._monotonic()
 
     def _live_lines(self) -> list[str]:
-        """Return the rows cut to the screen, since the cursor cannot return to a line that has wrapped or scrolled."""
+        """Return the rows, cropped to the screen size. A line that has wrapped or scrolled away cannot be redrawn."""
         from wcwidth import clip
 
         width, height = _screen_size(self._out)

@@ -38,7 +38,7 @@ class _LogChunk:
 
 
 class LogLineMerger:
-    """Merges logs from several sources without mixing lines: while one is partway through a long line, others wait."""
+    """Merges logs from several sources without mixing lines. While a source is in mid-line, the others wait."""
 
     def __init__(self, write: Callable[[bytes], None]) -> None:
         self._write = write

@@ -17,7 +17,7 @@ _BAR_WIDTH: Final = 16
 
 
 class TaskDisplay:
-    """Shows the state of each task of a service on a board."""
+    """Shows the state of each task of a service in the command's status display."""
 
     def __init__(self, board: StatusBoard, monitor_s: float) -> None:
         self._board = board

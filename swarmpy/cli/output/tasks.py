@@ -115,13 +115,16 @@ class TaskListing:
         }
 
     def status_reason(self, task: Task, wait: TaskWait | None = None) -> str:
-        """Return what the task waits for and its status reason, or else an error about a port that is not served."""
+        """Return what the task waits for, and its status reason. Without either, return any published port's error."""
         ports = self.unserved.get(task.service_id, {}) if task.is_wanted else {}
         reason = "; ".join(filter(None, (self._wait_reason(task, wait), task_status_reason(task))))
         return reason or ports.get(task.node_id) or next(iter(ports.values()), "")
 
     def _wait_reason(self, task: Task, wait: TaskWait | None) -> str:
-        """Return why a task is not replaced: its node is down, or another member is missing."""
+        """Return why a task is not being replaced.
+
+        Either its node is down, or the service's replicas each have their own volume and another replica is missing.
+        """
         if wait is not None and not wait.is_for_data:
             return wait.description
         service, node = self.services.get(task.service_id), self.nodes.get(task.node_id)

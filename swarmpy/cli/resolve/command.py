@@ -149,9 +149,7 @@ async def _resolve_from_node(client: Client, name: str) -> DnsLookupResult:
 
 
 def _with_swarm_suffix(name: str) -> str:
-    """Append the `.swarm` suffix that the node's DNS server expects, unless it is present or `name`
-    is an IP address.
-    """
+    """Append the `.swarm` suffix that the node's DNS server expects, unless `name` has it or is an IP address."""
     bare = name.rstrip(".")
     return (
         name if is_address(name) or not bare or bare.lower().endswith(f".{SWARM_DOMAIN}") else f"{bare}.{SWARM_DOMAIN}"

@@ -32,8 +32,8 @@ class DnsQueryOrigin(NamedTuple):
 class DnsNameMatch(NamedTuple):
     """The services or containers that match a DNS name, each with the networks where it matches.
 
-    `part` selects their tasks: a slot, node or task ID, `canary`, or `tasks` for all. `is_hostname` means that the
-    subjects are reduced to the tasks with that hostname.
+    `part` selects their tasks: a slot, node or task ID, `canary`, or `tasks` for all. `is_hostname` means that the name
+    matched as a hostname, so `subjects` contains only the tasks with that hostname.
     """
 
     subjects: tuple[tuple[DnsTarget, frozenset[str]], ...]
@@ -50,7 +50,8 @@ class DnsNameMatch(NamedTuple):
     def listed_on_networks(self) -> tuple[DnsTargetContainer, ...]:
         """The matching tasks whose addresses a task's DNS server returns.
 
-        The name of a single task or slot resolves to tasks that are not ready if no ready task has that name.
+        A name that refers to a single task or slot prefers ready tasks. If no ready task has that name, it resolves to
+        tasks that are not ready.
         """
         backends = tuple(member for member in self.members if not member.flaw)
         if not self.is_hostname and self.part in ("", TASKS_LABEL, "canary"):
@@ -184,7 +185,7 @@ def expected_addresses(
     nodes = ExpectedDnsAnswer(frozenset(member.node_address for member in found.members if not member.flaw), "nodes")
     if not origin.is_near or not subject.vip_index or found.part:
         return (nodes,)
-    # Each node has its own VIP range. A node without one responds with node addresses.
+    # Each node has its own range of virtual IPs. A node without such a range responds with node addresses.
     end = f"{subject.vip_index >> 8}.{subject.vip_index & 255}"
     return ExpectedDnsAnswer(frozenset({f"127.*.{end}"}), "vip"), nodes
 

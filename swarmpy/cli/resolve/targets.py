@@ -22,7 +22,7 @@ class DnsTargetContainer(NamedTuple):
     Args:
         labels: the DNS labels that select it within its service: its slot or node, its ID, and `canary`.
         addresses: its IP addresses by network ID.
-        flaw: why it receives no connections; empty if it does.
+        flaw: why it receives no connections; empty if it receives them.
         hostname: its hostname, if the service sets one.
         is_standby: it is a blue-green canary, to which only its `labels` resolve.
         is_named: its hostname and `labels` resolve to it even with a `flaw`, unless they also match a ready task.

@@ -148,7 +148,7 @@ def apply_backup_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
 
 
 def settle_replicas(service: Service, spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
-    """Return a service's updated `spec`, with the autoscaler's last count if the update removes its targets.
+    """Return `spec`, with the current replica count written into it if the update turns load-based scaling off.
 
     Raises:
         SwarmError: FAILED_PRECONDITION if `--replicas` would have no effect.

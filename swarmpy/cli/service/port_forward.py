@@ -27,7 +27,10 @@ LOOPBACK: Final = "127.0.0.1"
 LOOPBACK_V6: Final = "::1"
 LOCALHOST: Final = "localhost"
 MAX_CONNECTIONS: Final = 100
-"""The limit of open connections, below a node's limit of tunnels. Further ones wait in the listen queue."""
+"""The maximum number of open connections. Further connections wait in the listen queue.
+
+It is lower than the number of tunnels that a node accepts.
+"""
 _BACKLOG: Final = 1024
 
 
@@ -50,7 +53,10 @@ def parse_port_mapping(text: str) -> PortMapping:
 
 
 def parse_addresses(texts: Sequence[str]) -> dict[str, bool]:
-    """Parse `--address` into IP addresses, each with whether it is required. Not every machine has IPv6."""
+    """Parse `--address`, and map each IP address to whether listening on it must succeed.
+
+    The IPv6 address of `localhost` is optional, because not every machine has IPv6.
+    """
     addresses: dict[str, bool] = {}
     for text in ",".join(texts or (LOCALHOST,)).split(","):
         if text == LOCALHOST:

@@ -52,7 +52,7 @@ def _run_attached(session: Session, name: str, slot: int, command: Sequence[str]
         async with client.services.run_attached(name, command, slot=slot, tty=tty, size=size, on_wait=warn) as attached:
             try:
                 return report_exit(session, await relay_streams(session, attached, stdin=True, sig_proxy=True))
-            except click.Abort as error:  # its message is meant for a container that keeps running
+            except click.Abort as error:  # the original message assumes that the container keeps running
                 raise click.Abort("Interrupted.") from error
 
     return session.run(work)

@@ -142,7 +142,10 @@ SCALAR_FLAGS: Final = (
 
 
 def apply_scalar_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
-    """Return `spec` with the single-value flags applied. Set its ports first: a probe may default to the first one."""
+    """Return `spec` with the single-value flags applied.
+
+    The caller must set the spec's ports first, because a probe may default to the first port.
+    """
     return _replace_given(
         spec,
         task=_apply_task_flags(spec.task, flags, spec.effective_endpoint.ports),

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 
 async def wait_for_each(session: Session, client: Client, services: Sequence[Service], *, quiet: bool = False) -> None:
-    """Wait for changed services and print their warnings. A single one gets the detailed progress display."""
+    """Wait for changed services and print their warnings. With only one service, show its progress in detail."""
     if len(services) == 1:
         await wait_for_convergence(session, client, services[0], quiet=quiet)
     else:

@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 
 def adopt_stack(session: Session, board: StatusBoard, request: DeployRequest) -> int:
-    """Plan an adoption, ask for confirmation, run it, and return the exit status. `board` must not be entered yet."""
+    """Take over a project that Docker Compose runs, after planning and confirmation, and return the exit status.
+
+    The caller must not have started `board` yet.
+    """
     command = AdoptionRunner(board, request)
     start = session.run(command.prepare)
     if request.migration.prepare:

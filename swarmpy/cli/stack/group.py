@@ -174,7 +174,7 @@ def _check_adoption_flags(options: DeployOptions, adoption: MigrationOptions, *,
 
 @contextmanager
 def _usage_errors() -> Iterator[None]:
-    """Turn the library's errors about its options into usage errors, which exit with 2 and point to `--help`."""
+    """Turn the deploy code's `OptionsError` into a usage error, which exits with 2 and points to `--help`."""
     from swarmpy.deploy.project import OptionsError
 
     try:
@@ -233,7 +233,7 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     from swarmpy.stack.files.load import working_directory
 
     progress = session.with_streams(session.err, session.err) if as_json else session
-    # The board is never entered, so that a plan prints no periodic status lines.
+    # The status board is never started, so that a plan prints no periodic status lines.
     board = StatusBoard(progress, quiet=False, live=False, console=PromptingConsole(progress))
 
     async def work(client: Client) -> StackPlan:

@@ -44,7 +44,10 @@ def roll_back_stack(session: Session, name: str, *, force: bool, detach: bool, q
 
 
 def roll_back_with_data(session: Session, name: str, *, force: bool, detach: bool, quiet: bool, yes: bool) -> int:
-    """Return a stack to its state before the latest update with backups, or follow such a rollback that is running."""
+    """Roll a stack's images and data back to before its latest update that made backups.
+
+    If such a rollback is already running, follow its progress instead.
+    """
     deploys = session.run(lambda client: client.deploys.list(name))
     deploy = next((stored for stored in deploys if stored.restore is not None and stored.is_active), None)
     if deploy is None:

@@ -44,7 +44,8 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
     session.run(lambda client: remove_stacks(session, console, client, names, detach=False, gives_up_missing_data=True))
     is_removed = session.run(lambda client: _remove_all(session, client, volumes))
 
-    # List the volumes again: nodes may have put the unsaved files of the tasks that just stopped into new volumes.
+    # List the volumes again: when the tasks stopped, nodes may have created volumes to keep files that those tasks had
+    # written outside any volume.
     seen = {(volume.node.id, volume.name) for volume in found}
     later, is_still_complete = session.run(lambda client: _find(session, client, names, warns=is_complete))
     rescued = [volume for volume in later if (volume.node.id, volume.name) not in seen and volume.name not in users]
@@ -81,7 +82,7 @@ def users_in_other_stacks(services: Iterable[Service], stacks: Collection[str]) 
 async def _find(
     session: Session, client: Client, stacks: Sequence[str], *, warns: bool = True
 ) -> tuple[list[StackVolume], bool]:
-    """Return the stacks' volumes, and whether every node has listed its own."""
+    """Return the stacks' volumes, and whether every node responded with its list of volumes."""
     found: list[StackVolume] = []
     is_complete = True
     for node in sorted(await client.nodes.list(), key=lambda node: node.name):

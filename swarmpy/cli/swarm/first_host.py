@@ -19,7 +19,10 @@ if TYPE_CHECKING:
 
 
 class FirstHost:
-    """Prepares the host, saves its context and reports its firewall. The caller creates or restores the swarm.
+    """The server that will be a swarm's first manager.
+
+    This class prepares the server, saves its context and reports its firewall. The caller creates or restores the
+    swarm.
 
     Args:
         address_flags: the names of the command's address flags, in the order of the fields of `FirstAddresses`.
@@ -36,7 +39,10 @@ class FirstHost:
         self._host: ExaminedHost | None = None
 
     def prepare(self, spec: ClusterSpec) -> ExaminedHost:
-        """Install and start a node for a swarm with these settings, unless the host is a manager. May be repeated."""
+        """Install and start swarmpy on the host for a swarm with these settings, unless it is already a manager.
+
+        This method may be called more than once.
+        """
         import asyncio
 
         self._host = self._host or asyncio.run(self._installer.examine_first(self.login, self._addresses))

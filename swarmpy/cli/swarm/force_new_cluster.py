@@ -47,7 +47,10 @@ def force_new_cluster(session: Session, flags: FlagValues) -> None:
 
 
 def _context_with(session: Session, login: SshHost) -> RemoteContext | None:
-    """Return the selected context with a host moved to the front, if it has that host. `login` may omit the user."""
+    """Return the selected context with the host `login` moved to the front; None if it does not have that host.
+
+    `login` may omit the user name.
+    """
     from swarmpy.client.contexts import RemoteContext
 
     if isinstance(context := session.remote_context(), RemoteContext):

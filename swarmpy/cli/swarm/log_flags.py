@@ -40,7 +40,7 @@ def apply_log_flags(settings: LogSettings, flags: FlagValues) -> LogSettings:
 
 
 async def log_settings_warnings(client: Client, before: LogSettings, after: LogSettings) -> list[str]:
-    """Return warnings about where changed settings do not apply yet."""
+    """Return warnings about the tasks and nodes that do not use the changed log settings yet."""
     from swarmpy.model.node import Capability
 
     warnings = []

@@ -29,7 +29,7 @@ MESH_FLAGS: Final = (
 
 
 def requested_mesh(flags: FlagValues, current: MeshSpec | None = None) -> MeshSpec | None:
-    """Return the mesh that the flags ask for, with the `current` values where they give none; None without --mesh."""
+    """Return the mesh settings from the flags, or None without --mesh. Omitted settings are taken from `current`."""
     if not flags.enabled("mesh"):
         if flags.any("mesh-port", "mesh-range"):
             raise usage_error("--mesh-port and --mesh-range need --mesh")
@@ -68,7 +68,10 @@ def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, fo
 
 
 def _is_between_turns(operation: Operation) -> bool:
-    """Return whether the mesh conversion is blocked between two nodes. The per-node progress does not show this."""
+    """Return whether the conversion to the mesh is blocked from starting on its next node.
+
+    The per-node progress does not show such a wait.
+    """
     return operation.kind == OperationKind.CONVERSION and bool(operation.blocked_by) and not operation.node_id
 
 

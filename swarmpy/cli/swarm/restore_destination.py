@@ -32,7 +32,7 @@ DESTINATION_FLAGS: Final = (
 
 
 class RestoreDestination:
-    """The node that the context or the state directory selects.
+    """The node to restore a swarm on, as selected by the CLI's context or state directory.
 
     Attributes:
         is_drill: the original swarm is still running, and the restored copy must not be mistaken for it.
@@ -85,7 +85,7 @@ class RestoreDestination:
 class _NewHost(RestoreDestination):
     """A server on which swarmpy is installed before the restore.
 
-    Its context then becomes current, except in a drill.
+    The server's context then becomes the current one, unless this is only a trial restore.
     """
 
     def __init__(self, session: Session, flags: FlagValues, installer: Installer, *, is_drill: bool) -> None:

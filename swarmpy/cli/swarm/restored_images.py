@@ -16,15 +16,18 @@ if TYPE_CHECKING:
 
 POLL_INTERVAL_S: Final = 0.25
 IDLE_TIMEOUT_S: Final = 60.0
-"""How long to wait in total while no image is being copied, in addition to `DOWN_AFTER_HEARTBEATS`."""
+"""How long to wait in total while no image is being copied. The time for `DOWN_AFTER_HEARTBEATS` is added."""
 DOWN_AFTER_HEARTBEATS: Final = 15
-"""An image is restored only once its former holders are marked down, which can take this many heartbeat periods."""
+"""How many heartbeat periods it can take to mark nodes as down.
+
+An image is restored from a backup only once the nodes that stored it are marked down.
+"""
 
 
 async def wait_for_images(session: Session, client: Client) -> list[str]:
     """Wait for the images that services need.
 
-    Return an error for each that neither a backup nor a node has provided.
+    Return an error message for each image that neither a backup nor a node has provided.
     """
     missing, is_copying = await _missing_images(client)
     if not missing:

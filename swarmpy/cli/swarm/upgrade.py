@@ -92,7 +92,10 @@ def upgrade(
 
 
 def _assemble(session: Session) -> list[ReleaseArchive]:
-    """Return this CLI's archives for all nodes, including those that are down and may return before the end."""
+    """Build an archive of this CLI's release for each CPU architecture among the nodes.
+
+    Nodes that are down count too, because they may return before the upgrade ends.
+    """
     import asyncio
 
     nodes = session.run(lambda client: client.nodes.list())
@@ -108,7 +111,8 @@ def _start(
 ) -> tuple[Upgrade, Path | None]:
     """Start an upgrade.
 
-    Return it with the path of its automatic snapshot; the path is None if the user chose the file.
+    Return the upgrade and the path of the snapshot that was saved automatically. The path is None if the user chose the
+    snapshot file.
     """
     archives = {
         UpgradeArchive(
@@ -138,7 +142,7 @@ def _start(
     try:
         started = session.run(work)
     except SwarmError as error:
-        # Remove the snapshot only after a clear refusal. After a timeout, the upgrade may be running.
+        # Remove the snapshot only if the managers rejected the upgrade. After a timeout, the upgrade may be running.
         if error.code is Code.FAILED_PRECONDITION:
             _remove_snapshot(session, own_snapshot)
         raise
@@ -147,7 +151,7 @@ def _start(
 
 
 def _remove_snapshot(session: Session, path: Path | None) -> None:
-    """Remove the snapshot of an upgrade that has changed nothing, because it contains the swarm's keys."""
+    """Remove the snapshot of an upgrade that changed nothing. The file is sensitive: it contains the swarm's keys."""
     if path is not None:
         path.unlink(missing_ok=True)
         session.echo(f"Removed {path}, since no node was changed.")
@@ -176,7 +180,7 @@ async def _follow(session: Session, client: Client, found: Upgrade) -> Upgrade:
 
 
 def _progress(found: Upgrade) -> dict[str, str]:
-    """Return each node's step, in the order in which the nodes switched, and then what any node waits for."""
+    """Return progress lines: each node's step, in upgrade order, and then the reason why each waiting node waits."""
     steps = {node.node_id: f"{node.name}: {node.step}" for node in sorted(found.nodes, key=lambda node: node.attempt)}
     return steps | {f"{node.node_id} waits": f"{node.name} {node.message}" for node in found.waiting}
 

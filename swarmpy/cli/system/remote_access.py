@@ -127,7 +127,7 @@ async def _cluster_status(state_dir: Path) -> ClusterStatus:
     from swarmpy.client.host_status import ClusterStatus
 
     status = ClusterStatus("", has_quorum=False)
-    with contextlib.suppress(SwarmError):  # the status shows which read failed
+    with contextlib.suppress(SwarmError):  # after a failure, `status` keeps what the earlier read found
         for stale in (True, False):
             async with Client.connect(state_dir=state_dir, timeout_s=CLUSTER_TIMEOUT_S, stale=stale) as client:
                 status = ClusterStatus((await client.cluster.get()).cluster.id, has_quorum=not stale)

@@ -56,7 +56,7 @@ def _describe(lost: LostData) -> str:
 
 
 def held_back(backup_times: Mapping[str, float], replicas: int) -> list[str]:
-    """Return the replicas to restore later, so that those with the newest backups form a majority first.
+    """Return the replicas to restore later, so that the replicas with the newest backups form a majority first.
 
     `backup_times` has the backup time of each replica that is to be restored. `replicas` is the total count.
     """

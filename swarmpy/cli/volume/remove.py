@@ -1,4 +1,4 @@
-"""Removal of a volume whose replicas have just been removed.
+"""Removal of a volume that was used by replicas which have just been removed.
 
 A node deletes a task's container some time after `service rm`, `stack rm` or `service scale NAME=0` has returned, and
 may not have heard of the command yet. Only the managers know that such a container is being removed.

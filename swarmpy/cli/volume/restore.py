@@ -40,7 +40,7 @@ class _Options(TypedDict):
 
 
 class _Preview(NamedTuple):
-    """A description of a restore's effects, and the pinned options that make the restore match the description."""
+    """A description of a restore's effects, with options that select exactly the backups and node it describes."""
 
     text: str
     replaces_data: bool
