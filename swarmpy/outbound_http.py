@@ -36,7 +36,7 @@ class HttpRequestError(Exception):
 
 
 async def import_aiohttp() -> None:
-    """Import aiohttp in a thread. It loads all CA certificates, which would stall the event loop."""
+    """Import aiohttp in a thread, because the import loads all CA certificates, which would stall the event loop."""
     await asyncio.to_thread(importlib.import_module, "aiohttp")
 
 
@@ -55,12 +55,12 @@ async def open_request(
 
     Args:
         environ: the environment variables, for `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`.
-        timeout_s: covers the block too, which reads the response.
+        timeout_s: also covers the caller's `async with` block, which reads the response.
         create_tls_context: runs in a thread.
         is_url_encoded: send the URL exactly as given, since re-encoding breaks a signed one.
 
     Raises:
-        HttpRequestError: for any failure, also in the block.
+        HttpRequestError: for any failure, including one inside the `async with` block.
     """
     try:
         await import_aiohttp()

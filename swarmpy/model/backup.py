@@ -242,7 +242,7 @@ class BackupStatus(Model, frozen=True):
 
     @property
     def error(self) -> str:
-        """The most serious of its errors, if any."""
+        """The most serious error that this status records; empty if there is none."""
         errors = (self.problem, self.backup.error, self.shrinkage, self.image_error, self.trial.error)
         return next(filter(None, errors), self.retention_error)
 
@@ -258,7 +258,8 @@ class BackupStatus(Model, frozen=True):
     def is_barred(self) -> bool:
         """Whether this volume cannot be backed up, because another stack owns the backups under its name.
 
-        The owner's status has the volume's name as its id, so this status has a different id.
+        Only the owning stack's status has the volume's name as its id. Any other stack's status has the id from
+        `barred_status_id`.
         """
         return self.id == barred_status_id(self.volume, self.stack)
 
@@ -291,5 +292,5 @@ def swarm_status_id(target: str) -> str:
 
 
 def barred_status_id(volume: str, stack: str) -> str:
-    """Return the id of the status of a stack's volume whose repository belongs to another stack."""
+    """Return the `BackupStatus` id for a volume of `stack` whose backup repository belongs to another stack."""
     return f"{volume}/{stack}"

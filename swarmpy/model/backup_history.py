@@ -15,7 +15,7 @@ from swarmpy.model.base import Model
 _SHRUNK_RATIO: Final = 0.1
 _RECOVERED_RATIO: Final = 0.5
 _MIN_COMPARED_BYTES: Final = 4096
-"""A volume below this size counts as shrunk only when it becomes empty."""
+"""Below this size, a volume's backup is flagged as having shrunk only if the volume has become empty."""
 
 
 class OwnerRecord(Model, frozen=True):
@@ -44,7 +44,7 @@ def next_record(records: Sequence[OwnerRecord], owner: str, accepted: str = "") 
 def mark_shrunk(points: Iterable[BackupPoint], accepted: Collection[str]) -> list[BackupPoint]:
     """Return a volume's backups, given oldest first, with `shrunk_from_bytes` set where its data seems to be lost.
 
-    A database that has started empty grows again, so the mark stays until it has half of its former size:
+    A database that has started empty grows again, so backups stay marked until they reach half of the former size:
 
         size           26M   27M   1K    5M    20M   3M
         shrunk from                27M   27M
@@ -72,9 +72,9 @@ def without_other_swarms(
 ) -> list[BackupPoint]:
     """Filter out the backups of temporary owners: swarms that held the target between two periods of another owner.
 
-    `reader`, the swarm that reads the backups, counts as the latest owner, and its own backups are always kept.
-
-    If the owners were production, staging, production and then a recovered production, those of staging are left out.
+    `reader` is the swarm that reads the backups. It counts as the latest owner, and its own backups are always kept.
+    For example, if the owners were production, staging, production and then a recovered production, the backups of
+    staging are left out.
     """
     owners = [*(record.owner for record in records), reader]
 

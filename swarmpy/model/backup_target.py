@@ -25,7 +25,7 @@ _USER: Final = re.compile(r"\w[\w.@-]*", re.ASCII)
 
 
 class TargetCredentials(Model, frozen=True):
-    """What a target's server requires, and how it is recognized.
+    """The credentials for a backup target's server, and the certificate or host keys that verify that server.
 
     Attributes:
         username, password: for S3, the access key's id and its secret; for a REST server, its login, if any.
@@ -61,7 +61,7 @@ class TargetAccess(Model, frozen=True):
 
 
 class RepositoryAccess(Model, frozen=True):
-    """What is needed to open the backups of one volume, or those of the swarm's state if `volume` is empty."""
+    """The URL and credentials for the backups of one volume, or of the swarm's state if `volume` is empty."""
 
     url: str
     credentials: TargetCredentials = TargetCredentials()
@@ -79,7 +79,7 @@ class Ownership(enum.StrEnum):
 
 
 class BackupTarget(Model, frozen=True):
-    """A stored target, written by the API. The leader's `backups` loop also stores a change of its owner.
+    """A stored backup target. The API writes it, and the leader's `backups` loop records changes of its owner.
 
     Attributes:
         sealed_access: its `TargetAccess`, encrypted with the cluster's `data_key`; empty in API responses.

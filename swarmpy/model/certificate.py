@@ -12,11 +12,14 @@ from swarmpy.model.base import Model
 
 INTERNAL_ROOT: Final = "internal-root"
 ACME_ACCOUNT: Final = "acme-account"
-"""The ids of the two `IssuerKey` rows."""
+"""The ids of the two `IssuerKey` rows: the internal root CA and the ACME account."""
 
 
 class IssuerKey(Model, frozen=True):
-    """The internal root CA with its `cert_pem`, or the ACME account key with its JWK `thumbprint`."""
+    """A stored private key that is used to get certificates for routes.
+
+    It is the key of the internal root CA (with `cert_pem`) or of the ACME account (with its JWK `thumbprint`).
+    """
 
     id: str
     sealed_key: bytes
@@ -37,8 +40,8 @@ class PendingOrder(Model, frozen=True):
 class IssuanceFailure(Model, frozen=True):
     """The last of `count` consecutive failures to get a certificate from `source`.
 
-    `settings` is a digest of the settings that were used, and a change of them ends the back-off. It is empty if the
-    CA chose `retry_at`.
+    `settings` is a digest of the settings that were used; changing those settings ends the back-off. The digest is
+    empty if the CA chose `retry_at`.
     """
 
     source: str

@@ -1,4 +1,4 @@
-"""The limits and the wording for clocks that disagree."""
+"""Limits on clock skew, and its description in messages."""
 
 from typing import Final
 

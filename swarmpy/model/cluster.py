@@ -25,8 +25,9 @@ class NextRoot(Model, frozen=True):
 class RootCA(Model, frozen=True):
     """The root CA certificate that nodes trust, and its key, in PEM. Only managers see the key.
 
-    `cross_pem` is this root cross-signed by the previous one, for nodes that still trust that one. During a rotation,
-    `next` issues node certificates. `rotations` counts the roots that the cluster generated after its first.
+    `cross_pem` is this root's certificate signed by the previous root, for nodes that still trust the previous root.
+    During a rotation, `next` issues node certificates. `rotations` counts the roots that the cluster has generated
+    since the original root.
     """
 
     cert_pem: str = ""
@@ -58,8 +59,8 @@ class ClusterSpec(Model, frozen=True):
 
     With `firewall`, every node keeps the swarm's rules in its host's ufw. An update with None changes nothing.
 
-    If `defaults` is unspecified, a new cluster gets the safe ones, an update changes nothing, and a cluster that an
-    earlier release created has Docker's.
+    `defaults` chooses between swarmpy's safe defaults for services and Docker's. If it is unspecified, a new cluster
+    gets the safe defaults, an update changes nothing, and a cluster that an earlier release created has Docker's.
     """
 
     name: str = "default"

@@ -44,7 +44,7 @@ def follows(spec: ServiceSpec, other: ServiceSpec) -> bool:
 
 
 def are_kept_together(specs: Sequence[ServiceSpec], nodes: Sequence[Node]) -> bool:
-    """Return whether the services' own constraints put all their tasks on one node, as far as they can run at all."""
+    """Return whether the services' own constraints force all of their schedulable tasks onto a single node."""
     if len({node.id for spec in specs for node in nodes if can_run_on(spec, node)}) <= 1:
         return True
     anchors = [spec for spec in specs if not any(follows(spec, other) for other in specs if other is not spec)]

@@ -146,9 +146,7 @@ def normalize_constraint(text: str) -> str:
 
 
 def _normalize_key(key: str) -> str:
-    """Normalize a key's case to that of `KEYS` and `LABEL_PREFIXES`; users also write
-    `node.Labels.zone`.
-    """
+    """Return a constraint key in its canonical case, because users also write forms such as `node.Labels.zone`."""
     for prefix in LABEL_PREFIXES:
         if key.lower().startswith(prefix):
             return prefix + key[len(prefix) :]
@@ -156,7 +154,7 @@ def _normalize_key(key: str) -> str:
 
 
 def matches(constraint: Constraint, node: Node) -> bool:
-    """Return whether a node satisfies the constraint. A missing label equals no value.
+    """Return whether a node satisfies the constraint. A missing label never equals the constraint's value.
 
     A node also matches its former hostnames. So renaming a server neither stops its tasks nor admits tasks that a `!=`
     constraint excludes. `SERVICE` constraints always pass here; the scheduler evaluates them.

@@ -158,7 +158,7 @@ class ContainerConfig(Model, frozen=True):
 
     @property
     def host_config(self) -> HostConfig:
-        """The `fitting` field, whose name cannot change because it is stored and public."""
+        """The container's host config. The field is named `fitting`, and cannot be renamed: it is stored and public."""
         return self.fitting
 
     def beside(self, container_id: str) -> ContainerConfig:

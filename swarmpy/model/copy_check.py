@@ -1,10 +1,10 @@
-"""The result of comparing the copy of a volume with its source, which a move does before it deletes the source."""
+"""The result of verifying a volume's copy on the new node, before a volume move deletes the source."""
 
 from swarmpy.model.base import Model
 
 
 class CopyCheck(Model, frozen=True):
-    """One check of a staging volume.
+    """The result of comparing the copy of a volume that is being moved with the original.
 
     Attributes:
         checkpoint: the new node's Unix time before the check. The next check reads only files changed since.

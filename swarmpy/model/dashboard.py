@@ -1,7 +1,7 @@
 """The identity of the shared dashboard's service.
 
-Whoever serves any path of its host gets its users' cookies, tokens and authorization codes. So only admins may change
-the service, and no other service may have a route on its host.
+A service that serves any path of the dashboard's host name gets the cookies, tokens and authorization codes of the
+dashboard's users. So only admins may change the service, and no other service may have a route on its host.
 """
 
 from typing import Final

@@ -25,7 +25,7 @@ _UPGRADE: Final = "a new major version also needs its data as a dump: see `Updat
 
 
 class DataDirectory(NamedTuple):
-    """A server's data directory. `default` is the image's PGDATA, and `mounts` are the task's, by path."""
+    """A PostgreSQL server's data directory. `default` is the image's PGDATA; `mounts` has the task's mounts by path."""
 
     path: str
     default: str
@@ -37,7 +37,7 @@ class DataDirectory(NamedTuple):
 
     @property
     def location(self) -> tuple[str, str]:
-        """The named volume or host directory that has the data, or an empty string, and the path within it."""
+        """The volume or host directory that holds the data (empty if it is neither), and the data's path within it."""
         own_volume = [POSTGRES_OLD_DATA] if self.default == POSTGRES_OLD_DATA else []
         around = (target for target in (*self.mounts, *own_volume) if f"{self.path}/".startswith(f"{target}/"))
         target = max(around, key=len, default="/")
@@ -68,7 +68,7 @@ def find_data_directory(task: TaskSpec, base: str) -> DataDirectory | None:
 
 
 def find_problem(name: str, old: DataDirectory | None, new: DataDirectory) -> str:
-    """Return why a deploy must be refused, or an empty string.
+    """Return why a deploy must be refused because PostgreSQL would not find its data, or an empty string.
 
     A mount at the old data path is accepted if the service already has it and its data directory is unchanged.
     """
@@ -94,7 +94,7 @@ def find_old_mount(directory: DataDirectory) -> str:
 
 
 def find_unused_data(directory: DataDirectory, found: str) -> str:
-    """Return an error with the fix if a server without data would start empty; otherwise "".
+    """Return an error with the fix if PostgreSQL would start empty and ignore the data in `found`; otherwise "".
 
     Args:
         found: a data directory in the volume at `POSTGRES_HOME`, as a path relative to the volume.

@@ -108,7 +108,8 @@ def _describe_services(stack: str, run: DeployRun, data: Sequence[str]) -> list[
     lines += [f"  {label}: {', '.join(groups[label])}" for label in dict.fromkeys(_LABELS.values()) if groups[label]]
     explained = (DeployEventKind.STAYED, DeployEventKind.REAPPLIED)
     reasons = [f"{event.name} {event.note}." for event in run.events if event.kind in explained]
-    # Give no undo advice if the automatic undo deliberately left changes in place, unless a write was refused.
+    # `reasons` explains the changes that the automatic undo deliberately left in place. If there are any, do not advise
+    # undoing them, unless the managers also rejected one of the deploy's writes.
     is_refused = any(event.kind is DeployEventKind.REFUSED for event in run.events)
     advice = [f"To undo it, {' and '.join(undo)}."] if undo and (is_refused or not reasons) else []
     return [*lines, *reasons, *advice]

@@ -33,7 +33,7 @@ class RegressionTest(enum.IntEnum):
 
     NOT_STARTED = 0
     RECORDED = 1  # the routes and ports that worked before the first change are recorded
-    RUNNING = 2  # the changed services are good, and those to be pruned are out of traffic
+    RUNNING = 2  # the changed services work, and the services to be pruned get no traffic
     PASSED = 3
 
 
@@ -96,11 +96,11 @@ class DeployRun(Model, frozen=True):
             admin. No call returns them.
         digest: identifies its specs, so that `stack rollback` undoes a repeated deploy as one.
         pruned, unused: the services and the other objects that it removes once it has succeeded.
-        events: all that it has done, in order. Its progress is read from them.
+        events: every step that the deploy has taken, in order. Its progress is derived from these events.
         failed: the services whose failure has stopped it.
         waits_for: a phrase that starts with `waits`; empty while it is making changes.
         awaited: the services whose updates wait for the user, if the deploy waits for nothing else.
-        blocks_detach: a detached command waits for this too: a backup, a before-update command, or a stop.
+        blocks_detach: even a detached command must wait, as for a backup, a before-update command, or a stop.
         is_backed_up: it has made its backups, if any, and `restore_point` is final.
         restore: set if it is a rollback with data.
         complete_dumps: the ids of the dumps that have all writes from before their database got its new image.
@@ -135,7 +135,7 @@ class DeployRun(Model, frozen=True):
     failing_since: float = 0.0
 
     def latest_events(self) -> dict[str, DeployEvent]:
-        """Return the last step of each service, in the order of their first steps."""
+        """Return each service's latest event by service name, in the order in which the services first appear."""
         return {event.name: event for event in self.events if event.kind not in _REMARKS}
 
 

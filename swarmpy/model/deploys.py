@@ -57,8 +57,8 @@ class StackDeploy(Model, frozen=True):
     """One `stack deploy` that has passed its checks and its build. `number` counts a stack's deploys from 1.
 
     Attributes:
-        subject, author: those of the commit `source`, as the client reports them.
-        services: all that it deploys, including those that it leaves as they are.
+        subject, author: the subject line and author of the commit `source`, as the client reports them.
+        services: all services in the deploy, including the unchanged ones.
         data: the names of the secrets and configs that it deploys.
         is_partial: it deploys only chosen services.
         is_submitted: it has made all its changes.

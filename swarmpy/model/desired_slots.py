@@ -49,7 +49,7 @@ def desired_state_for_node(placement: Placement, node: Node | None, node_id: str
     if node.spec.availability is Availability.DRAIN:
         return DesiredSlot(DesiredSlotState.EMPTY, f"node {node.name} is drained")
     if node.state is NodeState.DOWN:
-        return LEFT  # it may only be overloaded, and no other node can take its task
+        return LEFT  # the node may just be overloaded, and no other node can take its task
     if is_shutting_down(node):
         return DesiredSlot(DesiredSlotState.EMPTY, shutdown_reason(node))
     problem = explain_placement_mismatch(placement, node)
@@ -76,7 +76,7 @@ def is_shutting_down(node: Node) -> bool:
 
 
 def shutdown_reason(node: Node) -> str:
-    """Return the reason to give to the tasks on a node that `is_shutting_down`."""
+    """Return the message that explains why the tasks are stopped on a node that is shutting down or being emptied."""
     is_for_mesh = node.is_off_mesh or node.maintenance is not node.reboot
     return f"node {node.name} is {(is_for_mesh and node.cordon_reason) or 'shutting down'}"
 

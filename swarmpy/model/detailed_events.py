@@ -35,7 +35,7 @@ def gap_event(at: float, message: str) -> NodeEvent:
 
 
 def task_action(before: Task, after: Task) -> tuple[str, str] | None:
-    """Return the action and the message of a task's change, or None if the change is routine."""
+    """Return the event action and message for a change of a task, or None if the change is too routine for an event."""
     if after.state is not before.state and after.state.is_stopped:
         if after.state in (TaskState.FAILED, TaskState.REJECTED):
             return "oom" if after.status_reason == Reason.OUT_OF_MEMORY else "fail", after.error or after.message
@@ -56,7 +56,7 @@ def task_action(before: Task, after: Task) -> tuple[str, str] | None:
 def overlap_action(
     service: Service, before: Task, after: Task, slot_tasks: Iterable[Task], returned_at: float
 ) -> tuple[str, str] | None:
-    """Return the action and the message for a task that has ended, if it was replaced while its node was down.
+    """Return the event action and message for an ended task that was replaced while its node was down, or None.
 
     Args:
         slot_tasks: the tasks of its slot, in any job run.
@@ -127,7 +127,8 @@ def node_events(before: Node, after: Node, at: float) -> Iterator[NodeEvent]:
     was_open = before.reboot is not None and not before.reboot.is_canceled
     if after.reboot is not None and not after.reboot.is_canceled:
         if not was_open or after.reboot.step is not before.reboot_step:
-            # Other messages name services, which not everyone who sees a node's events may see.
+            # Include the message only for a failed reboot. The other messages name services, and a user who may see a
+            # node's events may not be allowed to see those services.
             cause = after.reboot.message if after.reboot.step is RebootStep.FAILED else ""
             yield event(f"reboot-{after.reboot.step}", cause)
     elif before.reboot is not None and was_open:

@@ -18,7 +18,10 @@ from swarmpy.model.network import NetworkAddress, NetworkRow
 WAKE_TIMEOUT_S: Final = 60
 """How long a client waits for a task of a service that scales to zero, or is being updated."""
 WAKE_CLIENTS_PER_S: Final = 400
-"""How many waiting clients a node connects per second once their service has a task, for each port or for routes."""
+"""The rate at which a node connects waiting clients to a service that has got a task again.
+
+The limit applies to each port separately, and to routes.
+"""
 
 
 class Transport(enum.IntEnum):
@@ -92,13 +95,13 @@ class TargetPort(Model, frozen=True):
 
 
 class SmokeTest(Model, frozen=True):
-    """An HTTP request for a new task's target `port`, and the address of an old task to compare the response with.
+    """The HTTP request that tests a new task's `port`, and the address of an old task whose response is the reference.
 
     Attributes:
         scheme, prefix: what a route would put into `X-Forwarded-Proto` and `X-Forwarded-Prefix`.
         is_http: whether the port is known to speak HTTP. Otherwise it is tested only if the previous version did.
         previous_status: the last stored status of the previous version, in case none of its tasks responds.
-        only_warns: whether the task becomes ready even if it fails.
+        only_warns: whether the task becomes ready even if this test fails.
     """
 
     port: int
@@ -216,7 +219,8 @@ class ServiceEndpoint(Model, frozen=True):
 class Backend(Model, frozen=True):
     """A task that service names resolve to (`Task.is_discoverable`). `address` is its node's data address.
 
-    The task has not listened on its `closed_ports` yet. `starting` is true while that keeps it from being ready.
+    The task has not listened on its `closed_ports` yet. `starting` is true while those ports keep the task from being
+    ready.
 
     Attributes:
         canary: the task runs a version that has not been promoted.
@@ -248,7 +252,8 @@ class Backend(Model, frozen=True):
 def backends_for(backends: Sequence[Backend], port: TargetPort) -> list[Backend]:
     """Return the backends over which a port is load balanced: those that listen on it.
 
-    If none is known to, all ready ones are returned, since a program may listen where probes do not see it.
+    If no backend is known to listen on the port, return all ready backends, since a program may listen where probes do
+    not see it.
     """
     listening = [backend for backend in backends if port not in backend.closed_ports]
     return listening or [backend for backend in backends if not backend.starting]

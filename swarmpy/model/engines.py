@@ -26,7 +26,7 @@ class Engine(NamedTuple):
         images: the last part of the names of its images. The first is the official image's.
         version_variable: the environment variable in which the official image has its version.
         server: the program that the official image runs.
-        marker: a file that makes its whole directory a database.
+        marker: a file name that identifies a directory as this server's data.
         data_path: where the official image writes, if the image does not declare that as a `VOLUME`.
         stop_s: the minimum time to stop. Redis loses its latest writes if it is killed while it saves them.
     """
@@ -64,7 +64,7 @@ DATABASE_PORTS: Final = frozenset(engine.port for engine in ENGINES if engine.po
 UNDECLARED_PATHS: Final = frozenset(engine.data_path for engine in ENGINES if engine.data_path)
 SERVER_MARKERS: Final = frozenset(engine.marker for engine in ENGINES if engine.marker)
 DATABASE_MARKERS: Final = SERVER_MARKERS | {"CURRENT", "flows.json"}
-"""The files that make their whole directory a database: those of the servers, of LevelDB and of Node-RED."""
+"""File names that mark their directory as the data of a database server, of LevelDB or of Node-RED."""
 DATABASE_SUFFIXES: Final = (".db", ".sqlite", ".sqlite3", ".duckdb", ".mdb", ".rdb", ".aof", ".aof.manifest")
 JOURNAL_SUFFIXES: Final = ("-wal", "-journal", ".wal")
 """The suffixes of the files that have a database file's latest writes."""
@@ -81,12 +81,12 @@ _DISPOSABLE_SUFFIXES: Final = (".log", ".pid", ".pyc", ".tmp", ".cache", "-shm",
 
 
 def is_scratch(path: str) -> bool:
-    """Return whether a volume at this path is not worth keeping."""
+    """Return whether a container path is a well-known place for temporary files, so that its volume is disposable."""
     return f"{path}/".startswith(_SCRATCH_PATHS)
 
 
 def is_disposable_directory(directory: str) -> bool:
-    """Return whether a search for data skips a container's directory, whose path ends with `/`."""
+    """Return whether the search for data in a container skips this directory. `directory` must end with `/`."""
     path = directory[:-1].lower()
     is_named_so = path.rpartition("/")[2] in _DISPOSABLE_DIRECTORIES or path.endswith(_CACHE_SUFFIXES)
     return is_named_so or directory in _SCRATCH_PATHS or directory in _SYSTEM_PATHS
@@ -109,7 +109,7 @@ def is_database_path(path: str) -> bool:
 def is_changing_file(name: str, content: bytes) -> bool:
     """Return whether a project's file is clearly one that programs write to.
 
-    A text `.db` file is taken for a DNS zone.
+    A `.db` file that contains text is assumed to be a DNS zone file, not a database.
     """
     if name.endswith(".db") and content and b"\0" not in content:
         return False

@@ -73,7 +73,7 @@ def recent_failures(tasks: Collection[Task], now: float) -> RecentFailures:
 
 
 def record_status(task: Task, status: TaskStatus, now: float) -> Task:
-    """Return the task with a new status, and with the restarts, the crash or the OOM kills that this reports."""
+    """Return the task with `status` applied, and with any restarts, crash or OOM kills in it added to its history."""
     if status.local_restarts is not None:
         task = _with_local_restarts(task, status.local_restarts, now)
     updated = task.with_status(status)
@@ -90,7 +90,7 @@ def record_status(task: Task, status: TaskStatus, now: float) -> Task:
 
 
 def _with_local_restarts(task: Task, reported: LocalRestarts, now: float) -> Task:
-    """Return the task with the counters and the history that a replacement would have after the reported restarts."""
+    """Return the task with its node's in-place restarts added to its history, as if it had been replaced each time."""
     known = task.local_restarts or LocalRestarts()
     if reported.count <= known.count:
         return task
@@ -120,7 +120,10 @@ def all_runs(tasks: Iterable[Task]) -> Iterator[Task]:
 
 
 def count_new_oom_kills(before: Task, after: Task) -> int:
-    """Return how many OOM kills a change of status reports. An older worker reports only one that ends the task."""
+    """Return how many new OOM kills a change of status reports.
+
+    A worker of an older release reports an OOM kill only if it ends the task.
+    """
     if not after.oom_kills:
         return int(after.status_reason == Reason.OUT_OF_MEMORY)
     return max(0, after.oom_kills - before.oom_kills)
@@ -138,7 +141,8 @@ def _latest_tasks(tasks: Collection[Task]) -> Collection[Task]:
     """Return each replica's latest task, which holds its restart history. Return nothing if no task has a history."""
     if not any(task.total_restarts or task.crash_times or task.oom_times for task in tasks):
         return ()
-    # An abandoned canary is newer than the task that still serves its slot.
+    # Prefer a task that should be running to a newer one: the canary of an abandoned rollout is newer than the task
+    # that still serves its slot.
     ordered = sorted(tasks, key=lambda task: (task.desired_state <= TaskState.RUNNING, task.created_at))
     return {
         task.slot or task.pinned_to: task for task in ordered if task.desired_state is not TaskState.REMOVE

@@ -125,7 +125,7 @@ A member is a replica with a volume of its own.
 """
 
 DATA_LEFT_BEHIND: Final = 8
-"""Minimum feature level for marking the volume claims whose data a task has left behind."""
+"""Minimum feature level for recording that a task has started on another node, without its volume's data."""
 
 QUOTAS: Final = 8
 """Minimum feature level for grants with a quota."""
@@ -179,16 +179,16 @@ MESH: Final = 8
 """Minimum feature level for the WireGuard mesh, and for recording what nodes report about it."""
 
 SAFE_DEFAULTS: Final = 9
-"""Minimum feature level for the choice of defaults, and for recording which settings a spec has left out."""
+"""Minimum feature level for choosing swarmpy's or Docker's defaults, and for recording the settings a spec omits."""
 
 STACK_DEPLOYS: Final = 9
 """Minimum feature level for the order and the history of a stack's deploys."""
 
 PROJECT_FILES: Final = 9
-"""Minimum feature level for secrets that are mounted as archives, and for looking for paths on the nodes."""
+"""Minimum feature level for mounting uploaded project files, and for asking nodes whether a host path exists."""
 
 REMEDIES: Final = 9
-"""Minimum feature level for recording the remedies of an alert's issue."""
+"""Minimum feature level for recording the commands that fix the issue behind an alert."""
 
 ARBITER: Final = 9
 """Minimum feature level for canceling the conversion to the mesh, and for the timestamps that order operations."""
@@ -200,7 +200,7 @@ BACKUP_OWNERS: Final = 9
 """Minimum feature level for recording a backup target's owner and state retention, and shrunk backups."""
 
 VOLUME_COPIES: Final = 9
-"""Minimum feature level for recording the identity of a replica's data, and that it is missing."""
+"""Minimum feature level for recording which copy of a volume holds a replica's data, and whether it is missing."""
 
 CANCELED_BACKUPS: Final = 9
 """Minimum feature level for recording a request to cancel a backup or a trial restore."""
@@ -239,13 +239,16 @@ DATA_IMAGES: Final = 10
 """Minimum feature level for recording the image that last ran on a replica's data."""
 
 IMAGE_VOLUMES: Final = 10
-"""Minimum feature level for image volumes, and for recording that a volume hides an image's new files."""
+"""Minimum feature level for the named volumes that are added for an image's `VOLUME` paths.
+
+It also covers recording that a volume hides an image's new files.
+"""
 
 OBSERVED_STARTS: Final = 10
 """Minimum feature level for recording whether a task has listened, and how its first start on new data went."""
 
 VERDICTS: Final = 10
-"""Minimum feature level for recording the verdict on a service's version."""
+"""Minimum feature level for recording the leader's verdict on whether a service's version works."""
 
 LEADER_DEPLOYS: Final = 10
 """Minimum feature level for deploys that the leader carries out."""
@@ -257,10 +260,10 @@ UPDATE_BACKUPS: Final = 10
 """Minimum feature level for recording the backups before an update, and for rollbacks with data."""
 
 ADOPTIONS: Final = 10
-"""Minimum feature level for adopting Compose projects, and for the guards of a first deploy."""
+"""Minimum feature level for adopting Compose projects, and for checking a deploy against existing containers' data."""
 
 ALL_VERDICTS: Final = 11
-"""Minimum feature level at which every service has a verdict, so that clients judge nothing."""
+"""Minimum feature level at which the leader decides for every service whether it works, so that clients need not."""
 
 PROGRAM_FAULTS: Final = 11
 """Minimum feature level for recording the programs that are missing or broken on a node."""
@@ -278,7 +281,7 @@ BASELINES: Final = 11
 """Minimum feature level for recording what worked before a change, and the ports that a task listens on."""
 
 ENGINE_VOLUMES: Final = 11
-"""Minimum feature level at which a known server without a `VOLUME`, such as Redis 8, gets an image volume."""
+"""Minimum feature level at which a known database without a `VOLUME`, such as Redis 8, gets a data volume anyway."""
 
 PROXY_PROTOCOL: Final = 11
 """Minimum feature level for the PROXY protocol on routes, and for recording all addresses of a node."""
@@ -287,7 +290,10 @@ FAST_UPLOADS: Final = 11
 """Minimum feature level for swarm images with zstd layers, and for uploading an image in parts."""
 
 ADOPTION_ATTEMPTS: Final = 11
-"""Minimum feature level for recording how far an adoption has come, so that the leader notices an abandoned one."""
+"""Minimum feature level for recording the progress of a Compose project's adoption.
+
+The leader uses that record to notice an abandoned adoption.
+"""
 
 EMAIL_RECEIVERS: Final = 11
 """Minimum feature level for receivers that get their alerts by email."""

@@ -80,7 +80,7 @@ def route_rules(edge: EdgeSpec) -> list[PortRule]:
 
 
 def tunnel_rule(address: str, data_path_port: int) -> PortRule:
-    """Return the rule for overlay networks. Encrypted ones use the second port."""
+    """Return the rule for the VXLAN traffic of overlay networks. Encrypted networks use the VXLAN port plus one."""
     vxlan_port = data_path_port or VXLAN_PORT
     return PortRule("udp", vxlan_port, vxlan_port + 1, address)
 

@@ -11,7 +11,7 @@ from swarmpy.model.task import Task
 
 
 def half_initialized_tasks(tasks: Collection[Task]) -> list[Task]:
-    """Return each replica's latest started task, if its node has reported half initialized volumes for it."""
+    """Return the replicas' latest started tasks whose volumes are half initialized, because a first start failed."""
     if not any(task.half_initialized for task in tasks):
         return []
     started = (task for task in tasks if task.pid and task.desired_state is not TaskState.REMOVE)

@@ -15,7 +15,7 @@ MAX_HISTORY_BYTES: Final = 256 * 1024
 """The limit on the specs of one service's earlier versions, in total."""
 
 MAX_KEPT_SPEC_BYTES: Final = 100_000
-"""A larger spec is not kept, because its copies would not fit in the transaction of an update."""
+"""The size limit for a spec in the history. The copies of a larger spec would not fit in an update's transaction."""
 
 
 class VersionOutcome(enum.IntEnum):
@@ -38,7 +38,8 @@ class HistoryEntry(Model, frozen=True):
 
     A row is written when the version is replaced; the entry of the current version is derived from the service.
     `message` explains an outcome other than COMPLETED. For `user`, `restored_from` and `source`, see `VersionOrigin`.
-    `pull_auth` is never returned to users. `verdict` is the last one on the version (feature level 10).
+    `pull_auth` is never returned to users. `verdict` is the leader's last decision on whether the version works
+    (feature level 10).
     """
 
     id: str
@@ -63,7 +64,7 @@ class DeployChange(enum.IntEnum):
 
 
 class DeployRecord(Model, frozen=True):
-    """What a stack's latest deploy did to the service `id`. The API writes it with that change.
+    """What a stack's latest deploy did to the service `id`. The API writes this record with that change.
 
     Attributes:
         deploy_id: the client's name for the deploy, which a retry of it shares.
@@ -87,7 +88,7 @@ class DeployRecord(Model, frozen=True):
 
 
 class StackRollbackStep(Model, frozen=True):
-    """The result of a stack rollback for one service. It was restored, unless there is a `skip_reason`."""
+    """The result of a stack rollback for one service. The service was restored unless `skip_reason` is set."""
 
     service_id: str
     name: str

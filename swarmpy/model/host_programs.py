@@ -38,7 +38,7 @@ class ProgramUse(enum.StrEnum):
 
 
 CONTAINERD_USES: Final = frozenset({ProgramUse.BOOT, ProgramUse.CONTAINERS, ProgramUse.DEFAULT_RUNTIME})
-"""The uses of containerd, its shim and the default runtime, which every node with containers needs."""
+"""The purposes for which every node with containers needs containerd, its shim and the default runtime."""
 
 
 class ProgramFault(Model, frozen=True):

@@ -34,7 +34,7 @@ def task_hostname(service: Service, task: Task, node: Node) -> str:
 def first_hostname(service: Service) -> str:
     """Return the hostname of slot 1, whether or not it has a task; empty if that depends on the node or the task's ID.
 
-    If two services have the same one, such as `pg-1`, their other hostnames are taken to collide too.
+    If two services have the same first hostname, such as `pg-1`, their other hostnames are assumed to collide too.
     """
     template = service.spec.task.container.hostname
     if not template or ".Node." in template or ".Task.ID" in template:

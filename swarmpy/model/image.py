@@ -7,7 +7,10 @@ from typing import Final
 from swarmpy.model.base import Model
 
 NAMELESS: Final = "nameless"
-"""The placeholder name, combined with the digest, of an unnamed image. Its ID is enough to use or remove it."""
+"""The placeholder that, together with the digest, names an image that has no name.
+
+Users need only the ID of such an image to use or remove it.
+"""
 
 
 class LocalImage(Model, frozen=True):
@@ -62,7 +65,8 @@ class RegisteredImage(Model, frozen=True):
     """A manifest or index in a registry. `reference` is the name with its digest.
 
     `platforms`, such as `linux/arm/v7`, `volumes`, the paths of its VOLUME instructions, and `manifests`, an index's
-    platforms by digest, are filled in only on request. `database`, its `database_base`, comes with `volumes`.
+    platforms by digest, are filled in only on request. `database` summarizes the image's database settings (see
+    `database_base`), and is filled in together with `volumes`.
     """
 
     reference: str

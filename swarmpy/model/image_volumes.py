@@ -31,7 +31,7 @@ from swarmpy.model.swarm_image import is_swarm_image
 MAX_IMAGE_VOLUMES: Final = 64
 
 _OPTION: Final = "image-volume"
-"""The mount option that marks an image volume. Validation refuses it in a user's spec."""
+"""The mount option that marks a volume which swarmpy has added for an image's `VOLUME`. Users may not set it."""
 _MERGE: Final = "merge"
 _SLOT_SUFFIX: Final = '{{if ne .Task.Slot "1"}}-{{.Task.Slot}}{{end}}'
 _MAX_WORD_LENGTH: Final = 32
@@ -39,7 +39,9 @@ _HASH_LENGTH: Final = 8
 
 
 def can_keep_volumes(spec: ServiceSpec) -> bool:
-    """Return whether a service with the safe defaults gets image volumes (named volumes for its image's `VOLUME`s).
+    """Return whether a service qualifies for image volumes: named volumes that are added for its image's `VOLUME`s.
+
+    They are added only if the service uses swarmpy's safe defaults, not Docker's.
 
     A task that overlaps with its predecessor would be a second writer to the volume, and could not get a new image's
     files. So a service with start-first updates or canaries gets no image volumes, unless it looks like a database: a
@@ -59,7 +61,8 @@ def unnamed_data_paths(task: TaskSpec, image_volumes: Iterable[str], empty: Coll
     """Return the paths at which a task would write data to an anonymous volume.
 
     Args:
-        empty: the `uncovering_paths` at which the image has no files, so that there is nothing to uncover.
+        empty: the paths from `uncovering_paths` at which the image has no files. An anonymous volume there cannot be
+            meant to expose the image's files, so it counts as data.
     """
     mounts = {normalize_path(mount.target): mount for mount in task.container.mounts}
     declared = set(map(normalize_path, image_volumes))
@@ -70,7 +73,10 @@ def unnamed_data_paths(task: TaskSpec, image_volumes: Iterable[str], empty: Coll
 
 
 def uncovering_paths(task: TaskSpec) -> set[str]:
-    """Return the anonymous volumes below a project's mounted files, such as `/app/node_modules` below `.:/app`."""
+    """Return the paths of the anonymous volumes that lie inside a bind mount or an uploaded directory.
+
+    Such a volume exposes the image's own files again, as `/app/node_modules` does inside `.:/app`.
+    """
     container = task.container
     binds = (normalize_path(mount.target) for mount in container.mounts if mount.type is MountType.BIND)
     covers = tuple(f"{cover}/" for cover in (*archives(container), *binds))
@@ -79,7 +85,7 @@ def uncovering_paths(task: TaskSpec) -> set[str]:
 
 
 def engine_volumes(spec: ServiceSpec) -> list[str]:
-    """Return the paths that get an image volume without a `VOLUME`, because a known server saves its data there."""
+    """Return the paths that get an automatic volume because a known database saves data there without a `VOLUME`."""
     paths = undeclared_data_paths(spec) if can_keep_volumes(spec) else []
     return [path for path in unnamed_data_paths(spec.task, paths) if path in paths] if paths else []
 
@@ -94,7 +100,7 @@ def inherited_paths(spec: ServiceSpec, paths: Iterable[str]) -> tuple[str, ...]:
 
 
 def with_image_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:
-    """Return the spec with an image volume at each of `paths` that has no mount, or an anonymous volume."""
+    """Return the spec with an automatic named volume at each of `paths` that has no mount or only an anonymous one."""
     task = add_image_volumes(spec.task, spec, paths)
     return spec if task is spec.task else replace(spec, task=task)
 
@@ -102,7 +108,7 @@ def with_image_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:
 def add_image_volumes(task: TaskSpec, owner: ServiceSpec, paths: Iterable[str]) -> TaskSpec:
     """Return a task template with a named volume (an image volume) for each of the image's `VOLUME` paths in `paths`.
 
-    They are listed after the anonymous volumes they replace.
+    An anonymous volume at the same path stays in the list. The new mount follows it and takes its place.
     """
     if not paths or owner.task.placement.volume_affinity is VolumeAffinity.NONE:
         return task
@@ -159,7 +165,7 @@ def for_worker(task: TaskSpec, *, has_slots: bool) -> TaskSpec:
 
 
 def for_one_replica(task: TaskSpec, slot: int) -> TaskSpec:
-    """Return a template that mounts one replica's image volumes as ordinary named volumes."""
+    """Return a task template that mounts one replica's automatic `VOLUME` volumes as ordinary named volumes."""
 
     def named(mount: Mount) -> Mount:
         options = {key: value for key, value in mount.options.items() if key != _OPTION}

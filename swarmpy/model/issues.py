@@ -103,9 +103,9 @@ class ClusterIssue(Model, frozen=True):
     alert.
 
     `summary`, `cause` and `fix` are plain text. `cause` may quote a task's output. `fix` puts commands in backticks.
-    `remedies` has those commands that end the issue, as data, with the best first. It is empty if only a change outside
-    the swarm helps.
-    `severity` and `condition` hold `Severity` and `Condition` values; a newer manager may send others.
+    `remedies` lists the commands that resolve the issue in structured form, best first. It is empty if only a change
+    outside the swarm helps. `severity` and `condition` hold `Severity` and `Condition` values; a newer manager may send
+    others.
     """
 
     key: str

@@ -79,7 +79,7 @@ def _merge(old: T, new: T, earlier: T) -> T:
 
 
 class _PortMapping:
-    """Relates the target ports of a spec to those of an earlier one, whose image may listen elsewhere."""
+    """Maps the target ports of the current spec to those of an earlier spec, whose image may listen on other ports."""
 
     def __init__(self, current: ServiceSpec, earlier: ServiceSpec) -> None:
         self._current = {port.target for port in target_ports(current)}
@@ -122,7 +122,7 @@ class _PortMapping:
 
 
 def _with_schemes(routes: Iterable[RouteSpec], new: ServiceSpec, earlier: ServiceSpec) -> tuple[RouteSpec, ...]:
-    """Give each route that was mapped to another port the scheme that the earlier version speaks there."""
+    """Set HTTP or HTTPS on each route whose port was remapped, to match what the earlier version uses on that port."""
     requested_ports = {route.address: route.port for route in new.routes}
     tls_ports = {route.port for route in earlier.routes if route.backend_tls}
     return tuple(

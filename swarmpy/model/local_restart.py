@@ -42,7 +42,7 @@ class LocalRestartPolicy(Model, frozen=True):
 
 
 class LocalRestart(NamedTuple):
-    """The backoff of a restart in place, counted from the exit, and the history that the task reports after it."""
+    """A node's plan to restart a task itself: the delay after the exit, and the restart history to report then."""
 
     delay_s: float
     history: LocalRestarts

@@ -28,7 +28,7 @@ HIDDEN: Final = "<hidden>"
 _SHORT: Final = 4
 """A value shorter than this is masked only as a whole word. A fragment shorter than this is never masked."""
 _LONG_PREFIX: Final = 12
-"""A prefix of a value is masked if it has this many characters or, at the end of the text, `_SHORT` characters."""
+"""The minimum length at which a prefix of a secret value is masked. At the end of the text, `_SHORT` is enough."""
 _URL_PASSWORD: Final = re.compile(r"://[^\s:/@]{0,256}:([^\s/]{1,256})@")
 _ASSIGNED_VALUE: Final = re.compile(r"""(?:=|: |":) ?["']?([^\s"',;&]+)""")
 _CREDENTIAL_NAME: Final = re.compile("PASS|PW|SECRET|KEY|TOKEN|AUTH|CRED|PIN|SALT", re.IGNORECASE)
@@ -70,7 +70,7 @@ class ValueMasker:
     def _match_length(self, text: str, start: int) -> int:
         """Return how many characters from `start` on must be masked."""
         rest = text[start:]
-        index = bisect.bisect(self._sorted, rest)  # the longest common prefix is with a neighbor
+        index = bisect.bisect(self._sorted, rest)  # the value that matches best is next to this position
         neighbors = self._sorted[max(0, index - 1) : index + 1]
         common = max(_common_length(part, rest) for part in neighbors)
         is_cut_short = common >= max(_SHORT, len(rest.removesuffix(_TRUNCATION_MARK)))

@@ -54,7 +54,7 @@ def describe_wait(service: Service) -> str:
 
 
 def describe_member_wait(name: str, missing: Sequence[int], held: Sequence[int]) -> str:
-    """Return the message that the slots `held` cannot stop until the slots `missing` are ready, with the override."""
+    """Return the message that the `held` slots cannot stop until the `missing` slots are ready, and how to proceed."""
     return (
         f"waits for {member_names(name, missing)} to be ready before it stops {member_names(name, held)}; "
         f"to continue anyway, which can cost a quorum, run `swarmpy service proceed {name}`"

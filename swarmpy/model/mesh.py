@@ -38,7 +38,7 @@ class MeshSpec(Model, frozen=True):
 
 
 class MeshPhase(enum.StrEnum):
-    """How far a swarm has moved to its mesh. One that is created with a mesh starts as ACTIVE.
+    """The phase of a swarm's conversion to the WireGuard mesh. A swarm that is created with a mesh starts as ACTIVE.
 
     PREPARING: nodes bring up their devices, and all pairs are tested. No task uses the mesh yet.
     SWITCHING: one node at a time takes its mesh address as its data address.
@@ -56,7 +56,7 @@ class MeshStatus(Model, frozen=True):
     Attributes:
         problems: what keeps the conversion in PREPARING, each with its fix.
         last_address: the address that was assigned last. The next node gets a later one.
-        is_forced: the conversion stops members of a service even while others are missing.
+        is_forced: the conversion stops a replica with its own data even while other replicas of its service are down.
         started_at: the Unix time at which it was requested, began to switch nodes, or was resumed.
         is_canceled: no more nodes switch until it is resumed. If none has switched, the mesh is removed.
     """
@@ -154,7 +154,7 @@ class MeshConfig(Model, frozen=True):
 
 
 class MeshNodeImpact(Model, frozen=True):
-    """What a node's switch affects: the number of its tasks by service, and its containers on cluster networks."""
+    """What a node's switch to the mesh affects: its task count by service, and its containers on cluster networks."""
 
     name: str = ""
     tasks: dict[str, int] = {}
@@ -162,7 +162,7 @@ class MeshNodeImpact(Model, frozen=True):
 
 
 class MeshImpact(Model, frozen=True):
-    """The preview of a conversion: the settings with their chosen range, the nodes to switch, and the interruptions."""
+    """The preview of a conversion to the mesh: the final settings, the nodes to switch, and the interruptions."""
 
     spec: MeshSpec = MeshSpec()
     nodes: tuple[MeshNodeImpact, ...] = ()

@@ -52,13 +52,13 @@ def local_mounts(task: TaskSpec) -> list[Mount]:
 
 
 def is_on_one_node(mount: Mount) -> bool:
-    """Return whether a mount is a named volume whose files, judging by the spec alone, only one node's tasks see."""
+    """Return whether a mount is a named volume whose files are visible on only one node, judging by the spec alone."""
     is_in_memory = mount.driver in ("", LOCAL) and mount.driver_options.get("type") == "tmpfs"
     return mount.type is MountType.VOLUME and bool(mount.source) and (is_in_memory or _is_local_volume(mount))
 
 
 def is_per_task(mount: Mount) -> bool:
-    """Return whether a mount's source has a placeholder that gives each task a new one, which no successor can use."""
+    """Return whether a mount's source contains the task's ID or name, so that a replacement task cannot reuse it."""
     return ".Task.ID" in mount.source or ".Task.Name" in mount.source
 
 
@@ -73,7 +73,7 @@ def is_per_slot(mount: Mount) -> bool:
 
 
 def requires_its_node(task: TaskSpec, mount: Mount, *, has_backups: bool) -> bool:
-    """Return whether a task waits for the node that has the data of this local mount, by its setting or by default."""
+    """Return whether a task must wait for the node that has this local mount's data, instead of starting elsewhere."""
     setting = task.placement.volume_affinity
     return setting is VolumeAffinity.REQUIRE or (not setting and (has_backups or is_per_slot(mount)))
 

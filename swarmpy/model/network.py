@@ -41,11 +41,11 @@ _PERMISSIVE_VALUES: Final = {
     f"{_DOCKER_OPTION_PREFIX}bridge.enable_icc": "true",
     f"{_DOCKER_OPTION_PREFIX}bridge.host_binding_ipv4": "0.0.0.0",
 }
-"""Docker options that restrict access unless they have these values, which match the behavior here."""
+"""Docker's network options that can restrict access, each with its permissive value, which is how swarmpy behaves."""
 
 IPV6_RANGE_IGNORED: Final = "containers reach IPv6 hosts through their node, and have only IPv4 addresses on a network"
 IPV6_ON_LAN_IGNORED: Final = "a macvlan network has only IPv4"
-"""The reasons why an IPv6 subnet has no effect, and why IPv6 has none on a LAN."""
+"""The messages that explain why an IPv6 subnet is ignored, and why IPv6 is ignored on a macvlan network."""
 
 ADDRESS_FIELDS: Final = ("subnet", "gateway", "ip_range", "aux_addresses")
 """The fields of `NetworkSpec` that define its addresses."""
@@ -80,7 +80,7 @@ class NetworkSpec(Model, frozen=True):
 
     @property
     def ipv6_choice(self) -> bool | None:
-        """The user's IPv6 setting. Releases up to 0.6.0 recorded it only in `given`, so that is the fallback."""
+        """The user's IPv6 setting. Releases up to 0.6.0 recorded it only in the raw API request, `given`."""
         return True if self.ipv6 is None and '"EnableIPv6": true' in self.given else self.ipv6
 
     @property

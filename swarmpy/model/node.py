@@ -304,18 +304,18 @@ class Node(Model, frozen=True):
 
     @property
     def mesh_problem(self) -> str:
-        """Why the node cannot take part in a mesh, with the fix; empty if nothing is known against it."""
+        """Why the node cannot take part in a mesh, with the fix; empty if no problem is known."""
         if self.mesh is not None and self.mesh.problem:
             return self.mesh.problem
         if self.description.mesh is not None and self.description.mesh.problem:
             return self.description.mesh.problem
         capabilities = self.description.capabilities
-        # A node without PROCESS is new or shutting down.
+        # A node without the PROCESS capability is new or shutting down, so a missing MESH capability proves nothing.
         if Capability.MESH in capabilities or Capability.PROCESS not in capabilities:
             return ""
         if self.description.predates("0.4"):
             return "it runs a release before 0.4, which has no mesh: upgrade it"
-        # Its report was not stored, because it connected before all managers were upgraded.
+        # The node's own explanation was not stored, because it connected before all managers were upgraded.
         return "it cannot run WireGuard: install the package wireguard-tools, and see `swarmpy info` there"
 
     @property
@@ -372,7 +372,7 @@ class Node(Model, frozen=True):
 
     @property
     def maintenance(self) -> NodeReboot | None:
-        """The progress of the node's switch to the mesh, or else of its reboot. Both affect tasks in the same way."""
+        """The progress of the node's switch to the WireGuard mesh, or else of its reboot. Both affect tasks alike."""
         return (self.mesh and self.mesh.turn) or self.reboot
 
     @property
@@ -387,7 +387,7 @@ class Node(Model, frozen=True):
 
     @property
     def cordon_reason(self) -> str:
-        """Why the node is cordoned, to follow "the node is"; empty if it is not."""
+        """Why the node is cordoned, as a phrase that completes "the node is ..."; empty if it is not cordoned."""
         if not self.is_cordoned:
             return ""
         if self.is_off_mesh:

@@ -14,11 +14,14 @@ CONFIGS_DIR: Final = "/"
 """The base directories of relative secret and config targets."""
 
 ARCHIVE_LABEL: Final = "swarmpy.files"
-"""The label of a secret that holds a part of an archive. Its value is the source's path from the stack file."""
+"""The label of a secret that holds a part of an uploaded file or directory.
+
+Its value is the path of that file or directory, relative to the stack file.
+"""
 
 READ_ONLY_ARCHIVE: Final = 0o444
 WRITABLE_ARCHIVE: Final = 0o644
-"""The file mode that marks a reference to an archive part as writable. Nodes before 0.6.0 mount it read-only."""
+"""The file mode that marks an uploaded file or directory as writable. Nodes before 0.6.0 mount it read-only anyway."""
 
 
 class DataSpec(Model, frozen=True):
@@ -82,12 +85,12 @@ def target_path(reference: FileReference, directory: str) -> str:
 
 
 def unpinned(reference: FileReference) -> FileReference:
-    """Return a reference that resolves to the newest version. A part of an archive keeps its version."""
+    """Return a reference that resolves to the newest version. A part of an uploaded archive stays pinned."""
     return reference if reference.archive_part else replace(reference, payload="", is_template=False)
 
 
 def archives(container: ContainerSpec) -> dict[str, list[FileReference]]:
-    """Return the parts of each of a task's archives in order, by its absolute path in the task."""
+    """Return the secrets that hold each uploaded file or directory, in order, by its absolute path in the task."""
     found: dict[str, list[FileReference]] = {}
     for part in sorted(
         (secret for secret in container.secrets if secret.archive_part), key=lambda reference: reference.archive_part
@@ -97,7 +100,7 @@ def archives(container: ContainerSpec) -> dict[str, list[FileReference]]:
 
 
 def writable_archives(container: ContainerSpec) -> list[str]:
-    """Return the paths of the archives of which each task gets a writable copy."""
+    """Return the paths of the uploaded files and directories of which each task gets a writable copy."""
     return [target for target, parts in archives(container).items() if parts[0].mode == WRITABLE_ARCHIVE]
 
 

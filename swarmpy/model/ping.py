@@ -20,7 +20,7 @@ _Seconds = Annotated[float, msgspec.Meta(ge=0, le=1e12)]
 
 
 class PathMtu(Model, frozen=True):
-    """The size of the `largest` IP packet that arrives, and the MTU that is `expected` by the sender's kernel."""
+    """A path's MTU: `largest` is the largest IP packet that arrives; `expected` is what the sender's kernel assumes."""
 
     largest: _Count
     expected: _Count
@@ -54,7 +54,8 @@ class PathMeasurement(Model, frozen=True):
 class PeerFault(Model, frozen=True):
     """A peer that has not answered for `duration_s`.
 
-    With `mtu`, only full-size packets have been lost; with `blocked_overlays`, only those of such networks.
+    If `mtu` is set, only full-size packets were lost. If `blocked_overlays` is set, only the packets of those kinds of
+    overlay network were lost.
     """
 
     node_id: Annotated[str, msgspec.Meta(max_length=64)]
@@ -64,7 +65,7 @@ class PeerFault(Model, frozen=True):
 
 
 class PingStatus(enum.StrEnum):
-    """The outcome of a test. The last three are about a node that could not test its pairs."""
+    """The outcome of a network test. The last three values mean that a node could not test its paths to other nodes."""
 
     OK = "ok"
     UNREACHABLE = "unreachable"

@@ -29,7 +29,7 @@ def keep_backups(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
 
 
 def keep_at_most_one(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    """Return a spec with `at_most_one` if either spec has it, unless the restored settings ask for a second task.
+    """Return `restored`, with `at_most_one` set if either spec has it, unless `restored` needs two tasks at once.
 
     The restored settings include the replica count, which a rollback may have taken from the present spec.
     """

@@ -94,7 +94,7 @@ def quota_on(grants: Iterable[Grant], stack: str) -> Quota:
 
 
 class CountedService(NamedTuple):
-    """A service's spec and, while its tasks can still run or return, the spec that it replaces.
+    """A service as it counts against a quota: its spec, and the `replaced` spec while those tasks can run or return.
 
     `is_held` means that new slots still get the `replaced` spec.
     """
@@ -139,8 +139,9 @@ def check_quota(
 ) -> list[QuotaViolation]:
     """Return how a change to a stack violates a quota. `before` and `after` have all its services, by name.
 
-    A stack that is over its quota can still be changed in any way that does not raise its usage. A service
-    without limits, which someone else deployed, can only be scaled down, restarted and rolled back until it has them.
+    A stack that is over its quota can still be changed in any way that does not raise its usage. If another user has
+    deployed a service without resource limits, it can only be scaled down, restarted and rolled back until it gets
+    limits.
     """
     return [
         violation

@@ -33,7 +33,7 @@ class NodeReboot(Model, frozen=True):
         since: the Unix time at which the step began.
         message: what the step waits for, or why the reboot has failed.
         replicas: by service id, the number of ready replicas before the drain.
-        is_forced: members are stopped even while others are missing.
+        is_forced: a replica with its own data is stopped even while other replicas of its service are down.
         is_canceled: the node is no longer told to reboot. This record stays only so that replicas with data on the node
             keep waiting for it.
     """

@@ -9,7 +9,7 @@ from swarmpy.model.base import Model
 
 ORDER_FILE: Final = "recover.msgpack"  # in the manager's directory
 STATE_FILE: Final = "restore.snapshot"  # in the same directory: the snapshot to restore
-REPORT_FILE: Final = "recovered.msgpack"  # in the new log's directory, so both take effect atomically
+REPORT_FILE: Final = "recovered.msgpack"  # beside the new Raft log, so that both take effect atomically
 
 
 class RecoveryKind(enum.StrEnum):

@@ -30,7 +30,7 @@ def exclusive_mounts(spec: ServiceSpec) -> list[Mount]:
 
 
 def contested_mounts(old: ServiceSpec, new: ServiceSpec) -> list[Mount]:
-    """Return the exclusive mounts of the old service whose data the new one writes to as well."""
+    """Return the old service's single-writer mounts (`exclusive_mounts`) to which the new service writes as well."""
     written = () if new.mode.kind.is_job else [written.source for written in writable_mounts(new.task)]
     return [mount for mount in exclusive_mounts(old) if mount.source in written and not is_per_service(mount)]
 

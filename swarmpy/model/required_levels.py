@@ -32,7 +32,7 @@ from swarmpy.model.template import target_ports
 
 Spec = ServiceSpec | NetworkSpec | ConfigSpec | SecretSpec | ClusterSpec | ContainerAttachment
 Requirement = tuple[str, int]
-"""What the spec uses, as it is named in the error message, and the level that this needs."""
+"""A feature that a spec uses: its name for the error message, and the feature level that it needs."""
 
 _FEATURE_NAMES: Final = {
     "autoscaling": "services with autoscaling",
@@ -98,7 +98,7 @@ def required_levels(spec: Spec) -> Iterator[Requirement]:
 
 
 def _field_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
-    """Yield the level of each field in use that has one in `spec_fields.py`."""
+    """Yield the feature level that `spec_fields.py` requires for each field that the spec sets."""
     for path in dict.fromkeys(paths_in_use(spec)):
         field = fields_by_path()[path]
         if field.level > 0:

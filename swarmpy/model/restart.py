@@ -68,7 +68,7 @@ def plan_restart(task: Task, policy: RestartPolicy, now: float) -> RestartDecisi
     """
     if not task.was_rejected_transiently and not should_restart(task.state, policy.condition):
         return None
-    # A window that starts far in the future has also expired: the clock was set back.
+    # Also treat the window as expired if it starts far in the future, which means that the clock was set back.
     expired = 0 < policy.window_s < abs(now - task.attempts_since)
     attempts = 0 if expired else task.attempts
     if policy.max_attempts and attempts >= policy.max_attempts and not task.was_rejected_transiently:

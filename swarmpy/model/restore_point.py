@@ -32,7 +32,9 @@ class RestorePoint(Model, frozen=True):
 
 
 class BackupRequest(Model, frozen=True):
-    """A backup that a deploy waits for. It has ended once `served` in the volume's backup status reaches `number`.
+    """A backup that a deploy has requested and waits for.
+
+    The backup has ended once the `served` counter in the volume's `BackupStatus` reaches `number`.
 
     Attributes:
         has_writers: the backup may miss later writes. It is false only for the dump of an updated database that no
@@ -45,7 +47,7 @@ class BackupRequest(Model, frozen=True):
 
 
 class DataRestore(Model, frozen=True):
-    """The progress of a rollback with data. `manager/deploys/restoring.py` explains the steps.
+    """The progress of a rollback that also restores backups. See `manager/deploys/restoring.py` for the steps.
 
     Attributes:
         transfers: the ids of its restores, one for each node.
@@ -58,7 +60,7 @@ class DataRestore(Model, frozen=True):
 
 
 class StackRestorePlan(Model, frozen=True):
-    """What a rollback with data would do.
+    """The preview of a stack rollback that also restores the volumes from their backups.
 
     Attributes:
         images: the services that get an earlier version, with its image.

@@ -35,11 +35,11 @@ RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
     "maintenance": lambda present, restored: present.maintenance and not restored.maintenance,
     "hsts_s": lambda present, restored: bool(present.hsts_s) and not restored.hsts_s,
 }
-"""The options of a route that restrict requests, each with whether restoring a route would lift it."""
+"""The route options that restrict requests, each with a test of whether the restored route would loosen that option."""
 
 
 def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    """Return the spec to restore, adjusted to keep the present data protection and to refuse the requests refused now.
+    """Return the spec for a rollback, adjusted to keep the present data protection and the routes' access rules.
 
     Routes are compared by the requests that they get, not by address. If `/admin` has a password and the restored spec
     has only `/`, dropping that route would open `/admin`, so it stays.
@@ -53,7 +53,8 @@ def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpe
         wildcard = f"*.{host.partition('.')[2]}"
         strict, serving = (hosts.get(host) or hosts.get(wildcard, []) for hosts in (now, then))
         if strict and (restricted := list(_restrict(serving, strict))) != serving:
-            # A host's own routes hide all of a wildcard's, so it gets a copy of each.
+            # Once a host has a route of its own, the wildcard's routes no longer apply to it. So copy each of them to
+            # the host.
             own = (route if route.host == host else replace(route, host=host) for route in restricted)
             routes |= {route.address: route for route in own}
     return replace(restored, routes=tuple(routes.values()))
@@ -114,7 +115,7 @@ def _port_name(port: PortSpec) -> str:
 
 
 def _listed(noun: str, names: Sequence[str]) -> str:
-    """Name the first few objects so that a verb in the singular can follow."""
+    """Return a phrase that names the first few objects and is grammatically singular, for use in a message."""
     if len(names) == 1:
         return f"{noun} {names[0]}"
     more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""

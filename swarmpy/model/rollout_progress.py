@@ -54,7 +54,7 @@ def requested_action(service: Service) -> RolloutAction:
 
 
 def awaited_action(service: Service) -> RolloutAction:
-    """Return the instruction without which a healthy update stands still: RESUME, PROMOTE, or else NONE."""
+    """Return the user action that a healthy update is waiting for: RESUME, PROMOTE, or NONE if it needs no action."""
     requested = requested_action(service)
     if requested is RolloutAction.PAUSE:
         return RolloutAction.RESUME if service.update_status.state.is_paused else RolloutAction.NONE
@@ -79,7 +79,7 @@ def awaits_verdict(service: Service) -> bool:
 
 
 def awaits_hook(service: Service) -> bool:
-    """Return whether the current version's hook has yet to succeed, or the managers have yet to decide if it runs."""
+    """Return whether the current version's before-update command has yet to succeed, or may still have to run."""
     if service.spec.release.before_update is None:
         return False
     if service.release.spec_version == service.spec_version:
@@ -111,8 +111,9 @@ def is_retired(service: Service, task: Task) -> bool:
 def is_withheld(service: Service, task: Task) -> bool:
     """Return whether a task must get none of the service's traffic, even if it is ready.
 
-    That holds for retired tasks, for blue-green canaries without a weight, and while a deploy tests a stack without
-    the service.
+    That is true for the canaries of an abandoned rollout, for old tasks after a blue-green switch, and for blue-green
+    canaries without a weight. It is also true while a deploy tests whether its stack works without this service, before
+    pruning it.
     """
     policy = service.spec.release
     is_standby = is_canary(service, task) and policy.is_blue_green and not policy.canary_weight
@@ -139,7 +140,7 @@ def is_held_for_verdict(service: Service) -> bool:
 
 
 def pending_message(service: Service) -> str:
-    """Return why the rollout waits for a verdict, if that is because the analysis failed."""
+    """Return the reason if the rollout is held up because its error rate and latency analysis failed; otherwise ""."""
     analysis = service.analysis
     if analysis is None or analysis.spec_version != service.spec_version or not is_held_for_verdict(service):
         return ""

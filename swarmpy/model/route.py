@@ -25,8 +25,8 @@ class RouteSpec(Model, frozen=True):
     without it. Requests for the hosts in `redirect_from` are redirected to `host`; they use the route's TLS setting.
 
     `tls_secret` names a secret with a PEM certificate chain and its key, and `basic_auth` one with htpasswd lines. If
-    `allow` has networks (CIDR), only their clients are served. `hsts_s` 0 sends no HSTS header, and `timeout_s` 0 is
-    the default response timeout. With `maintenance`, every request gets a 503 page.
+    `allow` lists networks (CIDR), only clients in those networks are served. `hsts_s` 0 sends no HSTS header, and
+    `timeout_s` 0 is the default response timeout. With `maintenance`, every request gets a 503 page.
 
     With `sticky`, a cookie keeps each client on one task. With `backend_tls`, the tasks speak HTTPS. If any route of a
     host has `http2` off, its clients use HTTP/1.1. With `keep_redirects`, `strip_prefix` changes only requests.

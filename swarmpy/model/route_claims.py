@@ -58,7 +58,7 @@ class RouteClaims:
 
 
 def claims_of_others(services: Iterable[Service], service_id: str) -> RouteClaims:
-    """Return the claims of all services but one."""
+    """Return the host names and paths that are claimed by the routes of all services except `service_id`."""
     claims = RouteClaims()
     for service in services:
         if service.spec.routes and service.id != service_id:
@@ -67,6 +67,9 @@ def claims_of_others(services: Iterable[Service], service_id: str) -> RouteClaim
 
 
 def without_conflicting_routes(spec: ServiceSpec, claims: RouteClaims) -> ServiceSpec:
-    """Return a spec without the routes that conflict with `claims`. Their ports stay, so no task is replaced."""
+    """Return the spec without the routes that conflict with `claims`.
+
+    The target ports of the removed routes stay in the spec, so that no task is replaced.
+    """
     routes = tuple(route for route in spec.routes if not claims.conflict(route, is_exclusive=is_dashboard(spec)))
     return spec if routes == spec.routes else replace(spec, routes=routes, endpoint=spec.effective_endpoint)

@@ -46,10 +46,10 @@ class CertificateStatus(Model, frozen=True):
 class RouteStatus(Model, frozen=True):
     """A route with its service. `certificates` is for its host, then its `redirect_from` names; empty without TLS.
 
-    `ready_tasks` counts the tasks that answer its requests. `former_ports` has the port of each of them that belongs to
-    a version in which the route had another port. `firewall_problems` has the messages of the nodes whose firewall
-    blocks task traffic and that run one of those tasks, by node name. `is_idle` is whether the service was scaled to
-    zero until its next request, and `has_no_replicas` whether a user scaled it to zero.
+    `ready_tasks` counts the tasks that answer its requests. Some of those tasks may run a version in which the route
+    had another port; `former_ports` has that port for each such task. `firewall_problems` has the messages of the nodes
+    whose firewall blocks task traffic and that run one of those tasks, by node name. `is_idle` is whether the service
+    was scaled to zero until its next request, and `has_no_replicas` whether a user scaled it to zero.
     """
 
     service_id: str

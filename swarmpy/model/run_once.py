@@ -27,7 +27,7 @@ _DEFAULT_POLICY: Final = RestartPolicy(condition=RestartCondition.ON_FAILURE)
 
 
 def looks_like_default(spec: ServiceSpec) -> bool:
-    """Return whether a spec's restart policy is the one that a deploy gives to a service that may run once.
+    """Return whether a spec has the `on-failure` policy that a deploy gives by default to a possible one-off task.
 
     If the user has written an identical policy, `omitted.has_restart_policy` marks that. The default itself has no
     marker, so that services deployed by release 0.5.0 are recognized too.
@@ -45,7 +45,7 @@ def may_run_once(service: Service) -> bool:
 
 
 def must_keep_running(service: Service) -> bool:
-    """Return whether a version is replacing a task that was running steadily, in an update or under a new name."""
+    """Return whether the current version is replacing a steadily running task, through an update or a rename."""
     if service.baseline is None or not service.baseline.was_running:
         return False
     if service.spec_version == 1:
@@ -65,7 +65,10 @@ def is_unfinished_exit(task: Task) -> bool:
 
 
 def find_stopped_task(service: Service, tasks: Collection[Task]) -> Task | None:
-    """Return the last task of a service that stayed up, exited with code 0 and was not restarted, but may be needed."""
+    """Return the service's last task if it looks like a server that has stopped; otherwise None.
+
+    Such a task stayed up for some time, then exited with code 0 and was not restarted.
+    """
     if not may_run_once(service) or any(task.is_wanted for task in tasks):
         return None
     latest = max(tasks, key=lambda task: task.created_at, default=None)

@@ -76,7 +76,7 @@ def find_due_runs(schedule: Schedule, next_at: float, now_s: float) -> DueTimes 
 
 
 def is_too_far_ahead(schedule: Schedule, next_at: float, now_s: float) -> bool:
-    """Return whether `next_at` is later than the next two run times, so was stored by a clock far ahead.
+    """Return whether `next_at` is beyond the next two run times, which means that a wrong clock computed it.
 
     Managers' clocks differ slightly, so the previous leader may legitimately have stored the second run time.
     """
@@ -99,7 +99,10 @@ def load_timezone(name: str) -> tzinfo:
 
 
 def _has_valid_fields(text: str) -> bool:
-    """Return whether each cron field is valid by itself. If so, the error is an impossible date such as 30 February."""
+    """Return whether each cron field is valid by itself.
+
+    If so, a rejected schedule must name an impossible date, such as 30 February.
+    """
     from cronsim import CronSim, CronSimError
 
     minute, hour, day, _, weekday = text.split()

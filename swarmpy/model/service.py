@@ -78,7 +78,7 @@ class MemberWait(Model, frozen=True):
 
 
 class MemberOverride(Model, frozen=True):
-    """The user's permission to stop members while others are missing.
+    """The user's permission to stop replicas with their own data while other replicas of the service are down.
 
     It covers the rollout with this `updated_at`, and the operations that began before the store revision `revision`,
     whose Unix time is `created_at`. `missing` has the slots that were missing then.
@@ -179,7 +179,7 @@ class Service(Model, frozen=True):
 
     @property
     def effective_spec(self) -> ServiceSpec:
-        """The spec with its image volumes, and the swarm's defaults for omitted settings. Never write it back."""
+        """The spec plus the volumes for its image's `VOLUME` paths and the swarm's defaults. Never store this spec."""
         spec = with_image_volumes(self.spec, self.image_volumes)
         return with_safe_defaults(spec) if self.has_safe_defaults else spec
 
@@ -214,7 +214,7 @@ class Service(Model, frozen=True):
 
     @property
     def analysis_verdict(self) -> AnalysisVerdict:
-        """The verdict on the current version; PENDING if there is none, or only one on an earlier version."""
+        """The result of the current version's error rate and latency analysis; PENDING if it has none yet."""
         if self.analysis is None or self.analysis.spec_version != self.spec_version:
             return AnalysisVerdict.PENDING
         return self.analysis.verdict
@@ -226,7 +226,7 @@ class Service(Model, frozen=True):
 
     @property
     def current_verdict(self) -> VersionVerdict | None:
-        """The verdict on the current version; pending if the stored one is out of date.
+        """The leader's verdict on whether the current version works; pending if the stored verdict is out of date.
 
         It is None until the leader has first judged the service, which needs feature level 10, or 11 for a job.
         """
@@ -270,7 +270,7 @@ class Service(Model, frozen=True):
         return policy is not None and policy.idle_after_s > 0 and self.spec.mode.replicas > 0
 
     def waits_for(self, mount: Mount) -> bool:
-        """Return whether the replicas wait for their data in one of the spec's mounts, by a setting or by default."""
+        """Return whether the replicas wait for the node that has this mount's data, instead of starting elsewhere."""
         spec = with_image_volumes(self.spec, self.image_volumes)
         is_default = self.has_safe_defaults and is_kept_by_default(spec, mount)
         is_required = is_default or requires_its_node(spec.task, mount, has_backups=spec.backup is not None)

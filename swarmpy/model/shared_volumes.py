@@ -20,9 +20,10 @@ from swarmpy.model.spec import Mount, Resources, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, VolumeAffinity
 
 GROUP_LABEL: Final = "swarmpy.shared-volumes"
-"""Lists the shared volumes of the group that a service of a stack belongs to.
+"""A service label that lists the volumes shared within its group: the services linked by common local volumes.
 
-A deploy creates services one after another, so without it the managers would place the first as if it were alone.
+A deploy creates services one after another, so without this label the managers would place the first service as if it
+were alone.
 """
 START_NODES_LABEL: Final = "swarmpy.shared-volumes.nodes"
 """A label with the ids of the nodes that can run all services of a group that shares volumes; omitted if all can.
@@ -54,17 +55,17 @@ def shareable_mounts(task: TaskSpec) -> dict[str, Mount]:
         for mount in task.container.mounts
         if is_on_one_node(mount) and "{{" not in mount.source and not is_image_volume(mount)
     )
-    by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # if a volume has two, the writable one wins
+    by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # a volume's writable mount wins
     return {mount.source: mount for mount in by_writability}
 
 
 def shareable_volumes(spec: ServiceSpec) -> tuple[str, ...]:
-    """Return the names of the volumes through which a service can join a group. A global service never does."""
+    """Return the names of the volumes that could tie a service to another service's node; none for a global service."""
     return () if spec.mode.kind.is_global else tuple(shareable_mounts(spec.task))
 
 
 def sharing_services(specs: Sequence[ServiceSpec]) -> list[SharingServices]:
-    """Return the groups of two or more services, each in the order of `specs`."""
+    """Return the groups of two or more services that share local volumes. Each group keeps the order of `specs`."""
     users: defaultdict[str, list[int]] = defaultdict(list)
     for number, spec in enumerate(specs):
         for volume in shareable_volumes(spec):

@@ -51,7 +51,7 @@ def has_responded(status: int) -> bool:
 
 
 def describe_previous(previous: int, status: int) -> str:
-    """Return the clause that follows a bad status in a message; empty if there is nothing to compare with."""
+    """Return the part of a message that compares a bad HTTP status with the previous version's; empty if unknown."""
     if previous <= 0:
         return ""
     return (

@@ -317,7 +317,7 @@ class UpdateConfig(Model, frozen=True):
 
 
 class OmittedSettings(Model, frozen=True):
-    """The update settings that the user has left out, which a swarm with safe defaults chooses itself.
+    """The update settings that the user has left out. The swarm may use safer defaults for them than Docker's.
 
     `is_image_built` means that the service's stack builds its image. See `swarmpy.model.update_defaults`.
     `has_restart_policy` marks a user's policy that looks like the default of `swarmpy.model.run_once`.

@@ -33,7 +33,7 @@ class Deployer(enum.Enum):
     """The values that a deployer may give a field. The fields of a nested struct have their own rules."""
 
     FREE = enum.auto()
-    """Any value: the field cannot reach the node or another stack."""
+    """Any value is allowed, because the field gives no access to the node or to another stack."""
     CHECKED = enum.auto()
     """The values that `allowlist/node_access.py` and `allowlist/stack_access.py` accept."""
     REFUSED = enum.auto()
@@ -44,28 +44,28 @@ class Sensitivity(enum.Enum):
     """How much of a field is shown to viewers, to workers that read the cluster's state, and on restricted sockets."""
 
     PUBLIC = enum.auto()
-    """All of it."""
+    """The whole value is shown."""
     PRIVATE = enum.auto()
-    """Viewers see it. Workers get only its numbers. Sockets mask a value, and omit a struct."""
+    """Viewers see the value, and workers get only the numbers in it. Restricted sockets mask it, or omit a struct."""
     SECRET = enum.auto()
-    """Nothing, except the keys of a map."""
+    """The value is hidden. If it is a map, its keys are shown."""
     PROGRAM = enum.auto()
-    """A secret command line. Sockets show the name of the program."""
+    """A secret command line. Restricted sockets show the name of the program."""
     PROBE = enum.auto()
     """A secret health check. Its first word, such as `CMD`, is shown."""
     ENVIRONMENT = enum.auto()
     """Secret `NAME=value` entries. The names are shown."""
     UNCLASSIFIED = enum.auto()
-    """The field has no row, and reads as unset."""
+    """The field is missing from the table of fields, so it is shown as unset."""
 
 
 class Undo(enum.Enum):
     """Whether a rollback or an abort restores a field; see `live_settings.py`."""
 
     VERSION = enum.auto()
-    """It defines what runs, and is always restored."""
+    """The field defines what runs, so a rollback always restores it."""
     LIVE = enum.auto()
-    """It takes effect at once, and is restored only if it changed together with the version."""
+    """The field takes effect at once. A rollback restores it only if it was changed together with the task template."""
 
 
 FREE, CHECKED, REFUSED = Deployer
@@ -354,7 +354,10 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
 
 @functools.cache
 def fields_of(struct: type) -> tuple[Field, ...]:
-    """Return a row for every field of a struct. Fields that the table lacks get one that refuses and hides them."""
+    """Return the table's row for every field of a struct.
+
+    A field that the table lacks gets a row that forbids deployers to set it and hides its value.
+    """
     rows = FIELDS.get(struct, ())
     known = {row.name for row in rows}
     return (*rows, *(Field(name, "", "", "", REFUSED, UNCLASSIFIED) for name in defaults(struct) if name not in known))

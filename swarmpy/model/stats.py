@@ -39,7 +39,7 @@ class Usage(Model, frozen=True):
 
 
 class TrafficTotals(Model, frozen=True):
-    """Load balancer counts since the current leader was elected. Each is None if its rate in `Usage` is not counted."""
+    """Load balancer totals since the current leader was elected. A total is None if that traffic is not measured."""
 
     connections: int | None = None
     requests: int | None = None
@@ -64,7 +64,7 @@ class RouteStats(Model, frozen=True):
 
 
 class ServiceStats(Model, frozen=True):
-    """A service's latest usage: the sum over `measured_tasks` of its `running_tasks`."""
+    """A service's latest usage, summed over its tasks. Only `measured_tasks` of the `running_tasks` are included."""
 
     id: str
     name: str

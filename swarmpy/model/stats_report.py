@@ -21,7 +21,7 @@ MAX_CONSUMERS: Final = 3
 """How many of the largest consumers are named in an issue about a node's resources."""
 MAX_NAME_LENGTH: Final = 256
 DISK_RECOVERED: Final = 0.80
-"""The `fullness` up to which a disk needs no attention."""
+"""The used fraction of a disk's space or inodes up to which the disk needs no attention."""
 RECENT_EVICTION_S: Final = 600.0
 
 Name = Annotated[str, msgspec.Meta(max_length=MAX_NAME_LENGTH)]

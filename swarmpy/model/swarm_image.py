@@ -15,7 +15,7 @@ DOMAIN: Final = "swarmpy.internal"
 COPIES: Final = 2
 """The number of nodes that hold each image."""
 DEFAULT_QUOTA_BYTES: Final = 10 * 1024**3
-"""The most that a deployer's uploads may make a stack store, unless a grant has another quota."""
+"""The default limit on the size of a stack's images when a deployer uploads them. A grant may set another quota."""
 MAX_NAME_LENGTH: Final = 100
 
 _COMPONENT: Final = re.compile(r"[a-z0-9]+(?:(?:[._]|__|-+)[a-z0-9]+)*", re.ASCII)
@@ -99,7 +99,7 @@ class SwarmImage(Model, frozen=True):
 
 
 class SwarmImageStatus(Model, frozen=True):
-    """An image with the names of its holders, and of those that are up.
+    """A swarm image with the names of the nodes that hold a copy, and the names of those nodes that are up.
 
     `users` are the services that run it, and `earlier_users` those that need it only to return to an earlier version.
     """
@@ -116,7 +116,7 @@ class SwarmImageStatus(Model, frozen=True):
 
 
 def stored_bytes(images: Iterable[SwarmImage]) -> int:
-    """Return the size of one copy of some images, in which a shared layer counts once."""
+    """Return the total size of the images, counting each shared layer only once."""
     return sum(size for _, size in {(blob.digest, blob.size_bytes) for image in images for blob in image.blobs})
 
 

@@ -146,7 +146,7 @@ class Task(Model, frozen=True):
     the status through the dispatcher.
 
     The scheduler also writes `hostname`, the name that a replica with data keeps (feature level 10). The container has
-    it unless its spec sets another. A hook only passes it on.
+    it unless its spec sets another. The task of a before-update hook only passes the name on.
 
     The API writes `accepts_data` when a user accepts half initialized volumes (feature level 10). When it removes a
     service that allows at most one copy, it sets `at_most_one` on the tasks that may still run (feature level 11).
@@ -336,7 +336,7 @@ class Task(Model, frozen=True):
 
     @property
     def awaits_program(self) -> bool:
-        """Whether the task has a program fault and is not replaced yet, as during its restart delay."""
+        """Whether a missing or broken program on a node blocks the task, and the task has not been replaced yet."""
         return self.has_program_fault and self.desired_state <= TaskState.RUNNING
 
     @property
@@ -346,7 +346,7 @@ class Task(Model, frozen=True):
 
     @property
     def is_discoverable(self) -> bool:
-        """Whether names resolve to the task: it is ready, or only waits for a listener on a port."""
+        """Whether DNS names resolve to the task: it is ready, or would be ready if it listened on its ports."""
         running = self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
         return running and (self.ready or bool(self.closed_ports))
 

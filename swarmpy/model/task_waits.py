@@ -59,13 +59,13 @@ def find_waits(
     now: float,
     has_data: Callable[[Task], bool] | None = None,
 ) -> list[TaskWait]:
-    """Return the waits of a service's tasks by slot, except those of tasks that already have a replacement.
+    """Return the service's tasks that wait for a down node, in slot order, except those that have a replacement.
 
     Args:
         tasks: all tasks of the service.
         now: the Unix time.
-        has_data: returns whether a task's slot depends on data on the task's node. Clients, which do not know where
-            the data is, leave that to the service's settings.
+        has_data: returns whether a task's slot depends on data on the task's node. Clients do not know where the data
+            is, so they pass None, and the service's settings decide.
     """
     nodes = ((task, get_node(task.node_id)) for task in tasks if task.occupies_node)
     silent = [(task, node) for task, node in nodes if node is not None and node.state is NodeState.DOWN]

@@ -19,8 +19,8 @@ Template = tuple[TaskSpec, set[tuple[object, ...]]]
 def task_template(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
     """Return the parts of a service whose change replaces all its tasks.
 
-    Rules about a task's own node are left out, because a task can stay if its node meets them. Rules about how tasks
-    are distributed are included, as in Docker: they take effect only when tasks are placed.
+    Placement rules about a task's own node are left out, because a task can stay if its node meets them. Rules about
+    how tasks are spread are included, as in Docker, because they take effect only when tasks are placed.
 
     Args:
         ports: as `target_ports` returns them.

@@ -13,7 +13,7 @@ MAX_PATH_LENGTH: Final = 200
 MAX_REPORTED: Final = 200
 """The maximum number of tasks whose unsaved files a node reports."""
 MAX_ACKNOWLEDGED: Final = 100
-"""The maximum number of acknowledged paths of a service."""
+"""The maximum number of paths per service at which a user has accepted that files are not saved in a volume."""
 
 _Text = Annotated[str, msgspec.Meta(max_length=255, pattern=r"^[^\x00-\x1f\x7f-\x9f]*\Z")]
 _Path = Annotated[str, msgspec.Meta(max_length=MAX_PATH_LENGTH, pattern=r"^/[^\x00-\x1f\x7f-\x9f]*\Z")]
@@ -46,7 +46,10 @@ class UnsavedFiles(Model, frozen=True):
         return posixpath.commonpath([posixpath.dirname(path) for path in self.paths])
 
     def unacknowledged(self, acknowledged: Collection[str]) -> list[str]:
-        """Return the paths that still need attention. A directory covers what is below it, except for databases."""
+        """Return the paths of the unsaved files that the user has not acknowledged.
+
+        Acknowledging a directory covers the files below it, except for databases.
+        """
         databases = (path for path in self.databases if path not in acknowledged)
         return [*databases, *(path for path in self.changed if not _is_covered(path, acknowledged))]
 

@@ -26,8 +26,8 @@ def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
     omitted = omitted_paths(spec)
     if "update.failure_action" in omitted:  # `safe_update_policy` may override this
         update = replace(update, failure_action=FailureAction.ROLLBACK)
-    # Use start-first only for a service with a route or a published port. Any other may be a scheduler, which must not
-    # run twice.
+    # Use start-first only for a service with a route or a published port. Any other service may be a job scheduler, of
+    # which two copies must not run at once.
     if _is_stateless(spec) and _has_entry_point(spec) and not (spec.at_most_one or _occupies_node_ports(spec)):
         if "update.order" in omitted:
             update = replace(update, order=UpdateOrder.START_FIRST)
@@ -46,12 +46,12 @@ def safe_update_policy(previous: ServiceSpec | None, spec: ServiceSpec) -> Updat
 
 
 def pauses_for_new_image(spec: ServiceSpec) -> bool:
-    """Return whether a failed update pauses by default if it has a new image, which may have migrated the data."""
+    """Return whether a failed update to a new image pauses by default, since the image may have migrated the data."""
     return _has_default_for_data(spec) and (not _is_built(spec) or DATABASE_LABEL in spec.labels)
 
 
 def has_new_image_for_data(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool:
-    """Return whether an update changes third-party software: an image that is not built, or a built image's database.
+    """Return whether an update changes third-party software: a pulled image, or the database in a locally built image.
 
     The new software may migrate the data that it can access, which the old software would then misread.
     """

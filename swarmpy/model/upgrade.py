@@ -42,7 +42,7 @@ class UpgradeState(enum.StrEnum):
 
 
 class UpgradeStep(enum.StrEnum):
-    """A node's progress. RESTORING and RESTORED are SWITCHING and UPGRADED in a rollback."""
+    """A node's progress in an upgrade. A rollback uses RESTORING and RESTORED instead of SWITCHING and UPGRADED."""
 
     PENDING = "pending"
     STAGED = "staged"
@@ -55,7 +55,7 @@ class UpgradeStep(enum.StrEnum):
 
 
 class UpgradeAction(enum.StrEnum):
-    """A request to an upgrade that has started."""
+    """An admin's instruction for an upgrade that has already started."""
 
     RESUME = "resume"
     ROLLBACK = "rollback"
@@ -141,7 +141,7 @@ class Upgrade(Model, frozen=True):
 
     @property
     def waiting(self) -> list[NodeUpgrade]:
-        """A list with the node that is next to be switched, if something keeps it from restarting; otherwise empty."""
+        """The node that is due to be upgraded next but cannot restart yet, as a list; empty if no node is blocked."""
         stopped = (UpgradeStep.SKIPPED, UpgradeStep.FAILED)
         return [node for node in self.nodes if node.message and node.step not in stopped]
 

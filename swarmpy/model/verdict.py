@@ -14,7 +14,7 @@ from swarmpy.model.base import Model
 from swarmpy.reasons import Reason
 
 RECOVERY_WAIT_S: Final = 60.0
-"""How long a deploy waits for a version that was already bad to recover: the longest restart delay plus start-up."""
+"""How long a deploy waits for an already failing version to recover: the longest restart delay plus start-up time."""
 
 
 class VerdictState(enum.IntEnum):
@@ -52,7 +52,9 @@ def check_regressions_can_be_allowed(feature_level: int) -> None:
 
 
 class Symptom(Model, frozen=True):
-    """A problem that makes a version bad if it lasts. `since` is the Unix time at which the leader first saw it.
+    """A problem that marks a service version as failed if it lasts.
+
+    `since` is the Unix time at which the leader first saw the problem.
 
     `slot` and `node_id` are those of a `SlotId`. `task_id` is empty if the problem spans the slot's tasks.
     """

@@ -17,7 +17,10 @@ ANONYMOUS: Final = "com.docker.volume.anonymous"
 """The label by which Docker clients recognize anonymous volumes."""
 
 OWNER_LABEL: Final = "swarmpy.volume.owner"
-"""The stack's name, on a deployer's mounts. The node then refuses a volume that another stack has created."""
+"""The label that holds the stack's name on the mounts of a service from a user with the deployer role.
+
+The node refuses such a mount if another stack has created the volume.
+"""
 
 OPTIONS: Final = ("type", "device", "o")
 """The `local` driver's options, as in `mount -t type -o o device`. `type` and `device` must be given together."""

@@ -37,7 +37,7 @@ class OtherCopy(Model, frozen=True):
 
 
 class VolumeClaim(Model, frozen=True):
-    """States that a slot of a service has written to a local volume or directory on one node.
+    """A record that a slot of a service has written to a local volume or directory on one node.
 
     A claim names its service by name, so that it outlives the service. Only `manager/volumes/` writes it.
 
@@ -61,7 +61,8 @@ class VolumeClaim(Model, frozen=True):
         is_unchecked: the swarm was restored from a snapshot, and some nodes have yet to report whether they have a
             later copy.
         hostname: the name that the replica keeps; empty if its task had the default one.
-        image: that of the slot's latest task, for a deploy after the service was removed; empty below feature level 10.
+        image: the image of the slot's latest task, for a deploy after the service was removed; empty below feature
+            level 10.
     """
 
     id: str
@@ -96,7 +97,7 @@ class VolumeClaim(Model, frozen=True):
 
     @property
     def has_data(self) -> bool:
-        """Whether the slot could return to this copy, or would have to if it were not missing."""
+        """Whether this copy of the volume still counts as the slot's data. That is so even if the copy is missing."""
         return not self.is_void and not self.is_superseded
 
     @property
@@ -120,7 +121,7 @@ class VolumeClaim(Model, frozen=True):
 
 
 def slot_key(name: str, slot: int) -> str:
-    """Return the index key of a slot's claims by their service's name, or by their source."""
+    """Return the index key for a slot's volume claims. `name` is the service's name or the mount's source."""
     return f"{name}/{slot}"
 
 

@@ -19,10 +19,12 @@ class VolumeCopy(Model, frozen=True):
             smallest possible steps, so it still orders the starts on different nodes. It falls if the disk is rolled
             back, and is 0 for a directory that the data has left.
         used_by: that replica, as the `slot_key` of its service's name.
-        inode: that of the data directory, which may be the mount point of another disk; 0 if there is no directory.
+        inode: the inode of the data directory, which may be the mount point of another disk; 0 if there is no
+            directory.
         is_empty: the data directory has no entries, apart from the `lost+found` of a new file system.
         transfer_id: the transfer that has filled the volume, if any.
-        file_system_id: that of the data directory, since the roots of two disks have the same inode.
+        file_system_id: the data directory's file system. It is needed because the roots of two disks have the same
+            inode.
     """
 
     created_at: float = 0.0

@@ -11,13 +11,16 @@ from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.base import Model
 
 TRANSFER_LABEL: Final = "swarmpy.volume.transfer"
-"""The id of the transfer that filled a volume. By this label, a node recognizes a swap that it has already made."""
+"""The volume label with the id of the transfer that filled the volume.
+
+It lets a node recognize that it has already swapped in the new data.
+"""
 
 UNSAFE_RECEIVER: Final = "runs release 0.4.0, which can corrupt the files that are moved to it: upgrade it first"
 """The error for a move to a node of release 0.4.0, which overwrites files in place with any version of rsync."""
 
 _MAX_PREFIX_LENGTH: Final = 230
-"""Leaves space for a suffix within the 255 characters of a volume's name."""
+"""How much of a volume's name is kept in a derived name, so that the suffix fits in the 255 characters allowed."""
 
 
 class TransferKind(enum.StrEnum):

@@ -10,9 +10,12 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 MAX_WEIGHT: Final = 256
-"""HAProxy's limit."""
+"""The highest server weight that HAProxy accepts."""
 MAX_EXTRA_TURNS: Final = 1024
-"""The most entries that weights add to a cycle. Each entry of a published port is an nftables rule."""
+"""The maximum number of entries that weighting adds to a round-robin cycle.
+
+For a published port, each entry costs an nftables rule.
+"""
 _TOLERANCE: Final = 0.02
 
 
@@ -42,7 +45,8 @@ def weighted_cycle(backends: Iterable[tuple[T, float]]) -> list[T]:
     stable_weight, canary_weight = task_weights(len(stable), len(canaries), share)
     length, canary_turns = stable_weight * len(stable) + canary_weight * len(canaries), canary_weight * len(canaries)
     if length > len(pairs) + MAX_EXTRA_TURNS or MAX_WEIGHT in (stable_weight, canary_weight):
-        # Keep the share, at the cost of an uneven load within each group.
+        # Cap the cycle's length. The canaries keep their share of the traffic, but the load becomes uneven among the
+        # canaries and among the stable backends.
         length = len(pairs) + MAX_EXTRA_TURNS
         canary_turns = min(length - 1, max(1, round(length * share)))
     return _interleave(stable, canaries, length, canary_turns)

@@ -75,7 +75,7 @@ def parse_targets(text: str) -> PolicyFields:
 
 
 def format_settings(policy: AutoscalingPolicy) -> dict[str, str]:
-    """Return the settings that are in effect, as `SETTINGS` parses them."""
+    """Return the autoscaling settings that are in effect, in the syntax of a stack file."""
     settings = {
         "min": policy.min_replicas,
         "max": policy.max_replicas,

@@ -82,7 +82,7 @@ def resolve_network_name(ref: str, names: Mapping[str, str]) -> str:
 def merge_networks(
     current: Iterable[NetworkAttachment], added: Iterable[NetworkAttachment], removed: Iterable[str]
 ) -> tuple[NetworkAttachment, ...]:
-    """Return `current` without the `removed` networks and with `added`, which replace attachments to the same one."""
+    """Return `current` minus the `removed` networks, plus `added`. An added attachment replaces one to its network."""
     removed_names = set(removed)
     attachments = {attachment.target: attachment for attachment in current if attachment.target not in removed_names}
     attachments.update((attachment.target, attachment) for attachment in added)

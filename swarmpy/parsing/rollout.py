@@ -29,7 +29,7 @@ def _parse_canary(text: str) -> RolloutFields:
 
 
 def _parse_share(text: str, unset: str) -> float:
-    """Parse a percentage, or the word `unset` as 0.
+    """Parse a percentage. The keyword that is passed in `unset` turns the setting off, and yields 0.
 
     `0%` is refused, because a stored 0 means that the setting is off, which is not what the user asked for.
     """
@@ -42,7 +42,10 @@ def _parse_share(text: str, unset: str) -> float:
 
 
 def _parse_time_s(text: str, unset: str) -> float:
-    """Parse a duration, or the word `unset` as 0. `0s` is refused, because a stored 0 means unset."""
+    """Parse a duration. The keyword that is passed in `unset` yields 0.
+
+    `0s` is refused, because a stored 0 means that the setting is not set.
+    """
     if text == unset:
         return 0.0
     try:
@@ -66,7 +69,7 @@ SETTINGS: Final[Mapping[str, Callable[[str], RolloutFields]]] = {
 
 
 def format_settings(policy: RolloutPolicy) -> dict[str, str]:
-    """Return the settings that differ from their defaults, as `SETTINGS` parses them."""
+    """Return the rollout settings that differ from their defaults, in the syntax of a stack file."""
     share = "all" if policy.is_blue_green else policy.canary_ratio and units.format_percentage(policy.canary_ratio)
     settings = {
         "canary": policy.canary_tasks or share,

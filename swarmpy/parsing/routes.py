@@ -127,7 +127,7 @@ def parse_route(text: str) -> RouteFields:
 
 
 def merge_routes(current: Sequence[RouteSpec], added: Sequence[RouteFields]) -> tuple[RouteSpec, ...]:
-    """Return the routes with those in `added` appended, or applied to the route with the same host and path.
+    """Return `current` plus the `added` routes. An added route with an existing host and path updates that route.
 
     A changed route keeps the options that are not given, so that turning on maintenance cannot drop its access rules.
     A new path takes its host's TLS setting, and a new setting applies to all paths of its host.

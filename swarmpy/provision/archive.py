@@ -35,7 +35,7 @@ _CHUNK_BYTES: Final = 1 << 20
 _BYTECODE_RATIO: Final = 1.2
 """The size of the bytecode that a server compiles for an assembled archive, relative to its sources."""
 
-# These texts become file names and shell arguments on the hosts.
+# These types are strict, because their values become file names and shell arguments on the hosts.
 _Version = Annotated[str, msgspec.Meta(pattern=r"\A[0-9]+(\.[0-9]+)+[a-z0-9.]*\Z", max_length=32)]
 _Word = Annotated[str, msgspec.Meta(pattern=r"\A[a-z0-9_]+\Z", max_length=32)]
 
@@ -125,7 +125,7 @@ def _read_contents(path: Path) -> tuple[Manifest, int, bool]:
 
 
 def find_archives(named: Iterable[Path], scratch: Path) -> list[ReleaseArchive]:
-    """Return the archives to install from, of which each host gets the one for its architecture.
+    """Return the release archives to install from. Each host later gets the archive for its architecture.
 
     If `named` is empty, use this version's archives in the working directory or in `dist/`. If there are none and this
     program runs from an unpacked archive, pack its own directory into `scratch`. The result may be empty.

@@ -20,21 +20,21 @@ from swarmpy.units import human_bytes, human_duration
 MAX_CLOCK_ERROR_S: Final = 60.0
 MIN_STATE_BYTES: Final = 1 << 30
 REQUIRED_PACKAGES: Final = ("containerd", "runc")
-"""Without the other packages, a node runs and reports the feature that it lacks."""
+"""The packages that every node needs. If any other package is missing, the node runs and reports what it lacks."""
 MESH_PACKAGES: Final = ("nftables", "wireguard-tools", "wireguard-go")
 MAX_QUOTE_LENGTH: Final = 80
 
 
 class HostFacts(msgspec.Struct, frozen=True):
-    """What `facts` in `host.sh` reports. Lists are separated by spaces.
+    """The facts about a host, as reported by the function `facts` in `host.sh`. Lists are separated by spaces.
 
     Attributes:
-        firewalls: those that drop by default, as `firewall.py` names them.
+        firewalls: the firewalls that drop packets by default, as `firewall.py` names them.
         login_address: the host's own end of the SSH connection.
         login_path: the PATH of SSH commands.
         startup_output: what the login shell prints before it runs a command.
         addresses: `INTERFACE=ADDRESS` for each of its addresses; empty if it lacks `ip`.
-        peer_address: what the peer that it was asked about resolves to there.
+        peer_address: the IP address to which the host resolves the peer that was passed to `facts`.
         route_address: its address on the route to that peer.
         local_subnets: the IPv4 subnets that it is directly connected to.
         supports_wireguard: its kernel has WireGuard, or the TUN devices that wireguard-go needs.
@@ -161,7 +161,7 @@ def address_problems(facts: HostFacts, options: FirstAddresses, login_name: str)
 
 
 def login_problems(facts: HostFacts) -> Iterator[str]:
-    """Check that the CLI will be able to reach the node through this SSH login, as a context does."""
+    """Check that the CLI will be able to reach the node through this SSH login, as it does for a CLI context."""
     if facts.startup_output:
         text = "".join(filter(str.isprintable, " ".join(facts.startup_output.split())))[:MAX_QUOTE_LENGTH]
         yield (
@@ -215,7 +215,7 @@ def clock_problems(facts: HostFacts, asked_at: float, answered_at: float) -> Ite
 
 
 def port_problems(facts: HostFacts, own_ports: Sequence[int], peer_ports: Sequence[Address]) -> Iterator[str]:
-    """Check that the ports that a host will listen on are free, and that it reaches the manager's."""
+    """Check that the ports that a host will listen on are free, and that the host can reach the manager's ports."""
     for port in own_ports:
         if str(port) in facts.listening_ports.split():
             yield f"port {port}/tcp is in use, perhaps by Docker Swarm: stop the program that `ss -ltnp` shows"

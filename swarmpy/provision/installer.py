@@ -43,7 +43,7 @@ SCRIPT_TOKEN_TTL_S: Final = 24 * 3600.0
 WAIT_TIMEOUT_S: Final = 300.0
 POLL_INTERVAL_S: Final = 0.2
 _ANY_REMOTE_ADDRESS: Final = "192.0.2.1"
-"""Reserved for documentation. The route to it is the default route."""
+"""An address that is reserved for documentation, so looking up the route to it finds a host's default route."""
 
 
 @dataclass(slots=True)
@@ -67,7 +67,7 @@ class ExaminedHost:
 
 
 class AddResult(NamedTuple):
-    """All hosts of `Installer.add`, the nodes of the hosts that have joined, and the errors of the other hosts."""
+    """The result of `Installer.add`: all hosts, the node id of each host that joined, and each other host's error."""
 
     hosts: Sequence[ExaminedHost]
     node_ids: dict[SshHost, str]
@@ -200,7 +200,7 @@ class Installer:
         return AddResult(hosts, node_ids, {login: error for login, error in results if isinstance(error, SwarmError)})
 
     async def find_firewalls(self, login: SshHost) -> str:
-        """Return the firewalls of a host that was not examined."""
+        """Return the names of a host's firewalls, without running the installer's other checks."""
         return (await self._shell.call(login, "firewalls")).get("firewalls", "")
 
     async def cloud_init_script(self, cluster: Client, role: NodeRole, url: str) -> str:
@@ -341,7 +341,8 @@ class Installer:
         found = await self._shell.call(host.login, "programs", *map(str, ports), "restic" if needs_restic else "")
         problems = list(programs.version_problems(found))
         for warning in (
-            # On an installed host these are only warnings: its administrator may not want routes or containers.
+            # If swarmpy is already installed, these problems are only warnings: the host's administrator may not want
+            # routes or containers.
             *(problems if host.facts.is_installed else ()),
             *programs.version_warnings(found, needs_restic=needs_restic),
             *programs.route_port_warnings(found, *ports),

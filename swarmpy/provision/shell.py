@@ -32,7 +32,10 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.host_programs import MIN_VERSIONS
 
 CALL_TIMEOUT_S: Final = 1200.0
-"""Enough for packages from a slow mirror. ssh notices a dead connection by itself, within seconds."""
+"""The timeout of one call on a host, long enough to install packages from a slow mirror.
+
+A dead connection does not take this long, because ssh notices it within seconds.
+"""
 UPLOAD_TIMEOUT_S: Final = 3600.0
 MAX_OUTPUT_BYTES: Final = 64 * 1024
 MAX_ERROR_LINES: Final = 3
@@ -174,7 +177,10 @@ class HostShell:
 
 
 async def _send(process: asyncio.subprocess.Process, password: bytes, file: IO[bytes]) -> None:
-    """Write the input of `_AS_ROOT`. If the process stops reading, its exit status gives the reason."""
+    """Write sudo's password and then `file` to the process's standard input.
+
+    If the process stops reading, no error is raised here, because its exit status gives the reason.
+    """
     assert process.stdin is not None
     with contextlib.closing(process.stdin) as pipe, contextlib.suppress(ConnectionError):
         pipe.write(password + b"\n")

@@ -126,9 +126,7 @@ class RegistryAuthenticator:
         refused: BufferedRegistryResponse,
         used: CachedAuthorization | None,
     ) -> CachedAuthorization | None:
-        """Return the Authorization header that a 401 response demands, or None if the only option is the one already
-        `used`.
-        """
+        """Return the Authorization header that a 401 response demands; None if it would be the one already `used`."""
         challenge = _challenge(endpoint, refused)
         if challenge is None:
             return None

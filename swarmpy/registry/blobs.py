@@ -17,7 +17,10 @@ from swarmpy.registry.response import StreamingRegistryResponse, host_of
 from swarmpy.registry.transport import Transport
 
 PROGRESS_BYTES: Final = 1 << 20
-"""Bytes a request must deliver to reset the failure count, so that a trickling registry is eventually given up on."""
+"""How many bytes a request must deliver to reset the failure count.
+
+Without this minimum, a download from a registry that sends only a trickle would be retried forever.
+"""
 
 
 class BlobRegistry(Protocol):
@@ -50,7 +53,8 @@ async def read_blob(
     failures = 0
     while True:
         start_offset = offset
-        # Finding the registry's own endpoint can take a request, which fails where only the mirrors are reachable.
+        # Look up the registry's own endpoint only when no mirror is left. The lookup can send a request, which fails on
+        # a network that reaches only the mirrors.
         endpoint = mirrors[0] if mirrors else await registry.endpoints.upstream(name.domain)
         try:
             if offset < descriptor.size or descriptor.size == 0:

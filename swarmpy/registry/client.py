@@ -130,7 +130,8 @@ class RegistryClient:
     async def _lacks_manifest(self, name: Reference, what: str) -> bool:
         """Return whether the registry itself confirms that it has a repository, but not this manifest in it.
 
-        A 404 for HEAD has no body. It may be from a proxy whose registry is down, or hide a private repository.
+        A 404 response to HEAD is not enough, because it has no body. It may come from a proxy whose registry is down,
+        or hide a private repository.
         """
         endpoint, headers = await self.endpoints.upstream(name.domain), {"Accept": ACCEPT}
         try:

@@ -22,7 +22,10 @@ MIRROR_MISS_STATUSES: Final = frozenset({401, 403, 404})
 """Status codes of a healthy mirror that lacks the requested content or restricts access to it."""
 
 TLS_ONLY_STATUS: Final = 400
-"""The status that TLS servers return for plain HTTP. It keeps a slow TLS server from being taken for an HTTP one."""
+"""The status that a TLS server returns for a plain HTTP request.
+
+Checking for it keeps a TLS server that was merely slow from being mistaken for a plain HTTP server.
+"""
 
 
 class EndpointSelector:

@@ -37,7 +37,7 @@ class RegistryError(SwarmError):
 
 
 class RegistryTlsError(RegistryError):
-    """TLS with `host` failed. `problem` is the message without its fix, which is a setting of the node."""
+    """TLS with `host` failed. `problem` is the message without the fix, which is to change a setting of the node."""
 
     def __init__(self, host: str, problem: str, fix: str) -> None:
         super().__init__(Code.FAILED_PRECONDITION, f"{problem}: {fix}")

@@ -114,14 +114,15 @@ def gzip_layer_type(manifest_type: str) -> str:
 
 
 def oci_layer_type(media_type: str) -> str:
-    """Return the OCI media type of a layer that is compressed like one of `media_type`, a key of `LAYERS`."""
+    """Convert a layer's media type, a key of `LAYERS`, to the OCI media type with the same compression."""
     compression = LAYERS[media_type]
     return f"{OCI_LAYER}+{compression}" if compression else OCI_LAYER
 
 
 def media_type_of(raw: bytes, content_type: str, where: str) -> str:
-    """Return a document's media type: from its `mediaType`, else the Content-Type in `content_type`, else its
-    structure.
+    """Return the media type of a manifest or index.
+
+    The document's own `mediaType` is used first, then the HTTP header `content_type`, then the document's structure.
 
     Raises:
         SwarmError: NOT_SUPPORTED for a Docker schema 1 manifest; CORRUPT if it is not a manifest or index.

@@ -115,7 +115,7 @@ def translate_http_errors(host: str, what: str) -> Iterator[None]:
     except SwarmError:
         raise
     except Exception as error:
-        import aiohttp  # not before the block, which imports it in a thread
+        import aiohttp  # imported late, because the caller's block first imports it in a thread
 
         if not isinstance(error, aiohttp.ClientError | OSError | ValueError):
             raise

@@ -42,7 +42,7 @@ MAX_ERROR_BYTES: Final = 64 << 10
 REDIRECTS: Final = frozenset({301, 302, 303, 307, 308})
 USER_AGENT: Final = "swarmpy"
 _KEEPALIVE: Final = {"TCP_KEEPIDLE": 15, "TCP_KEEPALIVE": 15, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 3}
-"""Socket options by name, since a platform has only some: macOS calls the first one `TCP_KEEPALIVE`."""
+"""The TCP keepalive options, by name because no platform has them all. macOS calls `TCP_KEEPIDLE` `TCP_KEEPALIVE`."""
 RetryCallback = Callable[[BaseException], None]
 """Called with each error that will be retried, before the backoff."""
 Body = bytes | Callable[[], AsyncIterator[bytes]] | None
@@ -166,7 +166,7 @@ class Transport:
         )(attempt)
 
     def may_retry(self, error: BaseException) -> bool:
-        """Return whether another attempt may succeed after a pause that the caller accepts."""
+        """Return whether an error is transient, and any Retry-After delay is within the retry policy's limit."""
         if not isinstance(error, RegistryError):
             return False
         return error.should_retry and (error.retry_after_s or 0.0) <= self.retry_policy.longest_retry_after_s

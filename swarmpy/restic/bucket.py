@@ -22,7 +22,7 @@ _DEFAULT_REGION: Final = "us-east-1"
 
 
 async def check_bucket_exists(access: RepositoryAccess, environ: Mapping[str, str]) -> None:
-    """Raise FAILED_PRECONDITION if a target's server does not know its bucket. Other refusals are left to restic."""
+    """Raise FAILED_PRECONDITION if an S3 target's bucket does not exist. restic reports any other error response."""
     if target_kind(access.url) != S3:
         return
     parts, credentials = urlsplit(access.url), access.credentials

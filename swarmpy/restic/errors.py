@@ -81,7 +81,7 @@ class ErrorOutput:
             is_about_file = '"message_type":"error"' in line
             if is_about_file and _VANISHED.search(cause):
                 self._has_vanished = True
-            else:  # skip vanished files, whose names could match any of these patterns
+            else:  # a vanished file's name could match any of these patterns, so its line is skipped
                 if is_about_file:
                     self._file_error = cause[:_MAX_CAUSE_LENGTH]
                 self.is_fatal |= bool(_FATAL.search(cause) or (retry and _MINUTES.match(retry["delay"])))
@@ -104,7 +104,7 @@ class ErrorOutput:
         code = Code.NOT_FOUND if exit_code == _NO_REPOSITORY else Code.FAILED_PRECONDITION
         pattern, explanation = self._explain(exit_code)
         reason = self._reason
-        # A lost connection, as opposed to a refused login.
+        # These patterns mean that the connection was lost, not that the login was refused.
         if pattern in (_UNREACHABLE, _NO_SESSION) and location.startswith(f"{SFTP}:"):
             reason = Reason.TARGET_DISCONNECTED
         return SwarmError(code, f"{location}: {_BY_EXIT_CODE.get(exit_code) or explanation}", reason=reason)

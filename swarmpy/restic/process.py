@@ -94,7 +94,10 @@ class ResticCommand:
     async def start(
         self, *arguments: str, wrapper: Sequence[str] = (), max_retries: float = float("inf")
     ) -> AsyncIterator[asyncio.StreamReader]:
-        """Start restic and yield its output. The block waits for restic to exit; if either fails, the other is stopped.
+        """Start restic and yield its output.
+
+        Leaving the `async with` block waits for restic to exit. If restic fails, the block is cancelled; if the block
+        fails, restic is stopped.
 
         Args:
             wrapper: a command that executes the rest of its command line.

@@ -48,10 +48,16 @@ _MAX_CLOCK_ERROR_S: Final = 30.0
 _MAX_IDS_PER_COMMAND: Final = 1000
 _QUERY_RETRIES: Final = 2
 _LIST_OPTIONS: Final = tuple(f"--option={kind}.connections=32" for kind in (S3, REST, SFTP))
-"""More parallel connections for listing snapshots. Without a cache, each of up to tens of thousands needs a request."""
+"""Options that raise the number of parallel connections for listing snapshots.
+
+There may be tens of thousands of snapshots, and without a cache each needs its own request.
+"""
 _STREAM_FILE: Final = "data"
 _READ_STREAM: Final = 'cat "$1" && test -s "$2"'
-"""Succeeds only if the stream's producer has confirmed its end. A plain pipe also ends when the producer dies."""
+"""A shell command that reads a stream, and succeeds only if the producer has confirmed that the stream is complete.
+
+EOF alone proves nothing, because a pipe also ends when its producer dies.
+"""
 
 Write: TypeAlias = Callable[[bytes], Awaitable[None]]
 _T = TypeVar("_T")
@@ -78,7 +84,7 @@ async def open_repository(
 
 
 class Repository:
-    """A repository, for at most one backup. Methods raise SwarmError with the cause and the fix.
+    """A restic repository. Each instance makes at most one backup. Methods raise SwarmError with the cause and fix.
 
     Reading takes no lock, so it works with read-only credentials and on a full disk.
     """
@@ -123,7 +129,10 @@ class Repository:
         await self._query(*self._backup_options(*tags), "--retry-lock=1m", "--stdin-from-command", "--", "echo")
 
     async def delete_backups(self) -> None:
-        """Delete all snapshots, and free their space. The records go last, so that every backup keeps its owner."""
+        """Delete all snapshots, and free their space.
+
+        The ownership records are deleted last, so that an interruption leaves no backup without an owner.
+        """
         ids = [
             snapshot.id
             for snapshot in sorted(await self._snapshots(), key=lambda snapshot: Tag.RECORD in snapshot.tags)
@@ -142,9 +151,11 @@ class Repository:
     async def save_directory(
         self, name: str, wrapper: Sequence[str], *, is_warm_up: bool = False, parent_id: str = "", hostname: str = ""
     ) -> str:
-        """Save a directory of the working directory that `wrapper` sets, and return the snapshot's id.
+        """Save the directory `name` as a snapshot, and return the snapshot's id.
 
-        It is not a backup until `confirm_backup` is called.
+        `name` is relative to the working directory that the `wrapper` command sets for restic.
+
+        The snapshot is not a backup until `confirm_backup` is called.
 
         Args:
             parent_id: the snapshot against which changes are detected; by default the directory's latest. With a full
@@ -245,7 +256,7 @@ class Repository:
         return self._command.start("dump", "--no-lock", point.id, _STREAM_FILE)
 
     async def verify(self, point: BackupPoint, part: int = 0) -> None:
-        """Check that the repository has a backup and that no backup lacks data, and download and authenticate the data.
+        """Check that the backup `point` exists and that no backup lacks data. Then download and authenticate the data.
 
         A backup may run meanwhile, unless it deletes snapshots.
 
@@ -266,7 +277,7 @@ class Repository:
 
         Args:
             has_retention: false if backups are kept forever. The target may then be append-only, so it is pruned only
-                if it lets us delete the warm-ups.
+                if it allows deleting the warm-up snapshots, which are taken before a backup pauses its tasks.
         """
         await self.prepare(may_create=False)
         if self._lock_error or not (has_retention or await self._delete_warm_ups()):
@@ -319,7 +330,7 @@ class Repository:
             for start in range(0, len(ids), _MAX_IDS_PER_COMMAND):
                 await self._run("forget", *ids[start : start + _MAX_IDS_PER_COMMAND], max_retries=max_retries)
         except SwarmError:
-            await self._query("unlock")  # restic was killed at the first refusal, and its lock blocks other nodes
+            await self._query("unlock")  # restic was killed when a deletion failed, and its lock blocks other nodes
             raise
 
     async def _run(self, *arguments: str, wrapper: Sequence[str] = (), max_retries: float = float("inf")) -> bytes:

@@ -58,7 +58,7 @@ class Summary(Model, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class Bundle:
-    """A stream with some blobs of swarm images. Unlike the snapshot's id, its name survives `restic repair`."""
+    """A snapshot that holds blobs of swarm images. Its `name` survives `restic repair`, unlike the snapshot's id."""
 
     name: str
     point: BackupPoint
@@ -92,7 +92,7 @@ class Snapshot(Model, frozen=True):
 
     @property
     def bundle_names(self) -> set[str]:
-        """The name of this bundle, or those of the bundles that this backup needs."""
+        """For a bundle (a snapshot of image blobs), its own name. For a backup, the names of the bundles it needs."""
         return {tag for tag in self.tags if tag.startswith(BUNDLE_TAG_PREFIX)}
 
 

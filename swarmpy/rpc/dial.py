@@ -76,7 +76,7 @@ def server_options(open_files: int) -> Options:
         *_with_option(SERVER, "grpc.max_send_message_length", MAX_RESPONSE_BYTES),
         ("grpc.server_handshake_timeout_ms", HANDSHAKE_DEADLINE_MS),
         ("grpc.max_allowed_incoming_connections", max_connections),
-        # A rejected call comes back with a new handshake, which costs more than queueing it.
+        # Queue calls instead of rejecting them: a rejected client retries with a new handshake, which costs more.
         ("grpc.server.max_pending_requests", max_connections),
         ("grpc.server.max_pending_requests_hard_limit", max_connections),
     )
@@ -84,7 +84,8 @@ def server_options(open_files: int) -> Options:
 
 def unix_channel(path: Path, interceptors: Sequence[grpc.aio.ClientInterceptor] = ()) -> grpc.aio.Channel:
     """Return a channel to a UNIX socket. The authority is set explicitly because a path is not a valid one."""
-    # By default, the backoff grows to two minutes, for which a long-lived client would ignore a server that is back.
+    # Limit the reconnect backoff. By default it grows to two minutes, so a long-lived client would be slow to notice
+    # that the server is back.
     options = (*COMMON, ("grpc.default_authority", "localhost"), ("grpc.max_reconnect_backoff_ms", 2_000))
     return grpc.aio.insecure_channel(f"unix:{path}", options=options, interceptors=interceptors)
 

@@ -33,13 +33,16 @@ class _Context:
 
 
 class HandlerTable(grpc.GenericRpcHandler):
-    """Collects servicers in place of a server. A server then gets the table as its only handler."""
+    """A table of gRPC handlers. Servicers are added to it as if it were a server, and it can be called in-process.
+
+    The real server gets the table as its only handler.
+    """
 
     def __init__(self) -> None:
         self._services: list[grpc.GenericRpcHandler] = []
 
     def as_server(self) -> grpc.aio.Server:
-        """Return the argument for the generated `add_..._to_server` functions, which call the next two methods."""
+        """Return this table typed as a server, to pass to the generated `add_..._to_server` functions."""
         return cast("grpc.aio.Server", self)
 
     def add_generic_rpc_handlers(self, services: Iterable[grpc.GenericRpcHandler]) -> None:

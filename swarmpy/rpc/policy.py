@@ -23,7 +23,7 @@ from swarmpy.model.access import Role
 
 PACKAGE: Final = "/swarmpy.api.v1."
 ANONYMOUS_CREDENTIAL: Final = "anonymous"
-"""The credential with which the gateway forwards a method of `Users.ANYONE`."""
+"""The placeholder credential that the gateway sends for a method that needs no login (`Users.ANYONE`)."""
 
 
 class Runs(enum.Enum):
@@ -39,7 +39,10 @@ class Runs(enum.Enum):
 
 
 class Users(enum.Enum):
-    """The users who may make a call. The local admin is not one: it may call whatever the local socket serves."""
+    """The users who may make a call.
+
+    This does not apply to the local admin, who may call every method that the local socket serves.
+    """
 
     NONE = enum.auto()  # not even admins
     AUTHENTICATED = enum.auto()
@@ -47,7 +50,7 @@ class Users(enum.Enum):
 
 
 class Nodes(enum.Enum):
-    """The nodes that may make a call on a manager's network port. It runs with the local admin's rights."""
+    """The nodes that may make a call on a manager's network port. Such a call has the local admin's rights."""
 
     NONE = enum.auto()
     MANAGERS = enum.auto()  # per their certificate and the store; needed to relay a call to the leader
@@ -57,7 +60,7 @@ class Nodes(enum.Enum):
 
 
 class Audit(enum.Enum):
-    """What the audit log records, besides refusals and failed writes."""
+    """What the audit log records about a call. Denied calls and failed writes are recorded in addition."""
 
     CHANGES = enum.auto()  # the rows that the call changes in the store, if any
     CALL = enum.auto()  # the call itself, before it runs
@@ -278,7 +281,8 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "Info": replace(_VIEW_NODE, user_port=False),  # the gateway responds to it itself
         "Init Join Leave StopTasks ForceNewCluster Unlock Reconnect Restore": replace(_CHANGE_NODE, user_port=False),
     },
-    # Calls between nodes. Those that workers may make must limit each worker to what its own tasks need.
+    # Calls between nodes. The handlers of the calls that workers may make must limit each worker to what its own tasks
+    # need.
     "Dispatcher": {"Session Beat AnnounceRestart": _between_nodes(Runs.HERE_OR_RELAYED, Nodes.ALL)},
     "CA": {"RenewCertificate": _between_nodes(Runs.HERE, Nodes.ALL)},
     "ServiceImages": {"InUse Expired": _between_nodes(Runs.LEADER, Nodes.ALL)},

@@ -18,7 +18,7 @@ CODE_KEY: Final = "swarmpy-code"
 RETRY_KEY: Final = "swarmpy-retryable"
 ABOUT_KEY: Final = "swarmpy-about"
 REASON_KEY: Final = "swarmpy-reason"
-"""Sent even if empty, so that its absence identifies a release that has no reasons."""
+"""The metadata key for an error's `Reason`. It is sent even if empty, so its absence identifies an older release."""
 PROBLEMS_KEY: Final = "swarmpy-problems"
 """The problems of an `InvalidSpecError`, as a JSON list of `[field path, message]`."""
 LEADER_KEY: Final = "swarmpy-leader"
@@ -30,7 +30,7 @@ NODE_KEY: Final = "swarmpy-node-bin"
 CREDENTIAL_KEY: Final = "swarmpy-credential"
 """The metadata key for the credential of the user for whom a manager is to run a call (see `user_tokens`)."""
 SOURCE_KEY: Final = "swarmpy-source"
-"""The metadata key for that user's network address."""
+"""The metadata key for the network address of the user for whom a manager is to run a call."""
 RELAY_KEY: Final = "swarmpy-relay"
 """The metadata key for the address of a leader that a node cannot reach. A follower of that leader relays the call."""
 ANY_LEADER: Final = "any"
@@ -66,7 +66,7 @@ _CODES: Final[Mapping[grpc.StatusCode, Code]] = {
 }
 _TOO_LARGE: Final = "larger than max"
 _WRITE_FAILED: Final = "Internal error from Core"
-"""grpc.aio can replace a server's status with this if it arrives during a write (grpc/grpc#36066)."""
+"""The text that grpc.aio can report in place of a server's status that arrives during a write (grpc/grpc#36066)."""
 _CONNECT_FAILURES: Final = {
     "Connection refused": "connection refused",
     "Connection timed out": "connection timed out",

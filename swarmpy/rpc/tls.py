@@ -34,7 +34,7 @@ def live_server_credentials(current: Callable[[], Identity]) -> grpc.ServerCrede
 
     return grpc.dynamic_ssl_server_credentials(
         _certificate_configuration(served),
-        renewed,  # type: ignore[arg-type]  # None, "as before", is missing in the stubs
+        renewed,  # type: ignore[arg-type]  # the stubs omit None, which keeps the certificate
         require_client_authentication=True,
     )
 

@@ -13,7 +13,10 @@ HELLO_PROTOCOL: Final = "swarmpy-hello/1"
 
 
 class Hello(msgspec.Struct, frozen=True):
-    """What a client learns before it can verify the server. It trusts `root_pem` only if it has the pinned digest."""
+    """The server's greeting, which a client reads before it can verify the server.
+
+    The client trusts `root_pem` only if its digest matches the digest that the client has pinned.
+    """
 
     root_pem: str
     has_quorum: bool

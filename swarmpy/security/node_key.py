@@ -69,7 +69,10 @@ def write(state_dir: Path, node_key: bytes, unlock_key: str) -> StoredKey:
 
 
 async def find(state_dir: Path, node_id: str) -> bytes:
-    """Return the node key from its file if unencrypted, else from swarmpyd; empty while the node is locked."""
+    """Return the node key, or empty bytes while the node is locked.
+
+    The key comes from its file if that is not encrypted, and otherwise from swarmpyd's memory.
+    """
     stored = read(state_dir)
     if stored is not None and not stored.unlock_key:
         return stored.secret

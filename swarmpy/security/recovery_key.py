@@ -33,7 +33,7 @@ def check_recovery_key(text: str) -> None:
 
 
 def repository_access(target: TargetAccess, volume: str = "") -> RepositoryAccess:
-    """Return the access to a volume's backups, or to those of the swarm's state."""
+    """Return the URL, credentials and password for the backups of `volume`, or of the swarm's state if it is empty."""
     key = target.recovery_key
     password = hashlib.sha256(f"{volume}:{key}".encode()).hexdigest() if volume else key
     return RepositoryAccess(url=target.url, credentials=target.credentials, volume=volume, password=password)

@@ -25,7 +25,7 @@ from swarmpy.security.x509 import (
 
 INTERNAL_LIFETIME_S: Final = 90 * 86400.0
 MAX_BUNDLE_BYTES: Final = 15_000
-"""A chain and its key must fit into one command of HAProxy's runtime API."""
+"""The size limit of a certificate chain plus its key, which must fit into one command of HAProxy's runtime API."""
 MIN_RSA_BITS: Final = 2048
 CLOCK_SKEW_S: Final = 300.0
 _CURVES: Final = (ec.SECP256R1, ec.SECP384R1, ec.SECP521R1)
@@ -97,7 +97,7 @@ def parse_bundle(pem: bytes) -> ServerCertificate:
 
 def _parse_key(pem: bytes) -> rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey:
     try:
-        # The check of the primes blocks for up to a second, and this process never signs with the key.
+        # Skip the RSA key validation: it blocks for up to a second, and this process never signs with the key.
         key = serialization.load_pem_private_key(pem, password=None, unsafe_skip_rsa_key_validation=True)
     except TypeError as error:
         raise invalid("the private key is encrypted with a passphrase") from error
@@ -114,7 +114,7 @@ def new_internal_root(cluster_id: str, now: float, key_pem: bytes = b"") -> Root
     """Return a root CA for routes. It is unrelated to the nodes' root, so trusting one does not trust the other.
 
     Args:
-        key_pem: the key of an earlier root. Either root then verifies the certificates of both.
+        key_pem: the key of an earlier root, to reuse. The old and the new root then verify each other's certificates.
     """
     key_pem = key_pem or new_key_pem()
     key = load_root_key(key_pem)
@@ -136,7 +136,7 @@ def issue_internal(
     key_pem, root_key = new_key_pem(), load_root_key(root.key_pem)
     issuer = x509.load_pem_x509_certificate(root.cert_pem).subject
     key = load_root_key(key_pem)
-    # A common name cannot hold every host name, and clients ignore it.
+    # Leave out the common name: a host name may be too long for it, and clients ignore it anyway.
     subject = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "swarmpy")])
     cert = (
         certificate_builder(subject, issuer, key.public_key(), now - SERVER_BACKDATE_S, now + lifetime_s)

@@ -31,7 +31,7 @@ def issue_gateway_certificate(
 
 
 def issue_user_certificate(root: RootCaKeyPair, csr_pem: bytes, token_id: str, *, expires_s: float) -> bytes:
-    """Issue a client certificate. It grants nothing unless a token has the digest of its key.
+    """Issue a client certificate. It grants no access unless a stored token has the digest of the certificate's key.
 
     Args:
         expires_s: Unix time; 0 for the root's expiry.

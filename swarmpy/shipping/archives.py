@@ -73,7 +73,7 @@ def read_archive(
 async def pack_archive_stream(
     chunks: AsyncIterator[bytes], skip: Collection[str], directory: Path, packing: Packing
 ) -> PackedImage:
-    """Like `read_archive`, for the archive that a node sends."""
+    """Save the image archive that a node streams in `chunks`, and return its image as `read_archive` does."""
     archive = directory / "image.tar"
     with await asyncio.to_thread(archive.open, "wb") as file:
         async for chunk in chunks:

@@ -82,7 +82,7 @@ class BindMount:
 
 
 def bind_mounts(service: StackService) -> Iterator[BindMount]:
-    """Yield a service's bind mounts, except those whose paths each node resolves: templates and engine paths."""
+    """Yield a service's bind mounts, except those that each node resolves itself: templates and Docker's own paths."""
     assert service.node is not None, "everything in a converted stack has its node"
     for number, mount in enumerate(service.spec.task.container.mounts):
         is_literal = "{{" not in mount.source + mount.target and map_engine_path(mount.source) is None
@@ -92,7 +92,9 @@ def bind_mounts(service: StackService) -> Iterator[BindMount]:
 
 
 def archive_name(stack: str, bind: BindMount, relative: str) -> str:
-    """Return the prefix of the secrets that hold a mount's files. Mounts that get the same files share them.
+    """Return the name prefix of the secrets that hold a bind mount's uploaded files.
+
+    Mounts that get the same files get the same prefix, and so share the secrets.
 
     Args:
         relative: the source's path from the stack file, which is the same in every checkout.
@@ -175,7 +177,7 @@ class NodeCensus(NamedTuple):
 def decide_project_path(
     bind: BindMount, deployed: Deployed, nodes: Collection[Node], locations: PathLocations
 ) -> MountDecision:
-    """Decide on a mount whose source is in the project, after the nodes were asked about it."""
+    """Decide whether to keep or upload a bind mount of a project path. `locations` says which nodes have the path."""
     eligible = _eligible_nodes(bind.service.spec, nodes)
     decision = _choose(bind, deployed, nodes, eligible, locations)
     old = sorted(node.name for node in eligible if Capability.PROJECT_FILES not in node.description.capabilities)
@@ -221,7 +223,7 @@ def _replace_mount(bind: BindMount, deployed: Deployed) -> MountDecision:
 def decide_host_path(
     bind: BindMount, nodes: Collection[Node], locations: PathLocations, *, may_appear: bool
 ) -> MountDecision:
-    """Decide on a new mount whose source is outside the project.
+    """Decide whether to accept a new bind mount whose source is outside the project directory.
 
     Args:
         may_appear: something may create the path after the deploy has been submitted.

@@ -23,7 +23,7 @@ from swarmpy.stack.builds import ComposeBuild
 
 
 class BuildahBuilder:
-    """A `Builder`. `node` is the node on this machine, if there is one, whose images may be base images."""
+    """Builds images with buildah. `node` is the node on this machine, if any; its images can serve as base images."""
 
     name = "buildah"
 
@@ -78,7 +78,7 @@ class BuildahBuilder:
 
 
 class _BaseImages:
-    """Takes each base image from buildah's storage, else from the local node, else from its registry.
+    """A source of base images. It takes each from buildah's storage, else from the local node, else from its registry.
 
     It pulls by the full name, because buildah does not assume Docker Hub for a short one.
     """

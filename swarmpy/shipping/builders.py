@@ -59,12 +59,15 @@ class Builder(Protocol):
     name: str
 
     def check(self, build: ComposeBuild) -> Sequence[str]:
-        """Return warnings about the keys that it ignores. Raise NOT_SUPPORTED for one that it cannot ignore."""
+        """Return warnings about the `build` keys that this builder ignores.
+
+        Raise NOT_SUPPORTED for an unsupported key that cannot be ignored.
+        """
 
     async def build(self, request: BuildRequest) -> StoredImage: ...
 
     async def find(self, name: str, platforms: Sequence[Platform]) -> Sequence[StoredImage]:
-        """Return the stored image of a name: its variants for `platforms` if it has several. Empty if there is none."""
+        """Return the stored image `name`, or its variants for `platforms` if it is multi-platform; empty if missing."""
 
     async def export(
         self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
@@ -103,7 +106,8 @@ def write_dockerfile(request: BuildRequest) -> str:
     path = Path(build.context, build.dockerfile)
     if not path.is_symlink():
         return str(path)
-    # BuildKit follows no link out of the Dockerfile's directory. The ignore file is named after the link.
+    # Copy the Dockerfile, because BuildKit does not follow a symlink out of the Dockerfile's directory. The ignore
+    # file's name is derived from the symlink's name, not from its target's.
     copy = request.directory / "linked.Dockerfile"
     for suffix in ("", ".dockerignore", ".containerignore"):
         if (source := Path(f"{path}{suffix}")).is_file():

@@ -1,4 +1,4 @@
-"""Finding the files of a stack's secrets in a built image, into which `COPY . .` takes them unnoticed."""
+"""Detection of a stack's secret files in a built image. `COPY . .` can copy them there without the user noticing."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from swarmpy.shipping.layers import decompressed, read_members
 
 
 def find_copies(files: Collection[Path], layers: Iterable[Path]) -> dict[Path, str]:
-    """Return the path in the image of each file that a packed layer has, with the same name and content."""
+    """Return the path in the image of each of `files` that a layer contains with the same name and content."""
     contents = {file: data for file in files if file.is_file() and (data := file.read_bytes())}
     wanted = {(file.name, len(data)) for file, data in contents.items()}
     found: dict[Path, str] = {}

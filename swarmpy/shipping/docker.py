@@ -26,7 +26,7 @@ from swarmpy.stack.builds import ComposeBuild
 
 
 class DockerBuilder:
-    """A `Builder`."""
+    """Builds images with `docker buildx`."""
 
     name = "docker"
 
@@ -153,7 +153,11 @@ class DockerBuilder:
         await self._docker.capture("image", "rm", "--no-prune", tag)
 
     async def _inspect(self, name: str, *options: str) -> tuple[StoredImage, Sequence[str]]:
-        """Return an image and its tags. Its config is rebuilt from its details: only an export has the original."""
+        """Return an image and its tags.
+
+        The image's config is rebuilt from the output of `docker image inspect`, because only an export has the
+        original.
+        """
         (found,) = json.loads(await self._docker.capture("image", "inspect", *options, "--", name))
         config = {
             key: found[key.title()] for key in ("created", "os", "architecture", "variant") if found.get(key.title())

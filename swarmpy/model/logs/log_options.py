@@ -121,7 +121,7 @@ _IGNORED_OPTIONS: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
     "loki-proxy-url": (lambda text: True, "nodes connect to Loki directly"),
     "keep-file": (lambda text: True, "the log is removed with its container"),
 }
-"""Docker log options without effect here: a predicate for the ignored values, and the reason to show the user."""
+"""Docker's log options that swarmpy ignores, each with a test for the ignored values and a reason for the user."""
 
 
 def drop_ignored_options(options: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:

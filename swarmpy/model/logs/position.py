@@ -23,7 +23,7 @@ class LogCursor:
         self._start_at = begins_at
         self._at = 0.0
         self._count = 0  # lines already received with timestamp `_at`
-        self._duplicates_left: int | None = None  # how many of those are yet to be sent again
+        self._duplicates_left: int | None = None  # how many of those lines a replay has yet to repeat
 
     @property
     def since(self) -> float:

@@ -33,8 +33,9 @@ class LoggedTask(Model, frozen=True):
 class LogSelector(Model, frozen=True):
     """The logs that a request is about.
 
-    The leader has resolved and authorized `task_ids`. Only the nodes know about removed tasks, so they match those
-    against `ref` or `stack`, and check the caller's `grants` against the stack that they recorded.
+    The leader has resolved and authorized `task_ids`. Only the nodes know about removed tasks. So each node matches its
+    removed tasks against `ref` or `stack`, and checks the caller's `grants` against the stack that it recorded for the
+    task.
     """
 
     task_ids: frozenset[str] = frozenset()
@@ -46,7 +47,8 @@ class LogSelector(Model, frozen=True):
         """Return whether a log on the node `node_id` is selected."""
         if task.id in self.task_ids:
             return True
-        # A machine gets a new id when it joins. Its earlier logs may be from another swarm, with other stacks.
+        # A machine gets a new node id when it joins. Logs with an earlier id may be from another swarm, with other
+        # stacks, so only admins may read them.
         role = Role.LOG_READER if task.node_id == node_id else Role.ADMIN
         return self._names(task) and is_granted(self.grants, role, task.stack)
 

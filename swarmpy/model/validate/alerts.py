@@ -33,7 +33,10 @@ def check_receiver_scope(kind: ReceiverKind, stacks: Sequence[str], severities: 
 
 
 def check_email_options(server: MailServer, recipients: Sequence[str], sender: str, headers: Mapping[str, str]) -> None:
-    """Raise INVALID_ARGUMENT unless an email receiver can have these. Without a sender, the login's user is used."""
+    """Raise INVALID_ARGUMENT unless these options are valid for an email receiver.
+
+    If `sender` is empty, the SMTP user name is the sender.
+    """
     if headers:
         raise invalid("headers apply only to webhooks and heartbeats: leave them out")
     if not sender and not is_mail_address(server.username):

@@ -39,7 +39,10 @@ _PROVIDER: Final = re.compile(r"(?!auto$)[a-z0-9]{1,40}")
 """A DNS provider's name. dns-lexicon's `auto` is excluded: it would send the credentials to a provider it guesses."""
 _KEY_ID: Final = re.compile(r"[!-~]{1,1000}")
 _IPV4_MAPPED: Final = ip_network("::ffff:0:0/96")
-"""The IPv4-mapped IPv6 range. A source network that overlaps it is refused, since HAProxy matches IPv4 clients too."""
+"""The IPv4-mapped IPv6 range.
+
+An IPv6 source network that overlaps it is refused, because HAProxy would match IPv4 clients against it too.
+"""
 
 
 def check_routes(spec: ServiceSpec) -> Iterator[Problem]:
@@ -139,7 +142,7 @@ def _check_networks(path: str, networks: Sequence[str]) -> Iterator[Problem]:
 
 def _is_canonical_network(text: str) -> bool:
     try:
-        return "%" not in text and str(ip_network(text)) == text  # an IPv6 zone may contain any text
+        return "%" not in text and str(ip_network(text)) == text  # "%" starts an IPv6 zone, which can be any text
     except ValueError:
         return False
 

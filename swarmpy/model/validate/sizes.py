@@ -10,10 +10,10 @@ import msgspec
 from swarmpy.errors import Problem
 
 MAX_SPEC_BYTES: Final = 400_000
-"""An update writes three copies of a spec in one transaction, which holds 1.5 MB at most."""
+"""The size limit of a spec. An update writes three copies of it in one transaction, which holds 1.5 MB at most."""
 
 MAX_ENTRIES: Final = 10_000
-"""The limit of every list or map in a spec that has no lower one."""
+"""The maximum number of entries in any list or map of a spec, unless the field has a lower limit of its own."""
 
 MAX_BINDINGS: Final = 65_535
 """The limit on a standalone container's published ports; services have a lower one."""

@@ -30,7 +30,9 @@ _OWNER_CLAIMS: Final = re.compile(
     r"|(workspace|repository)Uuid"  # Bitbucket Pipelines
     r"|terraform_(organization_(id|name)|(project|workspace)_id)"
 )
-"""JWT claims that name the owner of a CI job. Any customer of the CI service is assumed able to match other claims.
+"""JWT claims that name the owner of a CI job.
+
+Any customer of the CI service is assumed to be able to match the other claims.
 
 Anyone can call a public workflow or push a public commit, and a person becomes the actor just by leaving a comment.
 """

@@ -15,7 +15,7 @@ from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task
 
 MAX_CONTAINER_BYTES: Final = 2 * 1024 * 1024
-"""Linux's default limit for the total size of a process's arguments and environment."""
+"""The size limit of a container's config. It equals Linux's default limit for a process's arguments and environment."""
 
 
 def validate_container(config: ContainerConfig) -> list[Problem]:

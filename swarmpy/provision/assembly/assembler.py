@@ -30,7 +30,7 @@ class Assembler:
 
     Args:
         report: receives the progress, and the features that an archive lacks.
-        lock: the parts by architecture; by default, those of this release.
+        lock: the pinned conda packages and wheels by architecture; by default, those of this release.
     """
 
     def __init__(

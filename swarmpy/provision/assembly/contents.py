@@ -36,8 +36,8 @@ _UNUSED: Final = (
 )
 _NOT_PORTABLE: Final = (".*", "__pycache__", "*.pyc", "*.so", "*.pyd")
 
-# Both a shell script and a Python program. It resolves symlinks first, so that every process that the program starts
-# runs the same release even if the `current` link changes.
+# This launcher is both a shell script and a Python program. It resolves symlinks first, so that every process that the
+# program starts runs the same release even if the `current` link changes.
 #
 # Every installation and upgrade, even one run by an older release, starts swarmpyd once before it uses the new release.
 # That start compiles the bytecode. An upgrade waits only 120 s, so on a slow machine the remaining modules are compiled

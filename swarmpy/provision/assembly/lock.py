@@ -10,7 +10,7 @@ import msgspec
 LOCK_FILE: Final = Path(__file__).with_name("lock.json")
 PYTHON: Final = "3.13"
 MAX_WHEEL_GLIBC: Final = 34
-"""Wheels may need glibc 2.34, which Debian 12, Ubuntu 22.04 and RHEL 9 have."""
+"""The newest glibc 2.x that a wheel may require. Debian 12, Ubuntu 22.04 and RHEL 9 all have at least 2.34."""
 
 
 class Part(msgspec.Struct, frozen=True):
@@ -32,7 +32,7 @@ class ArchiveParts(msgspec.Struct, frozen=True):
 
 
 def read_lock() -> dict[str, ArchiveParts]:
-    """Return the parts by architecture, as in `uname -m`."""
+    """Return the pinned conda packages and wheels by architecture, which is spelled as in `uname -m`."""
     return msgspec.json.decode(LOCK_FILE.read_bytes(), type=dict[str, ArchiveParts])
 
 
