@@ -62,7 +62,7 @@ class TaskDirectories:
         The rename is instant, so a new task with this ID cannot start using the directory while it is being deleted.
         """
         new_name = f"{_REMOVED_PREFIX}{task_id}" if not task_id.startswith(_REMOVED_PREFIX) else task_id
-        with contextlib.suppress(OSError):  # already gone, or an earlier one is still being deleted
+        with contextlib.suppress(OSError):  # already gone, or a directory with the new name is still being deleted
             self.task_dir(task_id).rename(self.task_dir(new_name))
         return new_name
 

@@ -75,12 +75,13 @@ class PortPool:
     def allocate(self, ports: Iterable[ServicePort], *, are_forwarded: bool = False) -> tuple[HostPort, ...]:
         """Allocate a host port for each service port. A target gets the same number for TCP and UDP.
 
-        A host-mode port keeps its published number and has an address. Other ports have no address: only cluster nodes
-        use them, at the data address.
+        A host-mode port keeps its published number, and is returned with an address. Other ports are returned without
+        an address, because only cluster nodes connect to them, at this node's data address.
 
         Args:
-            are_forwarded: the task has its own network namespace. On the mesh, a host-mode port on one public address
-                then gets a second port for the other nodes, listed first, because they do not connect outside the mesh.
+            are_forwarded: the task has its own network namespace. In a cluster with a WireGuard mesh, other nodes
+                connect only through the mesh. So a host-mode port that is bound to one public address gets a second
+                host port for those nodes, which is listed first.
 
         Raises:
             SwarmError: UNAVAILABLE if another task still holds a host-mode port; FAILED_PRECONDITION if such a port
@@ -145,7 +146,10 @@ class PortPool:
         return taken
 
     def _addresses(self, port: ServicePort) -> tuple[str, ...]:
-        """Return the addresses to try for a port, best first. Another program may have bound it on only some."""
+        """Return the addresses on which to try to bind a port, best first.
+
+        There may be a fallback, because another program may be using the port on only some addresses.
+        """
         if port.mode is not PublishMode.HOST:
             return ("",)
         first = port.address or self._published_on
@@ -205,7 +209,7 @@ class PortPool:
                 return
 
     def _claim_block(self) -> bool:
-        """Claim a block that no other worker on this machine owns. Return False if none is left."""
+        """Claim a block of ports that no other worker on this machine owns. Return False if no block is left."""
         while self._unclaimed:
             block = self._unclaimed.popleft()
             claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
@@ -241,9 +245,10 @@ class PortPool:
 
 
 def _group_by_host_port(ports: Iterable[ServicePort]) -> Iterator[list[ServicePort]]:
-    """Yield groups of ports that should share a host port number: one target, with each transport at most once.
+    """Yield the groups of ports that should share a host port number.
 
-    A dynamic port is split off if another port of the task explicitly needs the group's number on that transport.
+    A group has one target port, and each transport at most once. A port without a fixed number leaves its group if
+    another port of the task requires the group's number on the same transport.
     """
     groups: dict[tuple[int, int], list[ServicePort]] = {}
     seen: Counter[tuple[int, Transport]] = Counter()

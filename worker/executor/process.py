@@ -171,7 +171,7 @@ class ProcessExecutor:
         return await self._connection.host.signal(task_id, number)
 
     async def _kill_leftover(self, task_id: str) -> None:
-        """Kill a process that the task was not known to have, such as after its record was lost.
+        """Kill a task's process that this worker did not know about, for example because the task's record was lost.
 
         Raises:
             SwarmError: UNAVAILABLE until it has exited.
@@ -358,9 +358,7 @@ class ProcessExecutor:
         return attachment
 
     def _netns_fields(self, assignment: Assignment) -> dict[str, Any]:
-        """Return the request fields that run a program in the task's network namespace with its
-        hosts and resolv.conf.
-        """
+        """Return the request fields that run a program in the task's namespace, with its hosts and resolv.conf."""
         attachment = self._attachment(assignment)
         if attachment is None:
             return {}

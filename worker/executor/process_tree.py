@@ -38,7 +38,10 @@ _log: Final = structlog.get_logger()
 
 
 def is_exec_process(pid: int, main_pid: int) -> bool:
-    """Return whether `pid` runs beside a container's main process. A sandboxed runtime reports a proxy instead."""
+    """Return whether `pid` is another process in the PID namespace of a container's main process.
+
+    It is not if a sandboxed runtime has reported the PID of a proxy process on the host.
+    """
     try:
         return pid != main_pid and Path(f"/proc/{pid}/ns/pid").samefile(f"/proc/{main_pid}/ns/pid")
     except OSError:  # one of the two processes has exited
@@ -74,7 +77,8 @@ def _signal_tree(leader: int, signum: int, timeout_s: float) -> bool:
             continue  # they may have forked since the scan
         waiting = {tree[pid].parent for pid in alive}
         if len(alive) > 1:
-            waiting.add(leader)  # signal the leader last: the caller takes its exit for the end of the command
+            # Signal the group's leader last, because the caller treats its exit as the end of the command.
+            waiting.add(leader)
         for pid in alive - waiting - signalled:
             zombies = {child: stat for child, stat in tree.items() if stat.parent == pid}
             if _must_reap_first(tree[pid], zombies, signum) and _let_reap(pid, zombies):
@@ -88,7 +92,7 @@ def _signal_tree(leader: int, signum: int, timeout_s: float) -> bool:
 def _scan(leader: int, signum: int, signalled: Collection[int]) -> dict[int, proc.Stat]:
     """Return the leader's process group and its descendants, parents first.
 
-    The children of a process that has been signalled are left out, since they are the work of its signal handler.
+    The children of a process that has been signalled are left out, since its signal handler has started them.
     """
     found = ((pid, proc.read_stat(pid)) for pid in proc.all_pids())
     stats = {pid: stat for pid, stat in found if stat is not None}
@@ -104,9 +108,9 @@ def _scan(leader: int, signum: int, signalled: Collection[int]) -> dict[int, pro
 def _must_reap_first(parent: proc.Stat, zombies: Mapping[int, proc.Stat], signum: int) -> bool:
     """Return whether a parent has to reap its zombie children before it gets the signal.
 
-    A parent with a signal handler keeps its limits, so that the handler can clean up, and is trusted to wait for its
-    children. An interactive shell is not trusted, since its handler just exits. Such a shell is recognized by its
-    children having process groups of their own.
+    A parent with a signal handler is trusted to wait for its children itself. Making it reap them first would set its
+    resource limits to zero, and its handler could not clean up. An interactive shell is not trusted, since its handler
+    just exits. Such a shell is recognized by its children having process groups of their own.
     """
     has_job_control = any(child.group != parent.group for child in zombies.values())
     return bool(zombies) and (has_job_control or not parent.catches(signum))

@@ -19,12 +19,11 @@ from swarmpy.worker.health.probe import ProbeResult
 class TaskExitResult:
     """The exit of a task's process.
 
-    `exit_code` is `-n` for signal n, or None if unknown, in which case `problem` explains why. For containers it is 128
-    + n as in Docker, with `by_signal` set, although a program can also exit with such a code itself.
+    `exit_code` is `-n` for signal n, or None if unknown, in which case `problem` explains why. For containers it is
+    `128+n` as in Docker, with `by_signal` set, although a program can also exit with such a code itself.
 
-    `at` is wall time in seconds. A non-zero `oom_limit_bytes` is the memory limit at which an OOM kill occurred in the
-    task's cgroup, and `oom_kills` counts those, with or without a limit. `last_output` is the last line on
-    standard error.
+    `at` is wall time in seconds. `oom_kills` counts the OOM kills in the task's cgroup. `oom_limit_bytes` is the memory
+    limit at which they occurred, or 0. `last_output` is the last line on standard error.
     """
 
     exit_code: int | None
@@ -67,7 +66,7 @@ class StartedProcess:
 
 
 class MissingImageVolumesError(SwarmError):
-    """A task cannot be prepared until the leader has named the volumes at `paths`."""
+    """A task cannot be prepared until the leader has replaced its anonymous volumes at `paths` with named volumes."""
 
     def __init__(self, paths: tuple[str, ...]) -> None:
         super().__init__(Code.UNAVAILABLE, f"the managers have not named the volume at {', '.join(paths)} yet")
@@ -92,7 +91,7 @@ class ExecutorListener(Protocol):
         """Report a process exit. The same exit may be reported more than once."""
 
     def delayed(self, task_id: str, reason: str) -> None:
-        """Report that a running preparation is retrying for `reason`, or has recovered if `reason` is empty."""
+        """Report that a task's preparation is being retried because of `reason`, or has recovered if that is empty."""
 
 
 class Executor(Protocol):
@@ -120,7 +119,10 @@ class Executor(Protocol):
         """Clean up a task's exited process, so that `start` runs a new process. The task stays prepared."""
 
     async def name_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
-        """Rename a started task's anonymous volumes to its image volumes. Return the paths that still need a name."""
+        """Rename a started task's anonymous volumes to the named volumes that the leader has added at their paths.
+
+        Return the paths whose volumes still need a name.
+        """
 
     def stop_signal(self, assignment: Assignment) -> int:
         """Return the task's stop signal: the spec's, else the image's, else SIGTERM."""
@@ -129,7 +131,7 @@ class Executor(Protocol):
         """Signal all of a process task's processes, or a container's init process. Return whether any existed."""
 
     def health_plan(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> TaskHealthChecks:
-        """Return the task's health and readiness checks. With an empty plan, it is ready as soon as it runs."""
+        """Return the task's health and readiness checks. A task without any is ready as soon as it runs."""
 
     async def probe(
         self, assignment: Assignment, host_ports: tuple[HostPort, ...], check: HealthCheckConfig
@@ -150,4 +152,7 @@ class Executor(Protocol):
         """Delete what remains of a stopped task: its working directory and logs."""
 
     async def sweep(self, is_known: Callable[[str], bool]) -> None:
-        """Delete the leftovers of tasks for which `is_known` is false. Called after each inventory; never raises."""
+        """Delete the leftovers of tasks for which `is_known` is false. Never raises.
+
+        It is called each time the executor has reported its full list of processes.
+        """

@@ -21,7 +21,10 @@ LOCAL_FILE_SYSTEMS: Final = frozenset(
 
 
 def describe_shared_mount(paths: Collection[str], mountinfo: str) -> str:
-    """Return which of the resolved paths is on, or contains, a file system that may be shared; empty if none."""
+    """Return a message that names a path which is on, or contains, a file system that other nodes may share.
+
+    Return an empty string if there is no such path. Symlinks in `paths` must already be resolved.
+    """
     mounts = [(PurePath(point), kind) for point, kind in mount_types(mountinfo)]
     for path in map(PurePath, paths):
         above = [(point, kind) for point, kind in mounts if path.is_relative_to(point)]

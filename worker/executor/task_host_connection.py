@@ -1,4 +1,7 @@
-"""The worker's persistent connection to the task host, which sends requests and receives inventories and exits."""
+"""The worker's persistent connection to the task host, the process that starts and monitors process tasks.
+
+The worker sends requests over it, and receives process lists and exit events.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +72,7 @@ class TaskHostConnection:
     async def hold(self, task_id: str) -> None:
         """Ask the task host to hold a container's output FIFOs open, so that output survives a worker restart.
 
-        It is harmless if the task host is down, because a new one holds all FIFOs that it finds.
+        It does no harm if the task host is down, because a restarted task host holds open all FIFOs that it finds.
         """
         await self._request_best_effort(lambda host: host.hold(task_id))
 

@@ -19,7 +19,7 @@ from swarmpy.worker.firewall.rules import NodeUfwRules
 
 CHECK_INTERVAL_S: Final = 10.0
 MIN_INTERVAL_S: Final = 0.2
-"""The minimum time between two passes, each of which reads the ports of all services."""
+"""The minimum time between two reconcile passes. Each pass reads the ports of all services."""
 _log = structlog.get_logger()
 
 
@@ -72,7 +72,10 @@ class FirewallController:
         self.applied, self._is_known = 0, False
 
     def apply_update(self, update: EndpointsUpdate) -> None:
-        """Accept an update. It counts as applied at once, since clients retransmit until their port is open."""
+        """Accept an endpoint update, and mark it as applied before ufw has been changed.
+
+        That is safe because clients retransmit until the port is open.
+        """
         if not update.complete and update.revision < self.applied:
             return
         if update.complete:
@@ -92,10 +95,10 @@ class FirewallController:
             self.wake()
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Do nothing: an unreachable node keeps its rules, or it could not return."""
+        """Do nothing: the ufw rules for an unreachable node must stay, or that node could not reconnect."""
 
     async def wait_for_check(self) -> None:
-        """Wait for the end of a pass, after which `report` may have changed."""
+        """Wait for the end of a reconcile pass, after which `report` may have changed."""
         await self._checked.wait()
         self._checked.clear()
 

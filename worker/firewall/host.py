@@ -25,7 +25,10 @@ _DATA_PLANE: Final = "swarmpy.worker.dataplane"
 
 
 class FirewallHost:
-    """The host of the node that `key` identifies. All methods block. Modules that few nodes need load lazily."""
+    """Inspects the host's listening ports and firewalls for the node that `key` identifies.
+
+    All methods block. Modules that few nodes need are imported lazily.
+    """
 
     def __init__(self, node_env: NodeEnvironment, key: str) -> None:
         self._node_env, self._key = node_env, key
@@ -44,7 +47,10 @@ class FirewallHost:
         }
 
     def is_removed(self, program: str, executable: str) -> bool:
-        """Return whether a program is known to be gone. Releases before 0.7.0 recorded no executable."""
+        """Return whether a program is known to be uninstalled.
+
+        `executable` is empty for a ufw rule that was written by a release before 0.7.0.
+        """
         if executable:
             return not os.path.exists(executable)  # noqa: PTH110  # `Path.exists` raises for some errors
         return program == "docker-proxy" and find_program("dockerd") is None
@@ -59,8 +65,8 @@ class FirewallHost:
             if not _is_loopback(listener.address) and listener.address != mesh_address
         ]
         holders = socket_holders({sock.inode for _, sock in sockets})
-        # A socket without a holding process is taken for the kernel's. But a socket that has closed since the first
-        # listing has no holder either, so list the sockets again.
+        # A socket that no process holds is assumed to belong to the kernel. But no process holds a socket that has just
+        # closed either, so list the sockets again.
         still_open = {listener.inode for listener in (*tcp_listeners(), *udp_listeners())}
         listeners = set()
         for protocol, listener in sockets:
@@ -130,9 +136,9 @@ class FirewallHost:
         }
 
     def accept_task_traffic(self) -> None:
-        """Add the accept rules for task traffic to iptables' chains, before enabling ufw makes those chains drop.
+        """Add accept rules for task traffic to iptables' chains. Call this before enabling ufw, which makes them drop.
 
-        The node's periodic repair would add them too, but would take 10 s.
+        The node's periodic repair would add the rules too, but would take 10 s.
         """
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
         from swarmpy.worker.network.ipv6_egress import prepare_ip6tables
@@ -166,7 +172,10 @@ def _is_loopback(text: str) -> bool:
 
 
 def _was_assigned(pid: int, port: int) -> bool:
-    """Return whether a process is a task that got this port. It may listen before the endpoints list the port."""
+    """Return whether a process is a task that was assigned this port, according to its environment variables.
+
+    A task may start listening before the managers' endpoint updates list its port.
+    """
     variables = proc.read(pid, "environ").split(b"\0")
     return any(variable.startswith(b"PORT_") and variable.endswith(b"=%d" % port) for variable in variables)
 

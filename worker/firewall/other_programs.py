@@ -69,7 +69,10 @@ def describe(existing: Iterable[UfwRule]) -> tuple[str, ...]:
 
 
 def changeable_rules(existing: Sequence[UfwRule]) -> dict[PortRule, KeptOpenRule]:
-    """Return the kept rules that no login needs, and that are still as the node wrote them, for both IP versions."""
+    """Return the rules that keep other programs' ports open, and that the node may change or delete.
+
+    Such a rule is not needed for logins, and is still as the node wrote it, for both IPv4 and IPv6.
+    """
     found = {}
     for rule in existing:
         match, port = _COMMENT.fullmatch(rule.comment), as_port_rule(rule)
@@ -107,7 +110,7 @@ def closed_on_leaving(ports: Iterable[PortRule], listeners: Iterable[HostListene
 
 
 class KeptOpenChanges(NamedTuple):
-    """The new comments of some kept rules, and the rules to delete."""
+    """Changes to the ufw rules that keep other programs' ports open: new comments, and rules to delete."""
 
     comments: dict[PortRule, str]
     deleted: set[PortRule]
@@ -136,11 +139,11 @@ class KeptOpenPortTracker:
         wanted: Set[PortRule],
         now_s: float,
     ) -> KeptOpenChanges:
-        """Take an observation of the host, and return the changes that the module's table calls for.
+        """Record the host's current listeners, and return the rule changes that the module docstring's table requires.
 
         Args:
             removed: the ports whose program's executable is gone.
-            wanted: see `swarm_ports`.
+            wanted: the ports that the node would open for the swarm if they were not kept open for other programs.
         """
         others = _other_programs(listeners)
         self._used_at_s = _last_uses(self._used_at_s, rules, set(map(_port_of, listeners)), now_s)

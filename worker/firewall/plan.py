@@ -91,7 +91,7 @@ def ingress_rules(ports: Iterable[ServicePort]) -> Iterator[PortRule]:
 
 
 def host_mode_rules(ports: Iterable[HostPort]) -> Iterator[PortRule]:
-    """Yield the rules for the ports of this node's tasks. A port without an address is only for other nodes."""
+    """Yield the rules for the host-mode ports of this node's tasks, which are the ports that have an address."""
     for port in ports:
         if port.address:
             yield from _rule_at(port.transport, port.port, port.address)
@@ -143,7 +143,10 @@ def _names(rule: UfwRule, port: PortRule) -> bool:
 
 
 def _is_decided(rules: Iterable[UfwRule], port: PortRule) -> bool:
-    """Return whether the user's rules decide who may use a port. A rule that only blocks some clients does not."""
+    """Return whether one of the user's ufw rules allows a port, or denies it to all clients.
+
+    A rule that only blocks some clients does not count.
+    """
     return any(_names(rule, port) and (rule.is_for_all_clients or not rule.denies) for rule in rules)
 
 
@@ -166,7 +169,10 @@ def shadowing_rules(existing: Sequence[UfwRule]) -> dict[PortRule, bool]:
 
 
 def _is_closed(port: PortRule, existing: Sequence[UfwRule]) -> bool:
-    """Return whether the user's rules deny a port to everyone, or restrict it only as a part of a range."""
+    """Return whether the user's ufw rules close a port.
+
+    They do if they deny it to everyone, or if they restrict it to some clients only as a part of a port range.
+    """
     for rule in existing:
         if rule.may_match(port.protocol, port.first):
             if rule.is_for_all_clients:
@@ -209,7 +215,7 @@ def restricted_ports(ports: Iterable[PortRule], existing: Sequence[UfwRule]) -> 
 
 
 def still_closed(rules: Iterable[PortRule], present: Collection[PortRule]) -> set[PortRule]:
-    """Return the rules for single ports that no present rule includes."""
+    """Return the single-port `rules` that no rule in `present` already covers."""
     return {
         rule for rule in rules if not any(_covers(own, rule) and _addresses(own) == _addresses(rule) for own in present)
     }
@@ -220,7 +226,10 @@ def _addresses(rule: PortRule) -> tuple[str, str]:
 
 
 def merge_ranges(rules: Iterable[PortRule]) -> set[PortRule]:
-    """Join the rules for consecutive ports. ufw takes tenths of a second for each rule, and ranges can be published."""
+    """Merge the rules for consecutive ports into ranges.
+
+    A service can publish a whole port range, and ufw takes tenths of a second for each rule.
+    """
     merged: list[PortRule] = []
     for rule in sorted(rules, key=lambda rule: (_addresses(rule), rule)):
         if merged and rule == merged[-1]._replace(first=merged[-1].last + 1, last=merged[-1].last + 1):
@@ -264,7 +273,10 @@ def ssh_rules(listeners: Iterable[HostListener]) -> set[PortRule]:
 
 
 def new_ssh_rules(listeners: Iterable[HostListener], existing: Sequence[UfwRule]) -> set[PortRule]:
-    """Return the rules for ports to which sshd has moved. There are none unless the node has added sshd's rule."""
+    """Return the rules to add after sshd has moved to other ports.
+
+    There are none unless this node has earlier added a rule that keeps sshd's port open.
+    """
     if not any(rule.comment == KEPT_COMMENT + SSH_SERVER for rule in existing):
         return set()
     listening = [listener for listener in listeners if listener.program == SSH_SERVER]

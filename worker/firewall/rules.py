@@ -46,7 +46,7 @@ class NodeUfwRules:
 
     @property
     def abandoned_ports(self) -> Set[PortRule]:
-        """The kept ports that their programs have not used for a long time."""
+        """The ports that are kept open for other programs, but that those programs have not used for a long time."""
         return self._kept_ports.abandoned
 
     async def apply(self, needed: NeededRules, now_s: float) -> FirewallReport:
@@ -62,8 +62,8 @@ class NodeUfwRules:
         settings, existing = await asyncio.to_thread(lambda: (self._ufw.settings(), self._ufw.rules()))
         is_active = settings.get("ENABLED") == "yes" and await asyncio.to_thread(self._host.has_ufw_loaded)
         was_active = await self._was_active()
-        # Keep the rules current while ufw is disabled, so that it is safe to enable. If ufw is enabled but its rules
-        # are not loaded in the kernel, it cannot change them.
+        # Keep the rules current even while ufw is disabled, so that it is safe to enable. The exception is a ufw that
+        # is enabled but has not loaded its rules into the kernel, because it rejects changes.
         if is_active or settings.get("ENABLED") != "yes":
             await self._update(needed, existing)
         if not is_active and was_active:
@@ -82,7 +82,10 @@ class NodeUfwRules:
         return FirewallReport(kept_open=other_programs.describe(updated))
 
     async def open_early(self, rule: PortRule) -> None:
-        """Add one rule before the node has a session. A failure is logged, and the first `apply` reports its cause."""
+        """Add one rule before the node has a session with the managers.
+
+        A failure is only logged here. The first call to `apply` reports its cause.
+        """
         try:
             if self._ufw.is_installed():
                 existing = await asyncio.to_thread(self._ufw.rules)
@@ -99,7 +102,9 @@ class NodeUfwRules:
             await self._mark(b"")
 
     async def remove(self, abandoned_ports: Set[PortRule] = frozenset()) -> None:
-        """Delete the node's rules, and those for programs that are gone. ufw stays enabled with its other rules.
+        """Delete the node's own ufw rules, and the rules that it added for programs that are now gone.
+
+        ufw stays enabled with its other rules.
 
         Args:
             abandoned_ports: the ports that were kept open for other programs but have long been unused, as recorded by
@@ -190,7 +195,7 @@ class NodeUfwRules:
         _log.info("firewall_changed", command=" ".join(("ufw", *arguments)))
 
     async def _was_active(self) -> bool:
-        """Return whether ufw has been active, and create the marker if it is missing."""
+        """Return whether the marker file records that ufw has been active. Create the file if it is missing."""
         try:
             return await asyncio.to_thread(self._marker.read_bytes) == _ENABLED
         except FileNotFoundError:

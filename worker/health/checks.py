@@ -32,9 +32,11 @@ class HealthCheckConfig:
     """A parsed check and its timing, in seconds.
 
     `argv` is for COMMAND and SHELL checks, `ports` (host ports with their targets) for TCP and HTTP, and `path` for
-    HTTP. An `inferred` check replaces a missing one and is scheduled by `port_wait`. With `explain`, a failed
-    port probe also lists the task's listeners. `exposed` has the TCP ports that its image exposes. `headers`
-    replace or add to those of an HTTP request.
+    HTTP. `headers` replace or add to the default headers of an HTTP request.
+
+    An `inferred` check probes ports that no configured check covers, and the module `port_wait` schedules
+    it. With `explain`, a failed port probe also lists the task's listening sockets. `exposed` has the TCP ports that
+    the task's image exposes.
     """
 
     kind: HealthCheckKind
@@ -54,9 +56,11 @@ class HealthCheckConfig:
 
 @dataclass(frozen=True, slots=True)
 class TaskHealthChecks:
-    """A task's checks. `health` must pass before RUNNING, and stops the task if it fails. `readiness` only affects
-    routing. `ports` only reports TCP ports without a listener; it is set if the other checks decide the task's
-    readiness.
+    """A task's checks.
+
+    `health` must pass before the task becomes RUNNING, and the task is stopped if it fails. `readiness` only affects
+    routing. If the task has either check, `ports` probes the remaining TCP ports, only to report those that have
+    no listener.
     """
 
     health: HealthCheckConfig | None = None

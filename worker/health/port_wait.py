@@ -14,7 +14,7 @@ SHORT_WAIT_S: Final = 5.0
 
 SERVED_WAIT_S: Final = 300.0
 SERVED_SHORT_WAIT_S: Final = 120.0
-"""Timeout for a port that the task's predecessor served. Continuing an update without it would lose requests."""
+"""Timeout for a port on which the task's predecessor listened. An update that did not wait would lose requests."""
 
 FIRST_INTERVAL_S: Final = 0.010
 STARTING_INTERVAL_S: Final = 0.250
@@ -28,9 +28,9 @@ _MAX_EXPLANATION_INTERVAL_S: Final = 60.0
 class ListeningPortTracker:
     """Tracks which target ports of one task have had no listener yet. Times are monotonic seconds.
 
-    The task becomes ready, and stays ready, once every port has a listener or has been waited for long enough, and any
-    probation is over. Closed ports are probed for as long as the task runs. An open port is never probed again, because
-    that would fill the task's log with empty connections.
+    The task becomes ready once every port has a listener or has timed out, and the task has then kept running for any
+    required minimum time. It stays ready from then on. Closed ports are probed for as long as the task runs. An open
+    port is never probed again, because that would fill the task's log with empty connections.
     """
 
     def __init__(self, ports: Iterable[TargetPort], closed: Iterable[TargetPort], now_s: float, *, ready: bool) -> None:
@@ -51,7 +51,7 @@ class ListeningPortTracker:
         """Record the ports on which a probe found a listener.
 
         Args:
-            history: None if the manager's release does not send port history.
+            history: the ports on which the task's predecessor listened; None if the manager is too old to send them.
         """
         self.closed = tuple(port for port in self.closed if port not in listening)
         if not self._tcp_ports or self._tcp_ports.difference(self.closed):
@@ -61,7 +61,10 @@ class ListeningPortTracker:
         self.ready = self.ready or (now_s >= self._deadline_s(history) and not in_probation)
 
     def take_explanation_turn(self, now_s: float) -> bool:
-        """Return whether the next probe should also find out where the program listens, which costs more."""
+        """Return whether the next probe should also list the program's listening sockets.
+
+        Such a probe is more expensive, so this returns True only at growing intervals.
+        """
         if now_s < self._explain_at_s:
             return False
         self._explain_at_s = now_s + min((now_s - self._started_s) / 4, _MAX_EXPLANATION_INTERVAL_S)
@@ -77,7 +80,7 @@ class ListeningPortTracker:
     def _deadline_s(self, history: PortHistory | None) -> float:
         """Return when to stop waiting for the ports that have no listener yet.
 
-        The shorter timeouts start once the task is serving.
+        Once the task listens on any of its TCP ports, shorter timeouts apply to the remaining ports.
         """
         closed = frozenset(self.closed)
         if not closed:

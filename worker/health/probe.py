@@ -56,7 +56,7 @@ class ProbeResult:
 
 
 def timeout_result(check: HealthCheckConfig, output: str = "") -> ProbeResult:
-    """Return the result of a command that exceeded its check's timeout, with what it had printed."""
+    """Return the result for a check command that timed out. `output` is what the command had printed by then."""
     message = f"the check took longer than {check.timeout_s:g} s"
     return ProbeResult(False, f"{message}: {output}" if output else message, code=TIMED_OUT)
 

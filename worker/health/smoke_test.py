@@ -19,7 +19,10 @@ _SHORT_TIMEOUT_S: Final = 5.0
 
 
 def smoke_test_request(test: SmokeTest, port: HostPort, previous: int = 0) -> HealthCheckConfig:
-    """Return a smoke test's request as an HTTP check. `previous` is the HTTP status that the previous version gave."""
+    """Return a smoke test's request as an HTTP check.
+
+    `previous` is the HTTP status with which the service's previous version responded to that request.
+    """
     timeout_s = _TIMEOUT_S if previous > 0 else _SHORT_TIMEOUT_S
     return HealthCheckConfig(
         HealthCheckKind.HTTP, ports=(port,), path=test.path, headers=tuple(test.headers.items()), timeout_s=timeout_s

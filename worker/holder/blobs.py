@@ -36,7 +36,7 @@ _TAR_BLOCK_BYTES: Final = 512
 
 
 class HeldBlobs:
-    """The blobs of each stack in one containerd namespace."""
+    """Stores the image blobs of each stack in one containerd namespace, under one lease per stack."""
 
     def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
         self._client, self._clock = client, clock
@@ -69,7 +69,10 @@ class HeldBlobs:
         await client.content.put(document)
 
     async def fetch(self, stack: str, source: PullSource, blob: ImageBlob) -> None:
-        """Take a blob that the stack is known to own, from `source` unless this node has it."""
+        """Add a blob to the lease of a stack that is known to own it.
+
+        The blob is downloaded from `source` if this node lacks it.
+        """
         client = await self._open(stack)
         await client.leases.add(client.lease, content_resource(blob.digest))
         if not await client.content.exists(blob.digest):
@@ -77,10 +80,11 @@ class HeldBlobs:
             await fetch_blob(client, source, wanted, _UPLOADED, lambda done_bytes: None, self._clock)
 
     async def write(self, stack: str, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:
-        """Store the bytes of a blob from `offset` on. If they end early, they are kept for another attempt.
+        """Store a blob's bytes from `offset` on. If the stream ends early, the partial data is kept for a retry.
 
         Raises:
-            SwarmError: CORRUPT if they do not match its digest or size; RESOURCE_EXHAUSTED if the disk is full.
+            SwarmError: CORRUPT if the data does not match the blob's digest or size; RESOURCE_EXHAUSTED if the disk is
+                full.
         """
         client, ref = await self._open(stack), _upload_ref(stack, blob)
 
@@ -131,7 +135,7 @@ class HeldBlobs:
             raise _corrupt_error(layer, f"it is not the archive {layer.diff_id} that the image declares")
 
     async def retain(self, stacks: Collection[str], kept: Mapping[str, Collection[str]]) -> None:
-        """Release these stacks' blobs and unfinished writes, apart from those whose digests are in `kept`."""
+        """Remove all blobs and unfinished writes from these stacks' leases, except the digests in `kept`."""
         has_released = False
         for stack in stacks:
             lease = _lease_id(stack)
@@ -159,7 +163,7 @@ class HeldBlobs:
 
 
 async def _append(writer: ContentWriter, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:
-    """Write the chunks that start at `offset`. An earlier attempt may have stored some of them since then."""
+    """Write `chunks`, which start at `offset` in the blob. Skip bytes that an earlier attempt has stored."""
     if not 0 <= offset <= writer.offset:
         raise SwarmError(Code.UNAVAILABLE, f"the start of layer {blob.digest} is no longer on the node: try again")
     async for chunk in chunks:
@@ -192,7 +196,7 @@ async def _commit(client: ContainerdConnection, writer: ContentWriter, blob: Ima
 
 
 async def _collect_garbage(client: ContainerdConnection) -> None:
-    """Have containerd free unreferenced blobs now. It has no call for that, but does so when a lease is deleted."""
+    """Make containerd free unreferenced blobs now. It has no API for that, so create a lease and delete it."""
     lease = await client.leases.create(f"swarmpy-collect-{uuid.uuid4().hex}")
     await client.leases.delete(lease.id, sync=True)
 

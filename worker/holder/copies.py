@@ -1,4 +1,7 @@
-"""The NodeImageCopies gRPC service on node.sock, and the reports by which this node learns what to keep."""
+"""The NodeImageCopies gRPC service on node.sock, which stores copies of the images uploaded to the swarm.
+
+The node also reports its blobs to the leader, whose response lists the blobs to keep.
+"""
 
 from __future__ import annotations
 
@@ -31,13 +34,16 @@ from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 
 REPORT_INTERVAL_S: Final = 30.0
 RESERVED_BYTES: Final = 64 * 1024 * 1024
-"""The space that a copy must leave free, for the node's own state."""
+"""The disk space that must remain free after an image is copied to this node, for the node's own state."""
 
 _log: Final = structlog.get_logger()
 
 
 class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
-    """Receives and fetches copies for the leader. `images` waits until containerd is ready."""
+    """Stores copies of uploaded images on this node, at the leader's request.
+
+    `images` returns the image store, after waiting until containerd is ready.
+    """
 
     def __init__(
         self,
@@ -107,11 +113,14 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             await context.write(pb.BlobChunk(data=data))
 
     async def RestoreBlob(self, requests: AsyncIterator[pb.BlobChunk], context: Any) -> pb.ImageCopyResponse:
-        """Do the same as `WriteBlob`, which the managers relay only for the layers of an upload."""
+        """Write a blob, exactly as `WriteBlob` does.
+
+        This is a separate RPC because the managers relay `WriteBlob` only for the layers of an upload.
+        """
         return await self.WriteBlob(requests, context)
 
     async def run(self) -> None:
-        """Report at the start, and then regularly for as long as the node has anything to keep."""
+        """Report this node's blobs to the leader at start-up, and then periodically for as long as it has any."""
         self._may_have_blobs.set()
         while True:
             await self._may_have_blobs.wait()
@@ -141,7 +150,7 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
                 self._may_have_blobs.clear()
 
     async def release_snapshots(self) -> None:
-        """Give up the layers that were unpacked during uploads, unless a task uses them."""
+        """Let containerd delete the snapshots that were unpacked during uploads, unless a task uses them."""
         await self._unpacked.release(0.0)
 
     async def release_blobs(self) -> None:
@@ -151,8 +160,8 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
     async def _operation(self) -> AsyncIterator[ImageStore]:
         """Wrap one of the leader's calls, so that it neither starts nor ends while this node is reporting its blobs.
 
-        The leader stores its intent before a call, and the result after it. So a report's response covers every call
-        that has started, and its request includes the blobs of every call that has ended.
+        The leader records a planned copy before it calls this node, and the result afterwards. So the leader's response
+        to a report covers every call that has started, and the report includes the blobs of every call that has ended.
         """
         try:
             store = await self._images()
@@ -166,7 +175,10 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             raise SwarmError(error.code, error.message, retryable=False) from error
 
     async def _fetch(self, image: SwarmImage, blobs: Sequence[ImageBlob], *, is_optional: bool = False) -> None:
-        """Fetch blobs from other nodes. With `is_optional`, a blob that no node can send is left for the uploader."""
+        """Fetch blobs from other nodes.
+
+        With `is_optional`, a blob that no node can send is not an error, and the client must upload it instead.
+        """
         if not blobs:
             return
         async with self._peers.open(image.id) as peers:

@@ -1,4 +1,4 @@
-"""The port on which this node serves the blobs of swarm images and moving volumes to other nodes, over mutual TLS."""
+"""The mutual TLS server from which other nodes fetch the blobs of uploaded images, and volumes that are being moved."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _log: Final = structlog.get_logger()
 
 
 class ImagePeerServicer(swarm_images_pb2_grpc.ImagePeerServicer):
-    """Sends a blob to any node that the leader allows to read it, and deletes one that turns out to be damaged.
+    """Sends image blobs to the nodes that the leader allows to read them. A blob found to be damaged is deleted.
 
     `report` tells the leader which blobs this node has.
     """
@@ -75,7 +75,7 @@ async def serve_peers(
     host: str,
     taken: Container[int],
 ) -> AsyncIterator[int]:
-    """Serve during the block, and yield the port; 0 if none is free.
+    """Serve blobs and volumes to other nodes during the block. Yield the server's port, or 0 if no port is free.
 
     Args:
         taken: the ports of running tasks, which the kernel forwards without a socket.

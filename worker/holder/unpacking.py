@@ -23,7 +23,7 @@ from swarmpy.worker.image.unpack import LayerUnpacker
 KEEP_S: Final = 900.0
 """How long an upload's unpacked snapshots are kept for a task to use. The node may never get such a task."""
 RESERVED_BYTES: Final = 1 << 30
-"""The free space that unpacking never uses. It may use half of the rest."""
+"""The disk space that unpacking must leave free. Of the free space beyond this, it may use half."""
 _LEASE_LABEL: Final = "swarmpy.unpacked-upload"
 
 _log: Final = structlog.get_logger()

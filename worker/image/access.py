@@ -12,7 +12,10 @@ from typing import Final, NamedTuple
 
 STACKS_LABEL: Final = "swarmpy.allowed-stacks"
 _MAX_STACKS: Final = 50
-"""containerd limits a label to 4 KiB. A stack that is dropped from it must prove its access at the registry again."""
+"""The maximum number of stacks in an image's access label, since containerd limits a label to 4 KiB.
+
+A stack that is dropped from the label must prove its access at the registry again.
+"""
 
 
 class ImageUser(NamedTuple):

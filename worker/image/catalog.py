@@ -23,10 +23,10 @@ IMAGE_ID: Final = re.compile("(?:sha256:)?([0-9a-f]{4,64})")  # or an ID prefix
 
 @dataclass(frozen=True, slots=True)
 class ImageEntry:
-    """An image with all its names, in short form and sorted. `created_at_s` is the Unix time it reached this node.
+    """An image with all its names, which are in short form and sorted.
 
-    `image` is None if it is corrupt or incomplete, and `problem` then gives the reason. `for_service` is set if all its
-    names come from pulls for services.
+    `created_at_s` is the Unix time at which the image reached this node. `image` is None if the image is corrupt or
+    incomplete, and `problem` then gives the reason. `for_service` is set if all its names come from pulls for services.
     """
 
     digest: str
@@ -121,8 +121,8 @@ class ImageCatalog:
             record = await self._client.images.get(str(parse_reference(known)))
             await self._client.images.put(ImageRecord(str(name), record.target))
             if row.for_service:
-                # Also give the user a record by digest. The image then stays exempt from garbage collection, even if a
-                # service's pull later moves the new tag to another image.
+                # Also add a user-owned image record that is named by digest. The image then stays exempt from garbage
+                # collection, even if a service's pull later moves the new tag to another image.
                 exact = parse_reference(known).with_digest(record.target.digest)
                 await self._client.images.put(ImageRecord(str(exact), record.target))
         return str(name), row.id
@@ -150,9 +150,10 @@ class ImageCatalog:
         return await self._delete([(row, names, not remaining)])
 
     async def prune(self, prune_filter: PruneFilter, *, every: bool = False) -> ImageRemovalResult:
-        """Remove images that no container uses: those without a tag, or with `every` all of them.
+        """Remove the untagged images that no container uses or, with `every`, all images that no container uses.
 
-        With `every`, an image in use also loses the tags that no container was created from, except its last one.
+        With `every`, an image that is in use also loses the tags from which no container was created. It always keeps
+        at least one tag.
         """
         referenced = {_short_name(container.image) for container in await self._client.containers.list()}
         chosen = []
@@ -171,7 +172,7 @@ class ImageCatalog:
         return tuple(_short_name(record.name) for record in await self._client.images.list())
 
     async def collectable(self) -> tuple[ImageEntry, ...]:
-        """Return the images that were pulled only for services and that nothing on this node uses."""
+        """Return the images that garbage collection may remove: those pulled only for services, and now unused here."""
         rows = await self.list()
         held = self.holds.held_keys()
         return tuple(
@@ -179,7 +180,10 @@ class ImageCatalog:
         )
 
     async def collect(self, row: ImageEntry) -> bool:
-        """Remove an image if it is still collectable and unchanged; return whether it was removed."""
+        """Remove an image if it is unchanged and garbage collection may still remove it.
+
+        Return whether the image was removed.
+        """
         async with self.holds.lock:
             if row not in await self.collectable():
                 return False

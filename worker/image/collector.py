@@ -45,7 +45,11 @@ _log = structlog.get_logger()
 
 
 class ImageGarbageCollector:
-    """Keeps the disk below its threshold and each repository within its limit, and removes expired swarm images."""
+    """Removes unused images that were pulled for services.
+
+    It removes them when the disk is too full, when a repository has too many untagged images, and when the swarm no
+    longer keeps an image that was uploaded to it.
+    """
 
     def __init__(
         self,
@@ -83,10 +87,11 @@ class ImageGarbageCollector:
                 await wait_with_timeout(self._clock, until_tick_s(self._clock, INTERVAL_S), images.pulled.wait())
 
     async def collect(self, images: ImageStore) -> None:
-        """Run one pass.
+        """Run one garbage collection pass.
 
         Raises:
-            SwarmError: containerd fails, or the managers cannot tell which images are in use; the rest is kept.
+            SwarmError: containerd fails, or the managers cannot tell which images are in use. The pass then removes no
+                further images.
         """
         has_pulled = images.pulled.is_set()
         images.pulled.clear()
@@ -112,7 +117,10 @@ class ImageGarbageCollector:
                 await self._remove(images, row, REASON_EXPIRED)
 
     async def _free_disk(self, images: ImageStore) -> str:
-        """Remove the least recently used images down to the low threshold; return a warning if the disk stays full."""
+        """Remove the least recently used images until disk usage is below the low threshold.
+
+        Return a warning if the disk stays too full.
+        """
         rows, holds = await images.catalog.collectable(), images.catalog.holds
         names = [name for row in rows for name in row.names]
         kept = frozenset(await self._service_images(names) if names else ())
@@ -177,7 +185,7 @@ async def query_service_images(managers: ManagerConnection, names: Sequence[str]
 
 
 async def query_expired_images(managers: ManagerConnection, names: Sequence[str]) -> Collection[str]:
-    """Ask the leader which of these swarm images are gone. A leader of release 0.4.0 reports none."""
+    """Ask the leader which of these uploaded images the swarm no longer keeps. A 0.4.0 leader reports none."""
 
     async def call(channel: grpc.aio.Channel) -> Collection[str]:
         stub = service_images_pb2_grpc.ServiceImagesStub(channel)
@@ -192,7 +200,7 @@ async def query_expired_images(managers: ManagerConnection, names: Sequence[str]
 
 
 class ContainerdDiskMeter:
-    """Measures containerd's disks. It seldom asks for their directories, which change only with its configuration."""
+    """Measures how full containerd's disks are. Their directories are cached, since only its config changes them."""
 
     def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
         self._client, self._clock = client, clock

@@ -54,7 +54,7 @@ class CommitSettings:
 
 
 def build_commit_config(raw: bytes, diff_id: str, settings: CommitSettings) -> bytes:
-    """Return the image config with the amendment applied and one layer added.
+    """Return the base image's config with `settings` applied and one layer added.
 
     Args:
         raw: the base image's config, already validated.

@@ -1,7 +1,7 @@
 """Gzip copies of an image's layers, for a push or a save.
 
-`load` and `import` store uncompressed layers as they come. A swarm image has zstd layers, which Docker reads only since
-version 23.
+`load` and `import` store uncompressed layers without compressing them. An image that was uploaded to the swarm has zstd
+layers, which Docker reads only since version 23.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from swarmpy.worker.image.local import ImageManifestAndConfig
 from swarmpy.worker.image.types import CHILD_LABEL, UPLOADED_LABEL, classify_error, manifest_labels
 
 _GZIP_COPY_LABEL: Final = f"{CHILD_LABEL}.gzip"
-"""Label by which a layer names and retains its gzip copy, so that it is compressed only once."""
+"""The label on a layer that points to its gzip copy and keeps that copy alive, so a layer is compressed only once."""
 _GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 
 
@@ -43,7 +43,7 @@ class LayerCompressor:
     async def with_gzip(
         self, documents: ImageManifestAndConfig, *, keep_uncompressed: bool = False
     ) -> AsyncIterator[ImageManifestAndConfig]:
-        """Yield the image with gzip in place of its uncompressed layers and of the zstd layers from an upload.
+        """Yield the image with gzip copies in place of its uncompressed layers and its uploaded zstd layers.
 
         The config, and so the image's ID, stays the same. A new manifest is stored until the block ends.
 

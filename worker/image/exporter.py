@@ -43,7 +43,7 @@ class Exporter:
         self._platform = platform
 
     async def save(self, names: Sequence[str], platform: Platform | None = None) -> AsyncGenerator[bytes, None]:
-        """Yield a tar archive of images in chunks. Images given by name keep it; those given by ID get no name.
+        """Yield a tar archive of images in chunks. An image keeps its name unless it was selected by ID.
 
         A name without a tag selects all local tags of that repository.
 
@@ -95,7 +95,10 @@ class Exporter:
         return tags_in(text, (tag for row in await self._catalog.list() for tag in row.tags)) or [text]
 
     async def find(self, text: str, platform: Platform | None = None) -> tuple[Reference, ImageManifestAndConfig]:
-        """Look up a local image. Return a name for it, preferably the requested one, and its documents."""
+        """Look up a local image.
+
+        Return one of its names, preferably the requested name, and its manifest and config.
+        """
         row = await self._catalog.find(text)
         name = parse_reference(row.tags[0] if row.tags else row.names[0])
         requested = _try_parse_reference(text)

@@ -28,7 +28,10 @@ Progress = Callable[[int], None]
 
 
 class ImageSource(Protocol):
-    """What a pull needs of `RegistryClient`, which documents the methods. Other nodes provide it too."""
+    """The methods of `RegistryClient` that a pull needs. `RegistryClient` documents them.
+
+    `PeerReader` implements them too, to pull from other nodes.
+    """
 
     async def manifest(self, name: Reference) -> tuple[Descriptor, bytes]: ...
 
@@ -50,7 +53,10 @@ class PullSource:
 
 
 def ingest_ref(digest: str) -> str:
-    """Return a blob's ingest ref. All pulls use it, so the blob is written once and can resume after a restart."""
+    """Return containerd's name (ingest ref) for the unfinished download of a blob.
+
+    All pulls use the same name, so the blob is written only once and its download can resume after a restart.
+    """
     return f"swarmpy-{digest}"
 
 
@@ -125,7 +131,7 @@ async def _download(writer: ContentWriter, source: PullSource, blob: Descriptor,
 async def _handle_failure(
     client: ContainerdConnection, ref: str, blob: Descriptor, source: PullSource, error: SwarmError
 ) -> SwarmError:
-    """Return the error to raise for a failed download, discarding the partial data unless it is retryable."""
+    """Return the error to raise for a failed download. Discard the partial data unless the error is retryable."""
     failure = classify_error(error, f"layer {blob.digest} of {source.name.familiar()}")
     if "unexpected commit digest" in error.message:
         got = error.message.partition("unexpected commit digest")[2].strip().partition(",")[0]

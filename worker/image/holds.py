@@ -25,9 +25,9 @@ WORK_LABEL: Final = "swarmpy.work"
 class InUseImageTracker:
     """Images in use that no container record refers to yet: those of tasks being prepared, of pushes and of saves.
 
-    An image is held by a key, which is its ID or one of its names in the short form. The collector checks the holds and
-    deletes an image under `lock`, which is also taken to look up an image for a task and to write its names. So a
-    caller that holds a name and then looks it up either keeps the image or finds it gone.
+    Each image is protected (held) under a key, which is its ID or one of its short names. The garbage collector takes
+    `lock` while it checks the holds and deletes an image. Looking up an image for a task and writing an image's names
+    take `lock` too. So if a caller holds a name and then finds the image, the image will not be deleted.
     """
 
     def __init__(self) -> None:
@@ -95,7 +95,10 @@ async def with_lease(
 
 @contextmanager
 def suppress_cleanup_errors(what: str) -> Iterator[None]:
-    """Log and suppress cleanup errors, so that they do not mask the original one. Leftovers go when the lease ends."""
+    """Log and suppress cleanup errors, so that they do not mask the original error.
+
+    containerd deletes any leftovers when their lease ends.
+    """
     try:
         yield
     except SwarmError as error:

@@ -86,7 +86,8 @@ class Importer:
     ) -> Image:
         description = f"{names[0].familiar()} in {archive_name}"
         lease = f"swarmpy-import-{found.target.digest}"
-        # Serialized: imports of the same image would share a lease, and imports with a common layer an ingest ref.
+        # Run one import at a time. Imports of the same image would share a lease, and imports with a common layer would
+        # share a containerd ingest ref.
         async with self._lock, with_lease(self._client, lease, self._clock) as (_, client):
             try:
                 documents = await self._store_documents(client, tarball, found.target, description)
@@ -139,7 +140,7 @@ class Importer:
     async def _store_blob(
         self, client: ContainerdConnection, tarball: Tarball | RootfsArchive, blob: Descriptor
     ) -> None:
-        # Not the ref that pulls use, so that imports and pulls neither block nor resume each other.
+        # Use a different ingest ref than pulls do, so that imports and pulls neither block nor resume each other.
         ref = f"swarmpy-import-{blob.digest}"
 
         async def attempt() -> None:

@@ -157,7 +157,9 @@ async def find_manifest(
 async def available_platform(
     target: Descriptor, preferred: Platform, image_name: str, read: Callable[[Descriptor], Awaitable[bytes | None]]
 ) -> Platform:
-    """Return `preferred`, or if `target` only has stored images for other platforms, the first of those.
+    """Return the platform to use for a stored image.
+
+    That is `preferred`, unless the image is stored only for other platforms. Then it is the first of those platforms.
 
     Args:
         read: returns the content of a descriptor, or None if it is absent.

@@ -27,7 +27,10 @@ _MAX_REPORTED_FAILURES: Final = 3
 
 
 class ImagePeers:
-    """Finds the nodes that have a swarm image. `identity` returns None while this node is in no swarm."""
+    """Finds the nodes that have an image which was uploaded to the swarm.
+
+    `identity` returns this node's identity, or None while the node is in no swarm.
+    """
 
     def __init__(
         self, client: ContainerdConnection, managers: ManagerConnection, identity: Callable[[], Identity | None]
@@ -36,12 +39,15 @@ class ImagePeers:
         self._unreachable_nodes: frozenset[str] = frozenset()
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Have fetches try these nodes last, from their next blob on."""
+        """Make downloads try these nodes last. A download in progress does so from its next blob on."""
         self._unreachable_nodes = node_ids
 
     @asynccontextmanager
     async def open(self, image_id: str) -> AsyncIterator[PeerReader]:
-        """Yield the source of an image. Raises PERMISSION_DENIED unless the leader allows this node to fetch it."""
+        """Yield a reader that fetches an image from other nodes.
+
+        Raises PERMISSION_DENIED unless the leader allows this node to fetch the image.
+        """
         if (identity := self._identity()) is None:
             raise precondition(f"{image_id} is a swarm image, and this node is not in a swarm")
 
@@ -65,7 +71,10 @@ class ImagePeers:
 
 
 class PeerReader:
-    """An `ImageSource` that tries the nodes in turn, those in `unreachable()` last. `connect` returns a node's stub."""
+    """An `ImageSource` that reads from other nodes, trying one after another.
+
+    The nodes in `unreachable()` are tried last. `connect` returns the gRPC stub for a node.
+    """
 
     def __init__(
         self,
@@ -117,7 +126,8 @@ class PeerReader:
             except TimeoutError:
                 self._failures[source.node_id] = f"{source.name} sent nothing for {IDLE_TIMEOUT_S:g} s"
             except grpc.RpcError as failure:
-                if (error := to_error(failure)).code is not Code.NOT_FOUND:  # otherwise it may have other blobs
+                # A node that lacks this blob may still have others.
+                if (error := to_error(failure)).code is not Code.NOT_FOUND:
                     self._failures[source.node_id] = f"{source.name} at {source.address}: {error.message}"
                     self._is_unreachable |= error.code is Code.UNAVAILABLE
             finally:

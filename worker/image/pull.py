@@ -48,7 +48,7 @@ class PullJob:
     watch: ProgressCallback
     for_service: bool = False
     private_to: str | None = None
-    """The stack whose credentials a pull for a service uses; None if it has none."""
+    """The stack whose credentials are used in a pull for a service; None if the pull uses no credentials."""
 
     @property
     def description(self) -> str:
@@ -134,7 +134,10 @@ class Puller:
         return documents.to_image(name)
 
     async def _write_records(self, job: PullJob, target: Descriptor) -> None:
-        """Write the image's records. A pull for a service never makes a user's name or image garbage-collectable."""
+        """Write the image's containerd records.
+
+        A pull for a service never exposes a name or image that a user has added to garbage collection.
+        """
         async with self._holds.lock:
             for name in dict.fromkeys((str(job.source.name.with_digest(target.digest)), job.name)):
                 labels: Mapping[str, str] = {}
@@ -218,7 +221,7 @@ class Puller:
             return await fetch_blob(client, job.source, blob, marked, progress, self._clock)
 
         new = await self._blobs.run(blob.digest, work)
-        # It may have been fetched under another pull's lease.
+        # The blob may have been fetched under another pull's lease, so add it to this lease too.
         await client.leases.add(lease, content_resource(blob.digest))
         if job.origin is LayerOrigin.REGISTRY and UPLOADED_LABEL in (await client.content.info(blob.digest)).labels:
             # A stack has uploaded this layer, and knowing its digest must not be enough to use it. So download it

@@ -54,7 +54,7 @@ class Pusher:
     ) -> str:
         """Push an image to the registry in its name, and return the pushed manifest's digest.
 
-        That differs from the local manifest's if layers had to be compressed.
+        That digest differs from the digest of the local manifest if layers had to be compressed.
 
         Raises:
             SwarmError: NOT_FOUND if there is no such image; registry errors.
@@ -62,12 +62,12 @@ class Pusher:
         name = parse_reference(reference)
         _, documents = await self._exporter.find(str(name))
         with self._exporter.hold([documents]):
-            # A name with a digest promises that manifest, so it is pushed as it is.
+            # A name with a digest refers to one exact manifest, so push the image without compressing its layers.
             if name.digest:
                 return await self._push(name, documents, auth, watch)
             async with self._exporter.compressor.with_gzip(documents) as compressed:
                 if compressed is not documents:
-                    # The image is known by the digest that the registry will have, as after a pull.
+                    # Also name the local image by the digest that it will have in the registry, as a pull would.
                     exact = name.with_digest(compressed.target.digest)
                     await self._client.images.put(ImageRecord(str(exact), to_containerd_descriptor(compressed.target)))
             return await self._push(name, compressed, auth, watch)

@@ -34,7 +34,7 @@ class RateLimitBackoff:
 
     @contextmanager
     def attempt(self, image: str, auth: Credentials | None) -> Iterator[None]:
-        """Run a pull in the block or, during a pause, raise the registry's last error again."""
+        """Wrap a pull. While the backoff for this image lasts, raise the registry's last error instead of pulling."""
         key = (image, hash(auth))  # hashed, because a worker must not keep credentials
         last = self._pauses.get(key)
         if last is not None and self._clock.monotonic() < last.until_s:

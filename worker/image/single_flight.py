@@ -1,4 +1,7 @@
-"""Single-flight deduplication: one caller does the work while the others wait, and take over if it is cancelled."""
+"""Single-flight deduplication: one caller does the work while the others wait.
+
+If that caller is cancelled, one of the waiters takes over.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,8 @@ class SingleFlight(Generic[Result]):
     async def run(self, key: Hashable, work: Callable[[], Awaitable[Result]]) -> Result:
         """Run `work` and return its result, or wait for the result of a concurrent call with the same key."""
         while (pending := self._in_flight.get(key)) is not None:
-            # `wait` neither cancels the shared work if we are cancelled, nor raises if that work was.
+            # `wait` does not cancel the shared work if this caller is cancelled. Nor does it raise if the shared work
+            # was cancelled.
             await asyncio.wait([pending])
             if pending.cancelled():
                 continue

@@ -46,7 +46,7 @@ OWNER_LABEL: Final = "swarmpy.snapshot"
 
 @dataclass(frozen=True, slots=True)
 class _PullRequest:
-    """The arguments of a pull. Concurrent equal requests share one."""
+    """The arguments of a pull. Concurrent requests with equal arguments share one pull."""
 
     name: Reference
     platform: Platform
@@ -178,7 +178,7 @@ class ImageStore:
         )
 
     async def allow_stack(self, image: Image, stack: str) -> None:
-        """Record that a stack may run a private image, unless its name has moved to another image."""
+        """Record that a stack may run a private image, unless the image's name now points to another image."""
         async with self._holds.lock:
             record = await self.local.find_record(image.name)
             if record is not None and record.target.digest == image.digest and not is_allowed(record.labels, stack):
@@ -206,7 +206,7 @@ class ImageStore:
         return await self._snapshots.mounts(key)
 
     async def remove_snapshot(self, key: str) -> None:
-        """Remove a snapshot, which need not exist, and release the images held under its key."""
+        """Remove a snapshot, if it exists, and stop protecting its images from garbage collection."""
         await self._remove(key)
         self._holds.release(key, self._clock.now())
 
@@ -236,7 +236,7 @@ class ImageStore:
         found = await self._snapshots.stat(key)
         if found.parent == image.chain_id:
             return RootfsSnapshot(await self._snapshots.mounts(key), is_new=False)
-        # An earlier attempt created it from an older image. Nothing has run in it, so recreate it.
+        # An earlier attempt created the snapshot from an older image. Nothing has run in the snapshot, so recreate it.
         await self._remove(key)
         return RootfsSnapshot(await make(key, image.chain_id, labels), is_new=True)
 
@@ -251,7 +251,8 @@ class ImageStore:
     async def _pull(self, request: _PullRequest) -> Image:
         requested, record, wanted = request.name, str(request.name), request.platform
         if not request.refresh:
-            # Another caller may have pulled it while we waited. An incomplete image is repaired at its existing digest.
+            # Another caller may have pulled the image during the wait for the lock. An incomplete image is pulled again
+            # by its existing digest.
             if (found := await self._find_ready(record, wanted)) is not None:
                 return found
             if (existing := await self.local.find_record(record)) is not None:

@@ -218,8 +218,7 @@ class Tarball:
 
 
 def open_tarball(path: Path, display_name: str = "") -> Tarball:
-    """Open an image archive, which may be compressed. `display_name` names it in error messages; the default is its
-    path.
+    """Open an image archive, which may be compressed. Errors refer to it by `display_name`, or else by its path.
 
     Raises:
         SwarmError: NOT_FOUND or FAILED_PRECONDITION if the file cannot be read; CORRUPT if it is not an archive.

@@ -1,4 +1,8 @@
-"""Images for tasks. Each is protected until its task is removed; unpinned tags are checked once per service version."""
+"""Images for tasks.
+
+An image is protected from garbage collection until its task is removed. A tag without a digest is checked at the
+registry once per service version.
+"""
 
 from __future__ import annotations
 
@@ -22,16 +26,16 @@ from swarmpy.worker.image.types import Image, ProgressCallback
 CHECK_TIMEOUT_S: Final = 5.0
 """How long a task that has a local image waits for the registry to resolve its tag."""
 RECHECK_INTERVAL_S: Final = 300.0
-"""After a failed check, tasks of the same version start from the local image for this long without another one."""
+"""After a tag could not be checked at the registry, a service version uses the local image for this long."""
 MAX_VERSIONS: Final = 4096
 
 _CHECK_RETRY_POLICY: Final = RegistryRetryPolicy(connect_s=2.0, call_s=4.0, attempts=1)
 _PULL_RETRY_POLICY: Final = RegistryRetryPolicy(
     connect_s=5.0, answer_s=10.0, idle_s=10.0, call_s=10.0, attempts=2, longest_retry_after_s=5.0
 )
-"""Shorter than for other pulls, because the task has an image to fall back on."""
+"""The timeouts for updating a tag. They are shorter than for other pulls, since the task can use the local image."""
 _UNKNOWN_TO_REGISTRY: Final = (Code.NOT_FOUND, Code.UNAUTHENTICATED)
-"""The normal responses for an image that was only built or loaded locally."""
+"""The errors that a registry normally returns for an image that was only built or loaded locally."""
 
 _log = structlog.get_logger()
 
@@ -55,16 +59,17 @@ class TaskImageProvider:
         watch: ProgressCallback | None,
         user: ImageUser = ANY_USER,
     ) -> Image:
-        """Return a task's image, pulling it if necessary. It is protected from garbage collection until the task is
-        removed.
+        """Return a task's image, pulling it if necessary.
+
+        The image is protected from garbage collection until the task is removed.
 
         Args:
             version_id: the task's service version. Empty for a standalone container, which uses a local image without
                 checking its tag.
 
         Raises:
-            SwarmError: the registry's error, also if it does not confirm a restricted user's access to a local image
-                that another stack pulled with credentials.
+            SwarmError: the registry's error. If `user` is restricted, the registry must confirm its access even to a
+                local image that another stack pulled with credentials.
         """
         name = parse_reference(reference).canonical()
         holds = self._images.catalog.holds

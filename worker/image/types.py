@@ -14,7 +14,7 @@ from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.image.config import ImageConfig
 
 IMAGE_LABEL: Final = "swarmpy.image"
-"""Container label that holds the digest of the manifest it was created from."""
+"""The container label that holds the digest of the manifest from which the container was created."""
 SERVICE_LABEL: Final = "swarmpy.pulled-for-service"
 """Label on image records created by a pull for a service. An image with any unlabelled record belongs to a user."""
 UPLOADED_LABEL: Final = "swarmpy.uploaded"
@@ -66,7 +66,7 @@ class RootfsSnapshot:
 
 
 class LayerOrigin(enum.Enum):
-    """Where the layers of an image come from. LOCAL ones were built, loaded or checked before."""
+    """Where the layers of an image come from. LOCAL means that they were built or loaded here, or already verified."""
 
     LOCAL = enum.auto()
     REGISTRY = enum.auto()

@@ -23,13 +23,13 @@ from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.types import DIFF_ID_LABEL, UPLOADED_LABEL, LayerOrigin, chain_ids, classify_error
 
 SIZE_CHECK_INTERVAL_S: Final = 0.5
-"""Shortest interval for checking a layer's size while it is unpacked. It can overshoot the limit between checks.
+"""The minimum interval between size checks of a layer being unpacked. A layer can exceed its limit between checks.
 
 Small layers usually finish before the first check, but are monitored too: a huge file of zeros compresses to a few
 bytes.
 """
 MAX_UNPACK_BYTES_PER_S: Final = 2 << 30
-"""An upper estimate for one thread that hashes and writes a layer."""
+"""An upper estimate of the speed at which one thread hashes and writes a layer."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,7 +112,8 @@ class LayerUnpacker:
                     return
                 limit = int(min(self.limits.layer_bytes, max_bytes))
                 job = _LayerUnpackJob(client, snapshots, layer, diff_id, chain, parent, where, limit, LayerOrigin.SWARM)
-                # A concurrent job may have unpacked another blob with this diff ID, which does not verify this blob.
+                # A concurrent job may have unpacked a different blob that has the same diff ID. That would not verify
+                # this blob, so check which blob was unpacked.
                 if await self._flights.run(chain, partial(self._ensure_snapshot, job)) == layer:
                     yield layer
                 max_bytes -= (await snapshots.usage(chain)).size_bytes
@@ -190,7 +191,7 @@ class LayerUnpacker:
             try:
                 headroom_bytes = job.max_bytes - (await job.snapshots.usage(key)).size_bytes
             except SwarmError:
-                headroom_bytes = 0  # fails if a file vanishes during the scan; the finished layer is measured again
+                headroom_bytes = 0  # the scan fails if a file vanishes; the finished layer is measured again
             if headroom_bytes < 0:
                 raise self._size_error(job)
 
@@ -226,7 +227,7 @@ async def _discard_if_damaged(job: _LayerUnpackJob) -> None:
             pass
     except SwarmError as error:
         if error.code is not Code.CORRUPT:
-            return  # the caller raises the error of the unpacking, which says more
+            return  # the caller raises the original unpacking error, which is more informative
         await job.client.content.delete(job.layer.digest)
         message = f"layer {job.layer.digest} of {job.where} was damaged on this node's disk, and was deleted: try again"
         raise SwarmError(Code.UNAVAILABLE, message) from error

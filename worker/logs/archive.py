@@ -1,7 +1,8 @@
 """The logs of removed tasks, under `logs/` in the state directory.
 
-`logs/<task id>/` has a task's log files and `task.json`, which says whose they are. The directories are the only state:
-a log arrives by one rename, after its record has been written, and its record is deleted last.
+`logs/<task id>/` has a task's log files and `task.json`, the record that describes the task. The directories are the
+only state. The record is written first, and the log is then moved here with a single rename. When a log is deleted, its
+record goes last.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _log = structlog.get_logger()
 
 
 class LogArchive:
-    """Keeps the logs of removed tasks within the cluster's settings."""
+    """Keeps the logs of removed tasks, within the age and size limits that the cluster's settings give."""
 
     def __init__(self, root: Path, clock: Clock) -> None:
         self._root = root
@@ -49,7 +50,7 @@ class LogArchive:
 
     @property
     def settings(self) -> LogSettings:
-        """The cluster's settings as last received, even before a restart."""
+        """The cluster's log settings as last received. They are kept across restarts."""
         return self._settings or DEFAULT_LOG_SETTINGS
 
     def configure(self, settings: LogSettings) -> None:
@@ -105,7 +106,7 @@ class LogArchive:
             return log.size_bytes
 
     async def tidy(self) -> None:
-        """Delete what has expired or does not fit, and write what a full disk has prevented so far."""
+        """Delete the logs that have expired or exceed the size limit, and retry writes that hit a full disk."""
         await self._load()
         try:
             async with self._writing:

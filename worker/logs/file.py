@@ -51,7 +51,7 @@ def log_options(driver: LogDriver) -> LogOptions:
         raise not_supported(f"the log driver {driver.name!r}")
     for option, fault in find_problems(driver):
         raise invalid(f"the log option {option} {fault}" if option else f"the log options {fault}")
-    # After validation, only one name of each pair can be present.
+    # Some options have two names, such as `max-size` and `cache-max-size`. Validation allows only one of the two.
     options = driver.options
     size = options.get("max-size") or options.get("cache-max-size")
     files = options.get("max-file") or options.get("cache-max-file")

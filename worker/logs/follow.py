@@ -19,7 +19,7 @@ from swarmpy.worker.logs.store import LogStore
 _STREAM: Final = {stream.value: stream for stream in Stream}
 MAX_BATCH_BYTES: Final = 64 * 1024
 MAX_BLOCKS_IN_THREAD: Final = 16
-"""Number of blocks (1 MiB in total) read in a thread before a subprocess takes over."""
+"""The number of log blocks (1 MiB in total) that are read in a thread. A subprocess reads the rest of a long log."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -87,4 +87,4 @@ def _encode_text(at: float, stream: Stream, pieces: Sequence[bytes], _attributes
 LOCAL: Final = LogFileFormat("task.log", _encode_text, text.decode)
 JSON: Final = LogFileFormat("json.log", encode_json, decode_json)
 LAYOUTS: Final = (LOCAL, JSON)
-"""Oldest first: if a task has both, an earlier release started its log in the first format."""
+"""The log file formats, oldest first. If a task has files in both, an earlier release wrote the `LOCAL` files."""

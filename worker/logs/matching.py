@@ -40,9 +40,10 @@ _TOKEN: Final = (
 
 
 def relax(pattern: str, gap: str = "") -> str:
-    """Return a pattern that matches the stored row of every line that the valid `pattern` matches.
+    """Return a looser pattern for searching log rows as they are stored, without decoding them.
 
-    `gap` is a pattern for what a row may have after any character of its text.
+    It matches the stored row of every line that `pattern` matches. `pattern` must be valid. `gap` matches what a row
+    may have after any character of its text, such as a color code.
     """
     import re2  # as in `_compile`
 
@@ -107,7 +108,7 @@ class LineFilter:
 
 
 def whole_lines(entries: Iterable[LogLine]) -> list[LogLine]:
-    """Return all lines in the form that `LineFilter.select` gives to the matches of a pattern."""
+    """Return the entries as whole lines: the fragments of a long line are joined, and each line ends in a newline."""
     return list(map(_terminated, _join_fragments(entries)))
 
 
@@ -135,7 +136,10 @@ def _compile(pattern: str) -> _Search:
 
 
 def _compile_relaxed(pattern: str, gap: str) -> _Search | None:
-    """Return None if every row must be decoded: the pattern is empty, or relaxing makes it too large."""
+    """Compile the looser form of a pattern, which searches log rows without decoding them.
+
+    Return None if the pattern is empty or its looser form is too large. Every row must then be decoded.
+    """
     try:
         return _compile(relax(pattern, gap)) if pattern else None
     except ValueError:
@@ -158,7 +162,10 @@ def _may_have_colors(block: bytes) -> bool:
 
 
 def _may_have_fragments(block: bytes) -> bool:
-    """Return whether a block may have a row as long as a fragment's, by looking for a window without a newline."""
+    """Return whether a block may contain a fragment of a long line.
+
+    A fragment's row is long, so this looks for a long stretch of bytes without a newline.
+    """
     step = MIN_FRAGMENT_ROW_BYTES // 2
     return any(block.find(b"\n", start, start + step) < 0 for start in range(0, len(block) - step, step))
 

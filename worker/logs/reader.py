@@ -25,8 +25,8 @@ _T = TypeVar("_T")
 class LogTailCounter:
     """Consumes rows from newest to oldest until it has seen the start of each of the last `count` lines.
 
-    A long line spans several rows, possibly interleaved with the other stream. `skip` counts, per stream, the consumed
-    rows that are not part of those lines.
+    A long line spans several rows, between which there may be rows of the other stream (stdout or stderr). `skip`
+    counts, per stream, the consumed rows that do not belong to the last `count` lines.
     """
 
     def __init__(self, count: int) -> None:
@@ -37,7 +37,7 @@ class LogTailCounter:
 
     @property
     def has_all(self) -> bool:
-        """Whether `count` lines have been seen. The start of the oldest may not have been reached yet."""
+        """Whether `count` lines have been seen. The first row of the oldest line may not have been reached yet."""
         return self._missing == 0
 
     @property
@@ -99,7 +99,7 @@ class LogCursor:
         known, offset = state.pop("known"), state["_offset"]
         vars(self).update(state)
         for file in open_newest_first(self._directory) if known is not None else ():
-            self._seek(file, 0)  # ends on the oldest file if ours is gone
+            self._seek(file, 0)  # the loop ends on the oldest file if the cursor's file is gone
             if (file.inode, file.first_timestamp()) == known:
                 self._offset = offset
                 return
@@ -114,7 +114,7 @@ class LogCursor:
         self._seek(None, 0)
 
     def move_to(self, directory: Path) -> bool:
-        """Continue in the log's current directory. Return whether it has been renamed."""
+        """Point the cursor at the directory in which the log now is. Return whether that directory has changed."""
         previous, self._directory = self._directory, directory
         return previous != directory
 
@@ -156,9 +156,9 @@ class LogCursor:
         self._file, self._offset = file, offset
 
     def _advance_file(self, file: OpenLogFile | None) -> bool:
-        """Advance from a fully read `file` to the next one (from None, to the oldest).
+        """Move the cursor from the fully read `file` to the next newer file, or to the oldest file if `file` is None.
 
-        Return False if there is none yet.
+        Return False if there is no such file yet.
         """
         next_file: OpenLogFile | None = None
         for newer in open_newest_first(self._directory):
@@ -227,7 +227,7 @@ def read_remaining(cursor: LogCursor) -> Iterator[list[tuple[float, int, bytes]]
 class LogReadExecutor:
     """A single thread shared by all log readers. After each job, the event loop runs once before the next job starts.
 
-    With two busy threads, the loop would lose the GIL at each of its system calls.
+    If two threads were busy, the event loop would have to wait for the GIL after each of its system calls.
     """
 
     def __init__(self, thread: Executor | None = None) -> None:

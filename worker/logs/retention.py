@@ -32,7 +32,7 @@ _MAX_RESERVE_BYTES: Final = 2 << 30
 
 
 class TaskEnding(Model, frozen=True):
-    """How and when a task ended. `version` is the number of its service's version."""
+    """How and when a task ended. `version` is the version number of the task's service."""
 
     task: LoggedTask
     at: float

@@ -36,7 +36,10 @@ _ALL_BLOCKS_BYTES: Final = 8 << 20
 
 
 class SearchedLog(Model, frozen=True):
-    """A log to search. It is in the first of `directories` that has files, since it may be moved at any time."""
+    """A log to search.
+
+    The log may be moved at any time, so it is read from the first of `directories` that has files.
+    """
 
     task: LoggedTask
     directories: tuple[str, ...]
@@ -66,7 +69,10 @@ class _Block:
 
 @dataclass(slots=True)
 class _Cutoff:
-    """The point in one log where `--tail` output starts: at the time `at`, after `skipped` matches with that time."""
+    """The point in one log at which `--tail` output starts.
+
+    That is the time `at`, after the first `skipped` matches that have exactly that time.
+    """
 
     at: float = 0.0
     skipped: int = 0
@@ -80,7 +86,10 @@ class _Cutoff:
 
 
 def scan_from_file(descriptor: int) -> Iterator[bytes | str]:
-    """Run the `ScanJob` in a file. Yield its encoded pages, and then a message if some logs were unreadable."""
+    """Run the `ScanJob` that is stored in the file `descriptor`.
+
+    Yield encoded pages of results, and then a message if some logs were unreadable.
+    """
     with os.fdopen(descriptor, "rb") as file:
         job = msgspec.msgpack.decode(file.read(), type=ScanJob)
     scanner, tasks = LogScanner(job), {log.task.id: log.task for log in job.logs}
@@ -90,7 +99,10 @@ def scan_from_file(descriptor: int) -> Iterator[bytes | str]:
 
 
 class LogScanner:
-    """One search. `unreadable` has the error of each task whose log could not be read to the end."""
+    """Runs one search over many tasks' logs.
+
+    `unreadable` has the error for each task whose log could not be read to the end.
+    """
 
     def __init__(self, job: ScanJob) -> None:
         self._query, self._logs = job.query, job.logs
@@ -122,7 +134,8 @@ class LogScanner:
     def _merge(
         self, logs: Iterable[SearchedLog], read: Callable[[SearchedLog], Iterator[list[FoundLine]]]
     ) -> Iterator[FoundLine]:
-        # Each entry has a log's next line or, until the log is opened, None with the time of its first line.
+        # Each heap entry holds a log's next line. For a log that is not open yet, it holds None and the time of the
+        # log's first line.
         heap: list[tuple[float, str, FoundLine | None, Iterator[FoundLine]]] = [
             (log.first_at, log.task.id, None, chain.from_iterable(read(log))) for log in logs
         ]
@@ -234,7 +247,7 @@ class LogScanner:
     def _look_back(self, blocks: Sequence[_Block], skipped: range, count: int) -> int:
         """Return the index of the block at which the last `count` lines of the `skipped` blocks start.
 
-        If they have fewer lines, return the index of the first skipped block.
+        If those blocks have fewer lines, return the index of the first skipped block.
         """
         for index in reversed(skipped):
             count -= len(self._marked_lines(blocks[index]))
@@ -259,7 +272,10 @@ class LogScanner:
             self.unreadable[log.task.id] = error.strerror or str(error)
 
     def _open(self, log: SearchedLog, since: float, stack: ExitStack) -> list[OpenLogFile]:
-        """Open a log's files, oldest first, unless it has no line from `since` to the search's end."""
+        """Open a log's files, oldest first.
+
+        Return an empty list if the log has no line between `since` and the search's end time.
+        """
         return [] if log.last_at < since or log.first_at > self._until else _open_files(log, stack)[::-1]
 
     def _blocks_of(self, file: OpenLogFile, since: float) -> list[_Block]:

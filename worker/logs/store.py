@@ -89,9 +89,7 @@ class TaskLog:
             loop.add_reader(descriptor, self._read, stream)
 
     def resume(self) -> None:
-        """Resume reading the task's output, unless an attached client's buffer or the log driver's
-        queue is still full.
-        """
+        """Resume reading the task's output, unless an attached client's buffer or the log driver's queue is full."""
         if self._paused and not self._must_wait():
             self._paused = False
             for stream, descriptor in self._descriptors.items():
@@ -238,7 +236,10 @@ class LogStore:
         return self._open.get(task_id)
 
     def listeners(self, task_id: str) -> list[Callable[[], None]]:
-        """Return the callback list for changes to a task's log or, if it is not open, for any log being opened."""
+        """Return the list of callbacks that are called when a task's log changes.
+
+        If that log is not open, return the list of callbacks that are called when any log is opened.
+        """
         log = self._open.get(task_id)
         return self._opened_listeners if log is None else log.file.listeners
 
@@ -312,7 +313,8 @@ class LogStore:
 
         Args:
             source: returns the task metadata for log drivers; None uses only the task's id.
-            runs: the task is already running and blocks unless it is read. If the driver fails, log only locally.
+            runs: the task is already running, and blocks unless its output is read. So if the log driver fails, the
+                output is logged only locally.
 
         Raises:
             SwarmError: if the driver or an option is not supported.
@@ -361,8 +363,9 @@ class LogStore:
             raise invalid(f"a log option {error}") from error
 
     def finish(self, task_id: str) -> None:
-        """Read a task's remaining output, close its log, end attached streams and remove its FIFOs. The log need not be
-        open.
+        """Read a task's remaining output, close its log, end attached streams and remove its FIFOs.
+
+        The log need not be open.
         """
         log = self._open.pop(task_id, None)
         if log is not None:

@@ -51,7 +51,7 @@ class OpenLogFile:
         return os.pread(self._descriptor, size_bytes, offset)
 
     def read_after(self, offset: int, size_bytes: int = BLOCK_BYTES) -> LogRowBlock:
-        """Return the complete rows within `size_bytes` from `offset`, reading further if needed to get one."""
+        """Return the complete rows within `size_bytes` from `offset`. If there are none, read on until a row ends."""
         data = os.pread(self._descriptor, size_bytes, offset)
         while (last := data.rfind(b"\n")) < 0:
             if len(data) > _MAX_ROW_BYTES:
@@ -78,7 +78,9 @@ class OpenLogFile:
         return LogRowBlock(0, 0, [])
 
     def find(self, timestamp: float) -> tuple[int, int]:
-        """Return two offsets: rows before the first are older than `timestamp`, and rows from the second on are not.
+        """Return the offsets `(low, high)` between which the rows reach `timestamp`.
+
+        Rows before `low` are older than `timestamp`, and rows from `high` on are not.
 
         Uses binary search, since timestamps increase within a log. The offsets end up about one block apart.
         """
@@ -142,7 +144,8 @@ def list_oldest_first(directory: Path) -> list[Path]:
 def open_newest_first(directory: Path) -> Iterator[OpenLogFile]:
     """Open and yield each file of a log once, newest first. The caller must close them.
 
-    A concurrent rotation can make a file appear again under its new name (it is then skipped), but none is missed.
+    A concurrent rotation can make a file appear again under its new name, and the duplicate is skipped. No file is
+    missed.
     """
     seen: set[int] = set()
     for layout in reversed(LAYOUTS):

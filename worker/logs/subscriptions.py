@@ -25,7 +25,10 @@ _log = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class Subscription:
-    """A request for the logs of some tasks. A task's entry in `since` overrides the start and tail of `extent`."""
+    """A request for the logs of some tasks.
+
+    `extent` is the range of lines to read. A task that has an entry in `since` starts at that time instead.
+    """
 
     id: str
     task_ids: tuple[str, ...]

@@ -46,5 +46,5 @@ async def find_publishing_container(socket: str, port: int) -> str:
 
 
 def container_name(row: Any) -> str:
-    """Return the name in a row of Docker's listing. A linked container has longer names too."""
+    """Return a container's name from Docker's container list. Take the shortest, since `--link` adds longer names."""
     return str(min(row.get("Names") or [row["Id"]], key=len)).lstrip("/")

@@ -17,10 +17,12 @@ HOSTNAME_VARIABLE = "SWARMPY_HOSTNAME"
 
 @dataclass(frozen=True)
 class NodeEnvironment:
-    """This node's paths and addresses. `addr` is the node's own address; tasks and ports are reached at `data_addr`.
+    """This node's paths and addresses.
 
-    On a mesh, `data_addr` is the node's mesh address, and `underlay_addr` is the data address that it replaces.
-    `hostname` is the node's name when this process started. `follows_hostname` means that this name follows the
+    `addr` is the node's own address, and its tasks and ports are reached at `data_addr`. In a cluster with a WireGuard
+    mesh, `data_addr` is the node's mesh address, and `underlay_addr` is its data address outside the mesh.
+
+    `hostname` is the node's name when this process started. `follows_hostname` means that this name changes with the
     machine's hostname.
     """
 

@@ -1,4 +1,4 @@
-"""The node's hostname, which follows the machine's unless the location of data depends on it."""
+"""The node's hostname. It follows the machine's hostname, unless the source of a mount depends on it."""
 
 from __future__ import annotations
 

@@ -11,7 +11,10 @@ _SENT_BYTES_COLUMN: Final = 8
 
 
 def read_file(path: str) -> bytes | None:
-    """Return a file's contents, or None if it cannot be read. Half the cost of `open`, for thousands of files."""
+    """Return a file's contents, or None if it cannot be read.
+
+    This costs half as much as the built-in `open`, which matters when thousands of files are read.
+    """
     try:
         descriptor = os.open(path, os.O_RDONLY)
         try:

@@ -18,7 +18,7 @@ _ZRAM_SIZE_AND_USE: Final = re.compile(rb"^(?:/dev)?/zram\S*+\s++partition\s++(\
 
 
 class NodeMemory(NamedTuple):
-    """`available_bytes` includes the caches that can be reclaimed, and no swap."""
+    """A node's total and available memory. `available_bytes` includes reclaimable caches, but not swap."""
 
     total_bytes: int
     available_bytes: int
@@ -53,8 +53,8 @@ def _read_meminfo(proc: str, root_cgroup: str) -> NodeMemory | None:
     if not _is_mounted_over(proc, "meminfo"):
         available_bytes += _reclaimable_zfs_cache_bytes(proc, used_bytes=total_bytes - free_bytes)
     elif cache_bytes:
-        # LXCFS describes the container, which is not charged for ZFS's cache. Its MemAvailable leaves out the
-        # reclaimable slab, and in some versions the page cache.
+        # With LXCFS, /proc/meminfo describes the container, which is not charged for ZFS's cache. LXCFS's MemAvailable
+        # leaves out the reclaimable slab, and in some versions the page cache, so compute the value here.
         slab_bytes = sum_values(read_file(f"{root_cgroup}/memory.stat"), b"slab_reclaimable ")
         available_bytes = free_bytes + cache_bytes + slab_bytes
     return NodeMemory(total_bytes, min(available_bytes, total_bytes), _free_swap_bytes(proc, meminfo), cache_bytes)

@@ -174,7 +174,7 @@ class _Statfs(ctypes.Structure):
 
 
 def _libc() -> ctypes.CDLL:
-    # dlopen counts references: this finds the library that is loaded already.
+    # This does not load libc again: dlopen returns the library that is already loaded.
     return ctypes.CDLL(None, use_errno=True)
 
 

@@ -1,4 +1,4 @@
-"""The Machine gRPC service on node.sock, which reboots the host, and what the node reports about reboots."""
+"""The Machine gRPC service on node.sock, which reboots the host, and the node's reboot-related capabilities."""
 
 from __future__ import annotations
 

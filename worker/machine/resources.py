@@ -61,7 +61,10 @@ class MachineInfo:
         return Capability.SWITCH_USER in self.capabilities
 
     def with_routes(self, problem: str) -> MachineInfo:
-        """Return a copy with the capabilities to serve routes, or with `problem` as the reason for lacking them."""
+        """Return a copy that has the capabilities for serving routes.
+
+        If `problem` is set, the copy lacks them, and records `problem` as the reason.
+        """
         if problem:
             return replace(self, missing={**self.missing, Capability.EDGE: problem})
         return replace(self, capabilities=self.capabilities | _ROUTE_CAPABILITIES)

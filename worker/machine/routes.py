@@ -1,4 +1,7 @@
-"""The subnets in the machine's routing table, which cluster networks must not overlap or tasks could not reach them."""
+"""The subnets in the machine's routing table.
+
+Cluster networks must not overlap these subnets, or tasks could not reach the hosts in them.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +22,10 @@ SETTLE_S: Final = 0.5
 _READ_CHARACTERS: Final = 1 << 20
 _ROUTE_GROUPS: Final = 0x40 | 0x400  # RTMGRP_IPV4_ROUTE and RTMGRP_IPV6_ROUTE
 MESH_GUARD_METRIC: Final = 2_000_004_788
-"""The metric that identifies the `unreachable` route for the mesh's range. Any other route to that range wins."""
+"""The metric that identifies the `unreachable` route for the WireGuard mesh's address range.
+
+It is so high that any other route to that range takes precedence.
+"""
 
 
 def routed_subnets(own_link_prefix: str, table: Path = TABLE) -> tuple[str, ...]:

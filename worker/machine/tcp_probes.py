@@ -1,4 +1,4 @@
-"""TCP probes of a path: a SYN, which the kernel at the other end answers with a reset or a SYN-ACK."""
+"""TCP probes of a network path. A probe is a SYN, which the remote kernel answers with a reset or a SYN-ACK."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from swarmpy.clock import Clock, wait_with_timeout
 CLOSED_TASK_PORT: Final = 1
 """The port to probe on a task's network address. A closed port responds even if the program is overloaded."""
 SERIES_PROBES: Final = 13
-"""With 10 % loss in each direction, this many probes are all lost once in two billion times."""
+"""The number of probes in a series.
+
+Even with 10 % packet loss in each direction, only one series in two billion loses all its probes.
+"""
 SERIES_S: Final = 3.0
 LAST_ANSWER_S: Final = 1.0
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER: on, 0 s
@@ -35,7 +38,7 @@ def address_family(address: str) -> socket.AddressFamily:
 
 
 def open_probe_socket(source: str, port: int = 0) -> socket.socket:
-    """Return a non-blocking socket for probes from `source`. Several may have the same `port`.
+    """Return a non-blocking socket for probes from the address `source`. Several sockets may share the local `port`.
 
     Raises:
         OSError: this node does not have the address, or has no file descriptor left.
@@ -86,7 +89,7 @@ def start_probe(source: str, address: str, port: int) -> socket.socket:
 async def probe_until_answered(
     start: Callable[[int], Awaitable[socket.socket | None]], count: int, clock: Clock
 ) -> bool | None:
-    """Spread up to `count` probes over `SERIES_S`, and return whether any is answered. A good path takes one probe.
+    """Send up to `count` probes, spread over `SERIES_S`, and return whether any is answered. Stop at the first answer.
 
     Args:
         start: sends the probe with this number, and returns its socket. If `start` returns None, this function returns

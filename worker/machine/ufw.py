@@ -76,7 +76,10 @@ def _decode(comment: str) -> str:
 
 
 class Ufw:
-    """The ufw whose files are under `root`. All methods block, and raise `SwarmError`."""
+    """Reads and runs the host's ufw firewall, whose files are under `root`.
+
+    All methods block, and raise `SwarmError`.
+    """
 
     def __init__(self, root: Path = Path("/")) -> None:
         self._root = root
@@ -95,7 +98,7 @@ class Ufw:
         return {name: value.lower() for name, value in re.findall(r"""^(\w+)=["']?(\w*)""", text, re.MULTILINE)}
 
     def has_custom_input_rules(self) -> bool:
-        """Return whether `before.rules`, which ufw evaluates first, has incoming rules that ufw does not ship."""
+        """Return whether the user has added rules for incoming traffic to `before.rules`, which ufw evaluates first."""
         actual, shipped = (
             {line for line in self._read(path).splitlines() if re.match(r"-[AI] (ufw-\S*input|INPUT)\b", line)}
             for path in ("etc/ufw/before.rules", "usr/share/ufw/iptables/before.rules")

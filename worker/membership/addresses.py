@@ -33,7 +33,11 @@ class AddressOptions:
 
 
 def control_addresses(addresses: AddressOptions, node_env: NodeEnvironment) -> tuple[Address, Address]:
-    """Return the manager's advertise and listen addresses. The port of one is the default for the other."""
+    """Return the manager's advertise and listen addresses.
+
+    Without a listen address, the manager listens on the advertised port. Otherwise the advertised port defaults to the
+    listen port.
+    """
     if not addresses.listen:
         advertise = parse_address(addresses.advertise or node_env.addr, "the advertised address")
         return advertise, Address(node_env.addr, advertise.port)

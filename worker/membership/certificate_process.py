@@ -37,9 +37,10 @@ REQUEST_ENV_VAR: Final = "SWARMPY_CERTIFICATE_REQUEST"
 
 
 class CertificateRequest(Model, frozen=True):
-    """A request to join (`address` through `request_id`, and `mesh_problem`) or to renew an identity (`renew`).
+    """A request for a node certificate, either to join a cluster or to renew an identity.
 
-    `own_manager` is the local socket of the node's manager, or empty if it has none.
+    A join sets the fields from `address` to `request_id`, and `mesh_problem`. A renewal sets `renew`. `own_manager` is
+    the local socket of the node's manager, or empty if the node has no manager.
     """
 
     address: str = ""
@@ -54,7 +55,7 @@ class CertificateRequest(Model, frozen=True):
 
 
 class CertificateResult(Model, frozen=True):
-    """The subprocess's result: an admission, a renewed identity, or an error's code, message and retryability."""
+    """The subprocess's result: a join result, a renewed identity, or an error's code, message and retryability."""
 
     admission: JoinResult | None = None
     identity: Identity | None = None

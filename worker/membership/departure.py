@@ -21,7 +21,7 @@ from swarmpy.worker.session.session import Session
 REMOVE_TASKS_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.05
 WITHDRAWAL_TIMEOUT_S: Final = 3.0
-"""How long a node that is shutting down waits for the managers to withdraw its tasks."""
+"""How long a node that is shutting down waits for the managers to take its tasks out of service."""
 SHUTDOWN_FIELDS: Final[Mapping[str, Any]] = MappingProxyType(
     {"desired_state": TaskState.SHUTDOWN, "desired_reason": "the node is shutting down"}
 )
@@ -78,9 +78,9 @@ class NodeDeparture:
     async def stop_tasks(self, within_s: float) -> tuple[str, ...]:
         """Stop all service tasks for a node shutdown, and return the names of those that did not stop in time.
 
-        If a manager is reachable, it withdraws the tasks first so that no connection is dropped, and reschedules them
-        once they have stopped. Otherwise the node stops them itself. Each task gets its own stop signal and grace
-        period.
+        If a manager is reachable, it first takes the tasks out of load balancing so that no connection is dropped, and
+        reschedules them once they have stopped. Otherwise the node stops them itself. Each task gets its own stop
+        signal and grace period.
         """
         until_s = self._clock.monotonic() + within_s
         await self._stop_accepting_tasks()

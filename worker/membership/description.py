@@ -1,4 +1,4 @@
-"""The description that a node sends to the leader, and the watches that send it again when the machine changes."""
+"""The node description that is sent to the leader, and the loops that resend it when the machine changes."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ if TYPE_CHECKING:
     from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 
 _KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, Capability.ROUTE_OPTIONS)
-"""The capabilities that a leaving node still advertises: it drains connections, and keeps its routes over a reboot."""
+"""The capabilities that a leaving node still advertises.
+
+The node needs them to drain connections, and to keep its routes across a reboot.
+"""
 _MAX_RUNTIME_RETRY_S: Final = 300.0
 
 
@@ -96,8 +99,8 @@ class NodeDescriber:
     async def report_routes(self, session: Session) -> None:
         """Report newly routed subnets to the managers, so that they do not allocate them to task networks.
 
-        Also report new addresses, which always appear together with a route, so that the PROXY protocol ports refuse
-        connections from them.
+        Also report the machine's new IP addresses, which always appear together with a route. Ports that accept the
+        PROXY protocol must refuse connections from the nodes' own addresses.
         """
         async for _ in routes.watch_changes(self._clock):
             if not self._reported_addresses:
@@ -126,7 +129,7 @@ class NodeDescriber:
                 session.resend_description("the status of ufw has changed")
 
     async def _report_reboot_status(self, session: Session) -> None:
-        """Report to the managers when a reboot becomes necessary, or the node opts in or out."""
+        """Report to the managers when the host starts to need a reboot, or managed reboots are turned on or off."""
         while True:
             await self._clock.sleep(until_tick_s(self._clock, reboot.CHECK_INTERVAL_S))
             status = await self._runtime.rebooter.capabilities()
@@ -149,7 +152,7 @@ class NodeDescriber:
             session.resend_description("the state of the machine's programs has changed")
 
     async def _report_mesh(self, session: Session) -> None:
-        """Report to the managers when this node's key, endpoints or problem with the mesh change."""
+        """Report to the managers when this node's WireGuard key, its endpoints or its mesh error changes."""
         mesh = self._runtime.mesh
         while True:
             await mesh.wait_for_check()

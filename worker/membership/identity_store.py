@@ -20,14 +20,14 @@ from swarmpy.security.unlock_key import unlock_key_id
 log = structlog.get_logger()
 
 RESEND_INTERVAL_S: Final = 30.0
-"""Interval for resending the node key, which swarmpyd loses if it is killed."""
+"""How often the key that encrypts the node's identity is resent to swarmpyd, which loses the key if it is killed."""
 
 
 class IdentityStore:
     """Owns the identity file and the node key file.
 
-    The write order is node key, identity, manager keys. Encrypted data therefore always has its key on disk after a
-    crash. A node key that has not encrypted anything yet is replaced.
+    The node key encrypts the identity and the manager's keys, and is always written before them. So after a crash,
+    encrypted data always has its key on disk. A node key that has not encrypted anything yet is replaced.
     """
 
     def __init__(self, state_dir: Path, clock: Clock) -> None:

@@ -57,7 +57,8 @@ async def request_join(
     verified with that root.
 
     Args:
-        mesh_problem: why this node cannot take part in a mesh. A cluster that has one refuses it.
+        mesh_problem: why this node cannot take part in a WireGuard mesh. If it is set, a cluster with a mesh refuses
+            the node.
         deadline_s: the timeout for each of the two calls.
 
     Raises:

@@ -28,7 +28,7 @@ from swarmpy.worker.membership.renewal import ordered_managers
 log = structlog.get_logger()
 
 START_DEADLINE_S: Final = 45.0
-"""How long a start may take without making progress."""
+"""How long the manager's start-up may go without making progress."""
 MAX_START_S: Final = 300.0  # shorter than the client's timeout
 CONTACT_TIMEOUT_S: Final = 20.0
 """How long a newly joined manager waits to be contacted by another manager."""
@@ -42,7 +42,7 @@ CONSENSUS_DEADLINE_S: Final = 5.0  # the manager may wait for a leader before re
 
 @dataclass(frozen=True, slots=True)
 class _StartProgress:
-    """Start-up progress of the manager: its CPU time so far, whether it responds, or what is blocking it."""
+    """The manager's start-up progress: the CPU time it has used, whether it responds, and what is blocking it."""
 
     worked_ns: int
     answers: bool = False
@@ -98,7 +98,7 @@ class ManagerProcess:
                 raise SwarmError(Code.UNAVAILABLE, f"{message}; {hint}", retryable=False)
 
     async def _has_started(self, advertise_addr: str) -> bool:
-        """Return whether the manager is serving. Raise UNAVAILABLE if it is up but the others cannot reach it."""
+        """Return whether the manager is serving. Raise UNAVAILABLE if it is up but other managers cannot reach it."""
         if await self.is_serving():
             return True
         response, now_s = await self._check_health(), self._clock.monotonic()
@@ -152,7 +152,7 @@ class ManagerProcess:
         """Ask the other managers to remove this one from the Raft group.
 
         Raises:
-            SwarmError: they refused, or none responded.
+            SwarmError: the other managers refused, or none of them responded.
         """
         request = membership_pb2.LeaveManagersRequest(request_id=request_id())
         failure = precondition("this node has no known manager address")

@@ -107,7 +107,7 @@ class ClusterComponents:
         self._peer_faults = PeerFaultFinder(
             self._peers, partial(measure_mtu, clock=clock), self._overlays.blocked_since_s, clock
         )
-        # The peers of a node on a loopback address share its kernel, and cannot become unreachable.
+        # A node on a loopback address shares a machine with its peers, so they cannot become unreachable.
         monitors = () if ip_address(node_env.data_addr).is_loopback else (self._peers, self.firewall)
         self.endpoints = EndpointUpdateForwarder(
             self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing
@@ -293,7 +293,7 @@ class ClusterComponents:
         if self.session.connected_to or self.session.last_error is None:
             return None
         if self.session.removal.is_reported:
-            return node_removed()  # the last error may come from a follower that does not know
+            return node_removed()  # the last error may come from a follower that has not learned of the removal
         if not is_local_address(addr := self._node_env.addr):
             return precondition(f"this machine has lost its address {addr}: {LOST_ADDRESS_FIX.format(flag='--addr')}")
         identity = self.credentials.identity

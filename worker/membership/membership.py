@@ -243,7 +243,9 @@ class Membership:
             ) from error
 
     async def _activate(self, identity: Identity, *, is_first: bool = False) -> None:
-        """Activate a new identity and start the manager if it has that role. Roll back if the manager refuses to run.
+        """Switch to a new identity, and start the manager process if the identity has the manager role.
+
+        Roll back if the manager refuses to run.
 
         Args:
             is_first: this is the cluster's only node, so also roll back if the manager dies.
@@ -254,7 +256,8 @@ class Membership:
                 await self._manager.start("" if is_first else identity.advertise_addr)
         except SwarmError as error:
             if error.code is Code.UNAVAILABLE and not (is_first and await self._manager.has_died()):
-                # The node stays a member. Its manager comes up once the machine or the other managers allow it.
+                # The node stays a member. Its manager process starts serving later, once the machine is less busy or
+                # the other managers can be reached.
                 self._set_identity(identity)
                 raise
             await self._roll_back()
@@ -277,7 +280,7 @@ class Membership:
         await self._manager.wait_until_responsive()
 
     async def reconnect(self, manager: str, advertise: str) -> None:
-        """Store the new address of a manager, the new address to advertise, or both, and connect with them.
+        """Store a manager's new address, this node's new advertise address, or both, and reconnect.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the node is not in a cluster, or none of its managers is at that address.
@@ -367,7 +370,7 @@ class Membership:
             await self._manager.leave_raft_group(identity, lambda: new_id(self._random_bytes))
         except SwarmError as error:
             if error.code is Code.FAILED_PRECONDITION:
-                raise  # the others would lose quorum
+                raise  # the other managers would lose quorum
             log.warning("raft_leave_failed", reason=error.message)
 
     async def force_new_cluster(self, addresses: AddressOptions) -> tuple[Identity, tuple[str, ...]]:
@@ -403,7 +406,9 @@ class Membership:
     async def restore(
         self, chunks: AsyncIterator[bytes], addresses: AddressOptions, *, is_drill: bool = False
     ) -> tuple[Identity, tuple[str, ...]]:
-        """Restore a cluster from a snapshot with this node as its only manager. Returns as `force_new_cluster` does.
+        """Restore a cluster from a snapshot, with this node as its only manager.
+
+        Return the node's identity, and messages on what was and was not kept.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the node is in a cluster or the file is unusable; CORRUPT;

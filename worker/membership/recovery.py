@@ -77,7 +77,8 @@ class ClusterRecovery:
             await self._manager.restart()
             return await self._wait_for_report(order)
         finally:
-            # The order must not run at a later start, when there may be a quorum again.
+            # Delete the recovery request, so that the manager does not execute it at a later start, when there may be a
+            # quorum again.
             self._order_path.unlink(missing_ok=True)
 
     async def receive(self, chunks: AsyncIterator[bytes]) -> SnapshotHeader:
@@ -97,7 +98,7 @@ class ClusterRecovery:
         """Start the manager from the received snapshot. Return messages on what was kept.
 
         Raises:
-            SwarmError: as for `force`.
+            SwarmError: FAILED_PRECONDITION if the manager refuses; UNAVAILABLE if it does not come up in time.
         """
         order = RecoveryOrder(
             id=new_id(self._random_bytes),
@@ -117,7 +118,7 @@ class ClusterRecovery:
         write_atomic(self._order_path, msgspec.msgpack.encode(order))
 
     async def _wait_for_report(self, order: RecoveryOrder) -> tuple[str, ...]:
-        """Wait until the order has been executed and the manager is serving."""
+        """Wait until the manager has carried out the recovery request `order`, and is serving."""
         path = self._manager.directory / "raft" / REPORT_FILE
         try:
             async with asyncio.timeout(DEADLINE_S):

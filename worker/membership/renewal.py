@@ -77,8 +77,9 @@ class NodeCertificateRenewer:
         self._max_delay_s = 0.0
 
     def trigger(self, within_s: float = 0.0) -> None:
-        """Check whether a renewal is due, after a random delay of up to `within_s` that spreads the
-        load of all nodes.
+        """Check whether a renewal is due, after a random delay of up to `within_s`.
+
+        The delay keeps all nodes from renewing at the same moment.
         """
         self._max_delay_s = within_s
         self._wake.set()
@@ -119,8 +120,9 @@ async def request_renewal(identity: Identity, clock: Clock, own_manager: Path | 
     The new identity trusts the root CA that this manager returns, which may have been rotated.
 
     Args:
-        own_manager: the local socket of this node's manager, if any. It is the fallback when the current certificate is
-            not valid, which no manager accepts over TLS. The local manager then decides from its stored state.
+        own_manager: the local socket of this node's manager, if any. It is used when the current certificate is not
+            valid, because no manager accepts such a certificate over TLS. The local manager then decides from its
+            stored state.
 
     Raises:
         SwarmError: the error from the last manager tried.

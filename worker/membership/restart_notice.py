@@ -28,7 +28,10 @@ _log: Final = structlog.get_logger()
 
 
 async def announce_restart(state_dir: Path, identity: Identity, clock: Clock) -> None:
-    """Ask the leader for a grace period if the node's tasks will keep running. Call it after the session has ended."""
+    """If the node's tasks will keep running while swarmpyd is stopped, ask the leader to wait for the node to return.
+
+    Call this after the session with the managers has ended.
+    """
     if not await _tasks_keep_running(state_dir):
         return
     deadline_s = clock.monotonic() + _NOTICE_TIMEOUT_S
@@ -47,7 +50,7 @@ async def announce_restart(state_dir: Path, identity: Identity, clock: Clock) ->
 
 
 async def _tasks_keep_running(state_dir: Path) -> bool:
-    """Return whether swarmpyd is stopping without its tasks, on a machine that stays up."""
+    """Return whether swarmpyd is stopping while its tasks keep running and the machine stays up."""
     supervisor = AsyncSupervisorClient(socket_path(state_dir), timeout_s=_QUERY_TIMEOUT_S)
     try:
         status = await supervisor.call("status")

@@ -47,8 +47,8 @@ def parse_resolv_conf(text: str) -> ResolvConf:
 def task_resolv_conf(container: ContainerSpec, host: ResolvConf) -> ResolvConf:
     """Return the resolv.conf of a task that has its own network namespace.
 
-    Its only server is the one in that namespace, which resolves cluster names and forwards others to the user's
-    servers.
+    The task's only name server is the one in its namespace. That server resolves cluster names, and forwards other
+    queries to the user's name servers.
 
     Args:
         host: the host's resolv.conf.

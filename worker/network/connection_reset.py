@@ -37,8 +37,10 @@ from swarmpy.worker.network.task_liveness import PortAddress, TcpProbeResult, pr
 from swarmpy.worker.network.view import TaskAddress
 
 MIN_CONNECT_WAIT_S: Final = 0.3
-"""A connection attempt is aborted only after waiting this long. It may come from a replica of a clustered service, and
-go to a peer that has recovered but still counts as unreachable.
+"""How long a connection attempt must have gone unanswered before it is aborted.
+
+The attempt may still succeed: a replica of a clustered service may be connecting to a peer that has recovered, but
+still counts as unreachable.
 """
 _SYN_ACK: Final = 0x12
 T = TypeVar("T")
@@ -58,7 +60,7 @@ _HOST: Final = LocalNamespace(None)
 
 
 class KernelConnections:
-    """The connections to tasks in the host's and the tasks' network namespaces. Needs root.
+    """Probes and resets the connections to tasks, in the host's and the tasks' network namespaces. Needs root.
 
     Args:
         namespaces: the namespaces of this node's tasks.
@@ -79,7 +81,7 @@ class KernelConnections:
     ) -> dict[TaskAddress, TcpProbeResult]:
         """Probe all `host_ports`, and those addresses in `if_connected` to which there are connections.
 
-        Each of the latter is probed from a network namespace that has such a connection.
+        An address in `if_connected` is probed from a network namespace that has a connection to it.
 
         Raises:
             SwarmError: the kernel's tables cannot be read.
@@ -154,7 +156,7 @@ def _in_each(
 ) -> Iterator[tuple[LocalNamespace, T]]:
     """Call `work` in each namespace, with the addresses that the namespace reaches.
 
-    A namespace that reaches none is skipped, unless it is the host's.
+    A task's namespace is skipped if it reaches none of the addresses. The host's namespace is never skipped.
     """
     for namespace in namespaces:
         reachable = [address for address in addresses if namespace.reaches(address)]
@@ -196,7 +198,7 @@ def _redirect_connects(addresses: Collection[TaskAddress]) -> int:
 
 
 def _sockets_to(sockets: TcpSockets, addresses: Collection[TaskAddress]) -> list[tuple[TaskAddress, TcpConnection]]:
-    """Return the calling thread's namespace's connections with these addresses, whichever side opened them."""
+    """Return the connections between this thread's namespace and these addresses, whichever side opened them."""
     connections = sockets.connections() if addresses else []
     by_peer = _by_peer(addresses)
     behind_vip: dict[tuple[tuple[str, int], tuple[str, int]], TaskAddress] = {}
@@ -254,7 +256,7 @@ def syn_ack(source: tuple[str, int], destination: tuple[str, int]) -> bytes:
 
 @contextlib.contextmanager
 def _unless_removed() -> Iterator[None]:
-    """Skip a block that fails because its task has ended and the namespace is gone."""
+    """Suppress the NOT_FOUND error that occurs when a task has ended and its network namespace is gone."""
     with suppress_code(Code.NOT_FOUND):
         yield
 

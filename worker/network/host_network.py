@@ -119,8 +119,9 @@ class HostNetwork:
         """Close the sockets.
 
         Args:
-            leads_on: keep the DNAT rules of kernel-balanced ports until the next open. Otherwise the ports go back to
-                the load balancer, because nothing would keep the rules up to date.
+            leads_on: keep the DNAT rules of the ports that the kernel load-balances, until the next `HostNetwork` is
+                opened. Otherwise the userspace load balancer takes those ports over, because nothing would keep the
+                rules up to date.
         """
         self._tables.close()
         if self._kernel_ports is not None and not leads_on:
@@ -150,11 +151,11 @@ class HostNetwork:
 
     @property
     def _is_on_mesh(self) -> bool:
-        """Whether the data address is the mesh address. Overlay traffic then has no other way in or out."""
+        """Whether the node's data address is its WireGuard mesh address, so overlays can only use the mesh."""
         return self._mesh is not None and self._mesh.address == self._config.data_address
 
     def set_mesh(self, mesh: MeshLayout | None, wirings: Iterable[TaskNetworkConfig]) -> None:
-        """Adapt the tunnels, and the MTU of the running tasks' networks, to a change of the mesh."""
+        """Update the VXLAN tunnels and the MTU of the running tasks' networks after the WireGuard mesh has changed."""
         self._mesh = mesh
         self.kernel_ports.is_on_mesh = self._is_on_mesh
         is_changed = self.links.set_mesh(_mesh_underlay(mesh))
@@ -293,7 +294,7 @@ class HostNetwork:
         self._table.set_local_addresses(itertools.chain.from_iterable(self._local_addresses.values()))
 
     def _router(self, wiring: TaskNetworkConfig) -> str:
-        """Return the task's LAN router, or "" if that is this node, which a macvlan cannot reach."""
+        """Return the task's LAN router, or "" if the router is this node. A macvlan cannot reach its own host."""
         return "" if wiring.router == str(self._config.public_address) else wiring.router
 
     def _update_task_sets(self, *wirings: TaskNetworkConfig) -> None:
@@ -307,7 +308,7 @@ class HostNetwork:
         )
 
     def _ensure_network(self, link: NetworkLink) -> None:
-        """Create a link's network on this node, installing IPsec first if it needs that. LANs need no setup."""
+        """Create a link's network on this node, after setting up IPsec if it is encrypted. LANs need no setup."""
         if link.row.is_lan:
             return
         segment = _segment(link)

@@ -1,6 +1,6 @@
 """The host's side of the tasks' IPv6: its nftables table, forwarding, and the rules in other firewalls.
 
-Nothing is changed until a task needs IPv6. From then on, it stays until the node is torn down or the host reboots.
+The host is not changed until a task needs IPv6. The changes then stay until the node is torn down or the host reboots.
 """
 
 from __future__ import annotations
@@ -47,14 +47,14 @@ def _firewall_rules(sock: Netfilter, key: str) -> ForwardChainRules:
 
 
 class Ipv6Egress:
-    """Connects a node's tasks to IPv6 hosts. A task for which that fails still runs, with only IPv4.
+    """Gives a node's tasks outbound IPv6. If the setup fails for a task, the task still runs, with only IPv4.
 
     Args:
         sock: a netfilter socket in the host's network namespace.
         tunnel_ports: the UDP ports on which nodes receive VXLAN traffic.
 
     Attributes:
-        problems: messages about what kept tasks from IPv6 at the last `sync`.
+        problems: messages that explain why tasks could not use IPv6 at the last `sync`.
     """
 
     def __init__(self, sock: Netfilter, config: NodeNetworkConfig, tunnel_ports: tuple[int, ...] = ()) -> None:
@@ -82,7 +82,7 @@ class Ipv6Egress:
         ipv6.disconnect(veth, outer)
 
     def set_task_ports(self, ports: Collection[PrivatePort]) -> None:
-        """Set the private ports of the whole cluster, which this node's tasks must not reach.
+        """Set the cluster's ports that are only for load balancers, which this node's tasks must not reach.
 
         Raises:
             SwarmError: the kernel rejects the change.
@@ -92,7 +92,10 @@ class Ipv6Egress:
             self._ensure_table()
 
     def sync(self) -> None:
-        """Set up or repair the host, if a task has needed IPv6. The table comes first, since it limits forwarding."""
+        """Set up or repair IPv6 forwarding on the host, if a task has needed IPv6.
+
+        The nftables table is created before forwarding is turned on, since the table limits what is forwarded.
+        """
         if not self._is_needed:
             return
         try:

@@ -33,7 +33,10 @@ _log = structlog.get_logger()
 
 
 class _HostFirewall(NamedTuple):
-    """The conflicts with the host's firewall. If `ufw_rules` is set, `tcp` leaves out the conflicts with ufw."""
+    """The reasons why the host's firewall rules out DNAT for UDP and for TCP ports.
+
+    If `ufw_rules` is set, `tcp` leaves out the conflicts with ufw.
+    """
 
     udp: FirewallConflicts = FirewallConflicts()
     tcp: FirewallConflicts = FirewallConflicts()
@@ -197,5 +200,8 @@ class PublishedPortDnatRules:
 
 
 def _passes_ufw(backend: PortAddress, target: DnatTarget) -> bool:
-    """Return whether an accept rule covers a backend: it has a task port, or is a container on this node."""
+    """Return whether the node's accept rules in ufw's chains let DNAT traffic through to a backend.
+
+    They do if the backend's port is in `TASK_PORTS`, or if the backend is a container on this node.
+    """
     return backend.port in TASK_PORTS or str(target.address) != backend.address

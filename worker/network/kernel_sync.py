@@ -24,7 +24,7 @@ from swarmpy.worker.network.wiring import TaskNetworkConfig
 
 RETRY_DELAY_S: Final = 1.0
 BATCH_DELAY_FACTOR: Final = 4.0
-"""Non-urgent changes wait this many times as long as the last change to the tasks' tables took."""
+"""Non-urgent changes are delayed by this factor times the duration of the last update of the tasks' nftables."""
 MAX_BATCH_DELAY_S: Final = 1.0
 _log = structlog.get_logger()
 
@@ -54,7 +54,7 @@ class KernelNetworkSync:
     """Applies endpoint updates to the VIPs and overlay neighbours of this node's networked tasks.
 
     `applied` is the last endpoints revision that the kernel reflects. `busy` is always empty, because the task runner
-    itself checks for connections over networks.
+    itself checks whether a draining task still has connections over its networks.
     """
 
     busy: frozenset[str] = frozenset()
@@ -133,7 +133,10 @@ class KernelNetworkSync:
         return SubnetConstraints(pools, self._view.nodes | ipv4_addresses(peers), self._view.subnets.union(reserved))
 
     def snapshot_for(self, wiring: TaskNetworkConfig) -> NetworkSnapshot | None:
-        """Return the neighbours and VIPs of a task's networks. If not known yet, return None and sync it later."""
+        """Return the neighbours and VIPs of a task's networks.
+
+        If the endpoints are not known yet, return None, and schedule a full sync of the task for when they are.
+        """
         if not self._view.is_known:
             self._full_sync_tasks.add(wiring.task_id)
             return None
@@ -171,8 +174,8 @@ class KernelNetworkSync:
     async def _reconcile(self, kernel: NetworkApplier) -> bool:
         """Run one reconcile pass, and return whether it succeeded for all tasks.
 
-        Changes that only add backends to a VIP may be deferred and batched, because each one updates every task's
-        table.
+        Changes that only add backends to a VIP may be deferred and applied together, because each change has to update
+        the nftables table of every task.
         """
         view = self._view
         revision = view.revision
@@ -206,9 +209,7 @@ class KernelNetworkSync:
         return not failed
 
     def _vip_updates(self, dirty: Mapping[str, set[IPv4Address]], full_sync_tasks: set[str]) -> list[VipUpdate]:
-        """Return each task's VIP changes: a full sync for tasks in `full_sync_tasks`, otherwise only the
-        changed VIPs.
-        """
+        """Return each task's VIP changes: all VIPs for a task in `full_sync_tasks`, and otherwise only changed VIPs."""
         found = []
         for wiring in self._records.rows.values():
             if not wiring.links:

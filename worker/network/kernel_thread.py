@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 REPAIR_INTERVAL_S: Final = 10.0
 SETTLE_S: Final = 0.1
-"""Delay before repairing a deleted table, because a program may delete several and then load its own."""
+"""The delay before a deleted nftables table is repaired. A firewall may delete several tables, then load its own."""
 _RETRY_DELAY_S: Final = 5.0
 _OPEN_TIMEOUT_S: Final = 10.0
 _log = structlog.get_logger()
@@ -101,7 +101,9 @@ class NetworkThread:
         self._repair_needed.set()
 
     async def open(self) -> None:
-        """Wait until the `HostNetwork` is open. A `submit` made right after this returns is the next to be queued.
+        """Wait until the `HostNetwork` is open.
+
+        If `submit` is called right afterwards, no other call is queued before it.
 
         Raises:
             SwarmError: UNAVAILABLE if it cannot be opened now; the message says why.

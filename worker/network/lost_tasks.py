@@ -67,9 +67,9 @@ class LostTaskMonitor:
         self._listener: Callable[[frozenset[tuple[str, int]]], None] | None = None
 
     def subscribe(self, listener: Callable[[frozenset[tuple[str, int]]], None]) -> None:
-        """Call `listener` with all unresponsive host ports, as address and port, whenever they change.
+        """Call `listener` with the address and port of all unresponsive host ports whenever that set changes.
 
-        It replaces the previous listener, which belonged to an earlier membership in a cluster.
+        This replaces any listener from an earlier cluster membership.
         """
         self._listener = listener
 
@@ -120,8 +120,9 @@ class LostTaskMonitor:
             self._listener(frozenset((address.address, address.port) for address in addresses if address.port))
 
     def _has_failed(self, address: TaskAddress, result: TcpProbeResult) -> bool:
-        # On a network, a refusal comes from the task's own namespace. On a host port it comes from the host, which may
-        # have rebooted; but a running task may also have closed its listener and still serve its connections.
+        # A refused connection to a task's network address comes from the task's own namespace, so the task is alive. At
+        # a host port, it comes from the host, which may have rebooted. But a running task may also have closed its
+        # listener and still serve its connections, so check whether the managers still list the task's ports.
         if result is TcpProbeResult.REFUSED and address.port:
             return not self._view().has_host_ports(address.task_id)
         return result is TcpProbeResult.NONE

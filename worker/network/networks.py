@@ -227,8 +227,9 @@ class NodeNetworks:
         self._repair_needed.set()
 
     def set_vxlan_port(self, port: int) -> None:
-        """Set the VXLAN port (0 for the default). A cluster's port never changes and is known
-        before its first tunnel.
+        """Set the VXLAN port (0 for the default).
+
+        A cluster's port never changes, and is known before the first tunnel is created.
         """
         port = port or VXLAN_PORT
         if port != self._config.vxlan_port:
@@ -249,7 +250,8 @@ class NodeNetworks:
             try:
                 for task_id in [*self._records.rows]:
                     wiring = self._records.rows.get(task_id)
-                    # Skip tasks being rewired: that creates their links, and their record includes outgoing ones.
+                    # Skip a task whose networks are being changed. That change creates the task's links, and the task's
+                    # record still lists links that are being removed.
                     if wiring is not None and task_id not in self._rewiring:
                         await self._thread.submit(partial(_repair_task_links, wiring))
             except SwarmError:
@@ -268,7 +270,8 @@ class NodeNetworks:
                     try:
                         self._records.save(wiring)
                         await self._thread.submit(partial(_repair_task_links, wiring))
-                    except SwarmError as error:  # a full disk, or a closed thread, whose reopening repairs the links
+                    # The disk is full, or the network thread is closed and will repair the links when it reopens.
+                    except SwarmError as error:
                         _log.warning("task_ipv6_change_failed", task=task_id, error=error.message)
                         await self._clock.sleep(IPV6_RETRY_S)
                         self._ipv6_check_needed.set()
@@ -391,7 +394,8 @@ class NodeNetworks:
     async def occupied_subnets(self) -> frozenset[IPv4Network]:
         """Return the subnets in use: this node's task subnet, known cluster networks, and the host's own networks.
 
-        A node-local network that overlapped one would cut the host off from it. Raises the same errors as `bridge`.
+        A node-local network that overlapped one of these subnets would make that subnet unreachable from the host. This
+        method raises the same errors as `bridge`.
         """
         own = (await self.bridge()).network
         host_networks = await self._thread.submit(lambda machine: machine.links.connected_networks())
@@ -461,14 +465,17 @@ class NodeNetworks:
     async def set_ports(
         self, routes: Mapping[task_liveness.PortAddress, tuple[task_liveness.PortAddress, ...]]
     ) -> None:
-        """Set all published ports that the kernel load-balances. If the thread is not open, `_opened` retries."""
+        """Set all published ports that the kernel load-balances.
+
+        If the network thread is not open yet, the ports are set once it opens.
+        """
         if not routes and not self._dnat_record_path.exists():
             return  # do not touch the host until there is a port
         self._thread.request_open()
         await self._thread.submit(lambda machine: machine.kernel_ports.set_ports(routes))
 
     async def routes_in_use(self, routes: Iterable[DnatRoute]) -> frozenset[DnatRoute]:
-        """Return those of the port routes `routes` that still have connections."""
+        """Return the DNAT routes in `routes` that still have connections."""
         route_list = tuple(routes)
         return await self._thread.submit(lambda machine: machine.kernel_ports.routes_in_use(route_list))
 

@@ -102,7 +102,7 @@ class FullDiskRelief:
         await self.lend_space()
 
     async def lend_space(self) -> None:
-        """Free a small part of the disk reserve, enough to write a few metadata records."""
+        """Free a small part of the disk space held in reserve, enough to write a few metadata records."""
         await asyncio.to_thread(self._reserve.release, 1 / 16)
 
     async def _empty_layer(self, task_id: str) -> None:
@@ -126,7 +126,7 @@ class FullDiskRelief:
 
 
 def _is_large(directories: Iterable[Path]) -> bool:
-    """Return whether the directories together reach `LARGE_BYTES` or `LARGE_FILES`. It stops reading at either."""
+    """Return whether the directories together reach `LARGE_BYTES` or `LARGE_FILES`. The scan stops at either limit."""
     pending, files, size_bytes = list(directories), 0, 0
     while pending:
         with contextlib.suppress(OSError), os.scandir(pending.pop()) as entries:  # a running task changes its files

@@ -1,4 +1,7 @@
-"""Turns a task's anonymous volumes into named image volumes. `swarmpy/model/image_volumes.py` explains them."""
+"""Turns a task's anonymous volumes into image volumes: named volumes at the `VOLUME` paths of its image.
+
+`swarmpy/model/image_volumes.py` explains image volumes.
+"""
 
 from __future__ import annotations
 
@@ -65,16 +68,17 @@ class ImageVolumes:
         return tuple(unnamed_data_paths(task.version.task, image_volumes, empty))
 
     async def require_names(self, task: Assignment, image: Image, root: _Root) -> None:
-        """Raise MissingImageVolumesError if the leader must name some of a task's volumes first."""
+        """Raise MissingImageVolumesError if the leader must first give names to a task's anonymous volumes."""
         await self._check_data_directory(task, image, root)  # first, so that a refused image adds no volume
         if task.reports_image_volumes and (paths := await self.unnamed_paths(task, image.config.volumes, root)):
             raise MissingImageVolumesError(paths)
 
     async def _check_data_directory(self, task: Assignment, image: Image, root: _Root) -> None:
-        """Reject a service task whose PostgreSQL would miss its data, or exit because of a mount at the old data path.
+        """Reject a service task if its PostgreSQL would not find its data, or would exit because of a misplaced mount.
 
-        The check runs while the task's predecessor still serves. The old path may be mounted if the new path is too, or
-        if it is a symlink, as in early images of version 18, since the server may then work.
+        PostgreSQL 18 has a new data path, and exits if only the old path is mounted. That mount is still allowed if the
+        old path is a symlink, as in early images of version 18, since the server may then work. The check runs while
+        the task's predecessor still serves.
         """
         directory = find_data_directory(task.version.task, database_base(image.config.env, image.config.cmd or ()))
         if task.local or directory is None:
@@ -138,7 +142,7 @@ class ImageVolumes:
         return names
 
     async def rename_for_stopped_task(self, task: Assignment) -> None:
-        """Rename a stopped task's anonymous volumes to its image volumes. A taken name is replaced by a fallback."""
+        """Give a stopped task's anonymous volumes their permanent names, or a fallback name if that name is taken."""
         for mount, anonymous, name in self._renames(task):
             if await self._exists(anonymous):
                 async with self._catalog.lock(name):
@@ -146,7 +150,10 @@ class ImageVolumes:
                     await self._rename(task, mount, anonymous, free_name)
 
     async def take_over(self, task: Assignment, files: ContainerFiles) -> None:
-        """Call `carry_over` for a starting task's stopped predecessors, which may not have been released yet."""
+        """Before a task starts, move its stopped predecessors' files into its volumes (see `carry_over`).
+
+        The cleanup of those predecessors may not have run yet.
+        """
         if not any(mount.target in UNDECLARED_PATHS for mount, _, _ in self._renames(task)):
             return
         for old in list(self._tasks()):
@@ -159,9 +166,9 @@ class ImageVolumes:
                     await self.carry_over(old, files.for_task(old.id))
 
     async def carry_over(self, task: Assignment, files: ContainerFiles) -> None:
-        """Move files from a stopped task's writable layer into image volumes that were added after the task started.
+        """Move files from a stopped task's writable layer into named volumes that were added after the task started.
 
-        A volume that has other files or is in use stays as it is, and the task's files are rescued instead.
+        A volume that has other files or is in use stays as it is. The task's files are then saved in a separate volume.
         """
         store = self._catalog.local
         for mount, name in self._unmounted(task, files):
@@ -174,11 +181,12 @@ class ImageVolumes:
                 for layer in await self._layer(task.id):
                     source = layer / mount.target.lstrip("/")
                     await run_to_completion(run_tree_operation(_move_files, source, store.data_dir(name)))
-                # The successor has not written these files, so its failure must not make them half initialized.
+                # These files come from the old task. Clear the record of a first start, so that a failure of the next
+                # task does not mark the volume as half initialized.
                 await asyncio.to_thread(store.replace_first_start, name, volume.first_start, None)
 
     def _unmounted(self, task: Assignment, files: ContainerFiles) -> list[tuple[Mount, str]]:
-        """Return the mount and name of each database volume (`engine_volumes`) that the task's container lacks."""
+        """Return the mount and name of each automatically added database volume that the task's container lacks."""
         volumes = [(mount, name) for mount, _, name in self._renames(task) if mount.target in UNDECLARED_PATHS]
         if not volumes or (spec := files.spec()) is None:
             return []
@@ -186,7 +194,7 @@ class ImageVolumes:
         return [(mount, name) for mount, name in volumes if mount.target not in mounted]
 
     def _renames(self, task: Assignment) -> Iterator[tuple[Mount, str, str]]:
-        """Yield each image volume of a task, with its anonymous name and its permanent one."""
+        """Yield the mount, anonymous name and permanent name of each volume that is added to keep a task's data."""
         mounts = () if is_hook_job(task.version.name) else task.version.task.container.mounts
         for mount in filter(is_image_volume, mounts):
             yield mount, anonymous_name(task.id, normalize_path(mount.target)), expand(mount.source, task, self._node())

@@ -13,7 +13,7 @@ from swarmpy.worker.secrets.trees import create_mount_point
 
 
 async def create_mount_points(trees: Sequence[BindMountSpec], mounts: Sequence[BindMountSpec | TmpfsMountSpec]) -> None:
-    """Create a mount point for each of a container's mounts that lies below one of its unpacked `trees`.
+    """Create a mount point for each container mount that lies inside one of the uploaded directories (`trees`).
 
     Raises:
         SwarmError: FAILED_PRECONDITION.

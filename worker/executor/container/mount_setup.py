@@ -62,7 +62,7 @@ class ContainerMountPreparer:
     async def prepare(
         self, assignment: Assignment, image: Image, root: Sequence[Mount]
     ) -> tuple[BindMountSpec | TmpfsMountSpec, ...]:
-        """Return the mounts of a container that is about to start. Its volumes stay mounted until it is released.
+        """Return the mounts of a container that is about to start. Its volumes stay mounted until its teardown.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, before any volume is created, if data that the task requires is missing.
@@ -112,8 +112,8 @@ class ContainerMountPreparer:
         """Mount the container's volumes and return all its mounts.
 
         Args:
-            holder_id: the ID that holds the volume mounts.
-            is_new: whether this creates the container, as it does for a service task.
+            holder_id: the ID under which the volumes are recorded as in use.
+            is_new: whether the container is being created, which is the case whenever a service task is prepared.
         """
         container = assignment.version.task.container
         if not container.mounts and not image.config.volumes:
@@ -153,7 +153,7 @@ class ContainerMountPreparer:
 
 
 async def _with_timeout(container: ContainerSpec, inspect: Callable[[], _T]) -> _T:
-    """Run a function that touches the sources of mounts. FAILED_PRECONDITION: one of them does not respond."""
+    """Run a function that accesses mount sources. Raise FAILED_PRECONDITION if a source does not respond in time."""
     try:
         return await run_in_dedicated_thread(inspect, SOURCE_TIMEOUT_S)
     except TimeoutError as error:

@@ -120,7 +120,8 @@ def _normalize_path(path: str) -> str:
 def _remap_docker_path(source: str, volumes: VolumeStore) -> str:
     """Map a Docker-owned source path, such as its socket, to this node's equivalent. Return others unchanged.
 
-    A socket that the node's config file places at that path is not remapped, because it may grant fewer permissions.
+    If the node's config file defines a socket at that path, the path is not remapped. That socket may grant fewer
+    permissions than the node's main socket.
     """
     part = engine_paths.map_engine_path(source)
     if part is None:

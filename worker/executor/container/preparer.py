@@ -161,7 +161,9 @@ class ContainerPreparer:
         copies: WritableCopies,
         mounts: Sequence[BindMountSpec | TmpfsMountSpec],
     ) -> tuple[BindMountSpec, ...]:
-        """Unpack the task's uploaded files, with mount points for the `mounts` below them, and return their mounts.
+        """Unpack the task's uploaded files, and return their bind mounts.
+
+        A mount point is created for each of `mounts` that lies inside an uploaded directory.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if a mount point cannot be created.
@@ -203,7 +205,7 @@ class ContainerPreparer:
         """Return the host devices to pass to the container.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION if one does not exist.
+            SwarmError: FAILED_PRECONDITION if a device does not exist.
         """
         isolation = container.isolation
         if not isolation.privileged and not isolation.devices:
@@ -358,7 +360,10 @@ def _not_running_error(other: str) -> SwarmError:
 
 
 def _init_mounts(wanted: bool) -> tuple[BindMountSpec, ...]:
-    """Return the mount of the init binary. It is looked up each time, since uninstalling Docker removes docker-init."""
+    """Return the mount of the init binary.
+
+    The binary is looked up each time, since uninstalling Docker removes docker-init.
+    """
     if not wanted:
         return ()
     if not (path := locate(INIT, os.environ)):

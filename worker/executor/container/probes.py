@@ -94,7 +94,7 @@ class ExecProber:
     async def run(self, task_id: str, files: ContainerFiles, check: HealthCheckConfig) -> ProbeResult:
         """Run a check's command once, with the same settings as the container's main process.
 
-        It is retried if containerd becomes unavailable, since that says nothing about the container's health.
+        The command is retried if containerd becomes unavailable, since that says nothing about the container's health.
         """
         spec = await asyncio.to_thread(files.spec)
         if spec is None:
@@ -212,7 +212,10 @@ class ExecProber:
 
 
 class _OutputCollector:
-    """Collects the first 4 KiB of a command's output from its FIFOs, and discards the rest so that it never blocks."""
+    """Collects the first 4 KiB of a command's output from its FIFOs.
+
+    The rest is read and discarded, so that the command never blocks on a full FIFO.
+    """
 
     def __init__(self) -> None:
         self._buffer = bytearray()

@@ -34,7 +34,10 @@ _log: Final = structlog.get_logger()
 
 
 class Rescue(Model, frozen=True):
-    """The record of a volume that holds a stopped task's unsaved files. The task ran as `replica` for `lifetime_s`."""
+    """The record of a volume that holds the files which a stopped task wrote outside its named volumes.
+
+    `replica` is the task's short name, and `lifetime_s` is how long the task existed.
+    """
 
     files: UnsavedFiles
     replica: str
@@ -44,7 +47,7 @@ class Rescue(Model, frozen=True):
 
 
 def choose_expired(rescues: Iterable[Rescue]) -> list[Rescue]:
-    """Return the rescue volumes to delete, because they exceed the limits per replica or per node.
+    """Return the volumes of stopped tasks' files to delete, because they exceed the limits per replica or per node.
 
     The task that ran longest probably has the most data, which a later crash loop must not displace. So each replica
     keeps the files of its longest-running task and of its latest task, whatever their size.
@@ -69,7 +72,10 @@ def choose_expired(rescues: Iterable[Rescue]) -> list[Rescue]:
 
 
 def read_rescues(volumes: VolumeStore) -> list[Rescue]:
-    """Return the node's rescues, except those whose volume a user has since mounted in a service, or replaced."""
+    """Return the records of the volumes that hold stopped tasks' files.
+
+    A volume is left out if a user has replaced it, or has mounted it in a service.
+    """
     found = []
     for path in volumes.directory().glob(f"*/{_RECORD_FILE}"):
         try:
@@ -84,7 +90,7 @@ def read_rescues(volumes: VolumeStore) -> list[Rescue]:
 
 
 def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile]) -> None:
-    """Put a stopped task's data into the rescue's existing volume, and write the record. It is idempotent.
+    """Put a stopped task's data files into the existing volume that `rescue` names, and save `rescue`. Idempotent.
 
     Raises:
         OSError, SwarmError: the disk is full or failing.
@@ -118,7 +124,7 @@ def _create_parents(data_dir: Path, relative: Path, source: Path, top: Path) -> 
 def _create_directory(path: Path) -> bool:
     """Create a directory if the path is free, and return whether the path is a directory.
 
-    A symlink may already have been copied there, from a part of the task's files that another mount covered.
+    A symlink may already be at the path, copied from task files that were hidden below another mount.
     """
     if not os.path.lexists(path):
         path.mkdir(mode=0o755)
@@ -126,7 +132,7 @@ def _create_directory(path: Path) -> bool:
 
 
 def link_tree(source: Path, target: Path) -> int:
-    """Hard-link a file or the files of a directory, which takes no space, or else copy them. Return their size."""
+    """Hard-link a file or a directory's files, or copy them if linking fails. Return their total size."""
     info = source.lstat()
     if stat.S_ISDIR(info.st_mode):
         if not is_within_limits(str(target)) or not _create_directory(target):

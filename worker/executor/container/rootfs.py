@@ -24,7 +24,7 @@ from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 from swarmpy.worker.oci.users import PasswdAndGroupFiles
 
 MAX_CACHED_IMAGES: Final = 64
-"""Maximum number of images whose accounts are cached."""
+"""Maximum number of images whose `/etc/passwd` and `/etc/group` are cached."""
 _T = TypeVar("_T")
 
 

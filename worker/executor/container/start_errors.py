@@ -60,8 +60,8 @@ _NO_RUNTIME_PATTERN: Final = re.compile(
 _RUNTIME_ERROR_PATTERN: Final = re.compile(r"OCI runtime \w+ failed")
 _INVALID_NETNS: Final = "invalid netns path"
 _BUNDLE: Final = r"/io\.containerd\.runtime\.v2\.task/[^/\s]+/[^/\s:]+"
-# Errors about the bundle directory or its direct entries; errors below its rootfs are the container's own. An earlier
-# start has either created these files already, or its rollback is deleting them during this start.
+# Matches errors about the OCI bundle directory or its direct entries, but not about files in the container's rootfs.
+# They occur if an earlier start has already created these files, or if the rollback of that start is deleting them now.
 _ABORTED_START_PATTERN: Final = re.compile(
     rf"{_BUNDLE}(?:/[^/\s:]+)?: (?:file exists|no such file or directory)|container with given ID already exists"
 )

@@ -100,13 +100,11 @@ class ContainerTeardown:
         await ignore_not_found(self._client.containers.delete(task_id))
         await self._images.remove_snapshot(task_id)
         await self._volumes.remove_task_volumes(task_id)
-        # Delete the directory last: while it exists, a sweep finds the task.
+        # Delete the directory last. As long as it exists, `sweep` finds the task and can finish an interrupted removal.
         await run_tree_operation(self._directories.remove, task_id)
 
     def task_lock(self, task_id: str) -> asyncio.Lock:
-        """Return the per-task lock that keeps a task from being prepared while its leftover resources are being
-        deleted.
-        """
+        """Return the lock that keeps a task from being prepared while its leftover resources are being deleted."""
         lock = self._task_locks.get(task_id)
         if lock is None:
             lock = self._task_locks[task_id] = asyncio.Lock()

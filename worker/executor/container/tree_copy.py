@@ -108,9 +108,9 @@ class _TreeCopier:
             self._open_and_copy(source, target, name, "", os.O_WRONLY | os.O_CREAT | os.O_EXCL)
 
     def _open_and_copy(self, source: int, target: int, name: str, subdirectory: str, flags: int) -> None:
-        """Open an entry on both sides and copy it.
+        """Open the entry `name` in the source and target directories, and copy it.
 
-        `subdirectory` is its relative path if it is a directory, else empty.
+        `subdirectory` is the entry's relative path if the entry is a directory, and otherwise empty.
         """
         source_fd = os.open(name, _ENTRY_FLAGS, dir_fd=source)
         try:

@@ -54,7 +54,7 @@ _log: Final = structlog.get_logger()
 
 
 def summarize(service: str, task_id: str, roots: Sequence[SearchRoot], max_entries: int | None = None) -> UnsavedFiles:
-    """Return the databases and the changed files in a task's search roots. This blocks, and raises OSError."""
+    """Return the databases and the changed files that a task has below `roots`. This blocks, and raises OSError."""
     databases: Collection[str] = ()
     changed: Collection[str] = ()
     for found in find_data(roots, max_entries):
@@ -66,7 +66,10 @@ def summarize(service: str, task_id: str, roots: Sequence[SearchRoot], max_entri
 
 
 class RunningTaskSearch:
-    """Searches the running tasks in turn, and pauses after each search in proportion to its CPU time."""
+    """Searches the running tasks, one at a time, for data that they have written outside their named volumes.
+
+    After each search it pauses in proportion to the CPU time that the search took.
+    """
 
     def __init__(self, roots: Callable[[Assignment], Awaitable[Sequence[SearchRoot]]], clock: Clock) -> None:
         self._roots, self._clock = roots, clock
@@ -105,7 +108,7 @@ def _timed_search(task: Assignment, roots: Sequence[SearchRoot]) -> tuple[Unsave
 
 
 class UnsavedFileTracker:
-    """The unsaved files of a node's running and stopped tasks."""
+    """Tracks the unsaved files of running and stopped tasks: data that they wrote outside their named volumes."""
 
     def __init__(
         self, catalog: VolumeCatalog, relief: FullDiskRelief, directories: TaskDirectories, clock: Clock
@@ -117,9 +120,10 @@ class UnsavedFileTracker:
         self._refresh_lock = asyncio.Lock()
 
     def report(self) -> tuple[UnsavedFiles, ...] | None:
-        """Return the unsaved files of running and stopped tasks, or None until the rescue volumes have been read.
+        """Return the data files that running and stopped tasks have written outside their named volumes.
 
-        If there are more than `MAX_REPORTED` tasks, the services share the entries evenly.
+        Return None until the volumes that hold stopped tasks' files have been read. If there are more than
+        `MAX_REPORTED` tasks, each service gets an equal share of the entries.
         """
         if self._rescues is None:
             return None
@@ -134,7 +138,7 @@ class UnsavedFileTracker:
         return tuple(files for _, files in sorted(ranked, key=lambda pair: pair[0])[:MAX_REPORTED])
 
     async def run(self, started_tasks: Callable[[], Iterable[Assignment]]) -> None:
-        """Search the running tasks in turn, and follow the removals of volumes, until cancelled."""
+        """Search the running tasks for unsaved files, and notice when volumes are removed, until cancelled."""
         with self._catalog.local.watched(self._on_volume_change):
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._follow_volumes())
@@ -150,7 +154,10 @@ class UnsavedFileTracker:
             await self._clock.sleep(until_tick_s(self._clock, POLL_INTERVAL_S))
 
     async def _refresh(self) -> None:
-        """Reload the list of rescue volumes, and delete the volumes beyond the limits. A failure is retried later."""
+        """Reload the list of volumes that hold stopped tasks' files, and delete the volumes beyond the limits.
+
+        A failure is retried later.
+        """
         async with self._refresh_lock:
             self._is_outdated = False
             try:
@@ -187,11 +194,14 @@ class UnsavedFileTracker:
         return ContainerFiles(self._directories.task_dir(task.id))
 
     def announce_rescue(self, task: Assignment) -> contextlib.AbstractContextManager[None]:
-        """Return a context manager that delays listings of the stack's volumes, since a rescue may add a volume."""
+        """Return a context manager that delays listings of the stack's volumes while a task's files are being saved.
+
+        Saving the files may add a volume to the stack.
+        """
         return self._catalog.expecting_volume(task.version.labels.get(STACK_LABEL, ""))
 
     async def rescue(self, task: Assignment) -> None:
-        """Save a stopped task's unsaved files in a new volume, unless the task has already been searched.
+        """Save the data that a stopped task wrote outside its named volumes in a new volume, unless already done.
 
         Raises:
             SwarmError: UNAVAILABLE; the task's files must stay until a retry succeeds.
@@ -236,8 +246,8 @@ class UnsavedFileTracker:
 def _is_for_data(task: Assignment, target: str) -> bool:
     """Return whether every file written to this anonymous volume counts as data, because Compose would keep it.
 
-    A stack's service keeps anonymous volumes below its mounted project files, or if its old and new tasks overlap. The
-    user can opt out with `volume_affinity: none`.
+    A stack's service still has anonymous volumes if they lie below its mounted project files, or if its old and new
+    tasks overlap during updates. The user can opt out with `volume_affinity: none`.
     """
     version = task.version
     is_replica = STACK_LABEL in version.labels and not is_helper(version.name)
@@ -249,7 +259,7 @@ def _is_disk_full(error: SwarmError | OSError) -> bool:
 
 
 def _delete_all_but_data(roots: Sequence[SearchRoot]) -> None:
-    """Delete all of a stopped task's files except its data, to free space for the rescue on a full disk.
+    """Delete all of a stopped task's files except its data, so that the data can be saved on a full disk.
 
     `FullDiskRelief` would delete these files next anyway.
     """

@@ -61,8 +61,8 @@ class VolumePopulator:
         files to copy; most database images have an empty directory there.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION if root cannot read or write it; UNAVAILABLE if another node is populating
-                it.
+            SwarmError: FAILED_PRECONDITION if root cannot read or write the volume; UNAVAILABLE if another node is
+                populating the volume.
         """
         async with self._lock(volume):
             await self._populate_mounted(volume, path, target, root)

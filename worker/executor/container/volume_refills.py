@@ -47,7 +47,10 @@ _log: Final = structlog.get_logger()
 
 @dataclass(frozen=True, slots=True)
 class _PopulatedVolume:
-    """A task's named volume at a path where an image may have files. `is_refilled` is set for image volumes."""
+    """A task's named volume at a path where an image may have files.
+
+    `is_refilled` means that the volume was added automatically, and so may be updated with a new image's files.
+    """
 
     name: str
     mount: Mount
@@ -57,7 +60,10 @@ class _PopulatedVolume:
 
 
 class VolumeRefiller:
-    """Updates a task's image volumes with a new image's files. Every method is safe to repeat after a crash."""
+    """Copies a new image's files into the volumes that were added automatically for a task's `VOLUME` paths.
+
+    Every method is safe to repeat after a crash.
+    """
 
     def __init__(
         self,
@@ -71,10 +77,10 @@ class VolumeRefiller:
         self._processes, self._node = processes, node
 
     async def before_mounting(self, task: Assignment, files: ContainerFiles, root: _Root) -> Assignment:
-        """Return the task unchanged or, for a hook, without the mounts of image volumes that await a refill.
+        """Return the task unchanged or, for a hook job, without the volumes that still have the old image's files.
 
-        A hook runs while the old task still uses its volumes, so they still hold the old image's files. The hook gets
-        anonymous volumes instead, or it would run the old code.
+        A hook runs while the old task still uses those volumes, so they cannot be updated yet. The hook gets anonymous
+        volumes instead, or it would run the old code.
         """
         if not is_hook_job(task.version.name):
             return task
@@ -90,7 +96,10 @@ class VolumeRefiller:
         return replace(task, version=replace(task.version, task=replace(spec, container=container)))
 
     async def after_mounting(self, task: Assignment, files: ContainerFiles, root: _Root) -> None:
-        """List the image's files while the previous task still serves, and record the origin of a new volume."""
+        """List the image's files at each volume's path, and record which image has populated a new volume.
+
+        This is done early, while the previous task still serves.
+        """
         for volume in await self._volumes(task, files):
             if await asyncio.to_thread(volume.files.is_current):
                 continue
@@ -99,7 +108,10 @@ class VolumeRefiller:
                 await self._compare(volume)
 
     async def refill(self, task: Assignment, files: ContainerFiles, root: _Root) -> str:
-        """Give a task's image volumes the files of its image. Return a warning about any files that stay hidden."""
+        """Copy the files of a task's image into its automatically added volumes, where that is safe.
+
+        Return a warning about any of the image's files that a volume still hides.
+        """
         warnings, volumes = [], [] if is_hook_job(task.version.name) else await self._volumes(task, files)
         for volume in volumes:
             async with self._catalog.lock(volume.name):
@@ -118,7 +130,7 @@ class VolumeRefiller:
     async def record_origins(
         self, task: Assignment, names: Collection[str], files: ContainerFiles, root: _Root
     ) -> None:
-        """Record that a running task's image has populated these volumes, so that a later image can refill them."""
+        """Record that a running task's image has populated these volumes, so a later image can update them."""
         for volume in await self._volumes(task, files):
             if volume.name in names and not volume.files.origin.exists():
                 await self._list_image(volume, root)
@@ -149,7 +161,8 @@ class VolumeRefiller:
     async def _check_copied_files(self, volume: _PopulatedVolume, root: _Root) -> str:
         """Return a warning if a build has changed files that an entrypoint once copied into the volume.
 
-        The files are not replaced, since such an entrypoint may upgrade the data when it finds them outdated.
+        The files are not replaced, since such an entrypoint may rely on the outdated files to detect that it must
+        upgrade the data.
         """
         data, origin, listing, image_id = volume.files
         files = VolumeFiles(data, origin.with_stem(f"{origin.stem}-copy"), listing.with_suffix(".copy"), image_id)
@@ -207,7 +220,7 @@ class VolumeRefiller:
         return found is not None and not found.is_empty
 
     async def _volumes(self, task: Assignment, files: ContainerFiles) -> list[_PopulatedVolume]:
-        """Return the existing volumes of a service task that its image populates, and that are on the node's disk."""
+        """Return a service task's existing volumes that are on the node's disk and are populated from its image."""
         mounts = () if task.local else backed_up_mounts(task.version.task)
         populated = [
             mount for mount in mounts if mount.options.get("nocopy") != "true" and "subpath" not in mount.options
@@ -221,7 +234,8 @@ class VolumeRefiller:
         if (volume := store.find(name)) is None or not is_plain_directory(store, volume):
             return None
         service, data = owner_name(version.name), store.data_dir(name)
-        # Services that share a volume may use different images, so each service and path has its own origin file.
+        # Services that share a volume may use different images. So the record of which image populated the volume is
+        # kept per service and path.
         key = sha256(f"{service}\0{path}".encode()).hexdigest()[:16]
         return _PopulatedVolume(
             name,
@@ -235,7 +249,7 @@ class VolumeRefiller:
 
 
 def _covered_files(volumes: Sequence[_PopulatedVolume], targets: Collection[str]) -> Iterator[str]:
-    """Yield a warning for each mount that covers files which a replica has written to an image volume."""
+    """Yield a warning for each mount that hides files which a replica has written to an automatically added volume."""
     for volume in (volume for volume in volumes if volume.is_refilled):
         top = normalize_path(volume.mount.target)
         for target in (target for target in targets if target.startswith(f"{top}/")):

@@ -47,7 +47,7 @@ LOCAL_SYSLOG: Final = "/dev/log"
 FORWARDING_DRIVERS: Final = ("journald", *REMOTE_DRIVERS)
 """Drivers that forward a copy of each line. The log itself stays on the node."""
 FLUSH_TIMEOUT_S: Final = 5.0
-"""How long a stopping worker continues to send; swarmpyd kills it after twice that."""
+"""How long a stopping worker keeps sending queued lines. swarmpyd kills the worker after twice this time."""
 _DATAGRAM_BATCH_BYTES: Final = 4096
 Options = Mapping[str, str]
 

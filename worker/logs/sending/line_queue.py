@@ -14,7 +14,7 @@ MIN_LINE_BYTES: Final = 64
 """The minimum size charged for a line, since even an empty one uses memory."""
 
 BASE_BYTES: Final = 1024 * 1024
-"""The queue size guaranteed to every task. In blocking mode, reading its output pauses at this size."""
+"""The queue size guaranteed to every task. In blocking mode, the task's output is not read beyond this size."""
 
 TASK_BYTES: Final = 8 * BASE_BYTES
 NODE_BYTES: Final = 32 * BASE_BYTES

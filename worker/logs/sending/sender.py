@@ -19,7 +19,7 @@ from swarmpy.worker.logs.sending.connection import LogBatchRejectedError, LogRec
 from swarmpy.worker.logs.sending.line_queue import LogLineQueue
 
 LINGER_S: Final = 10.0
-"""How long after its task's exit a sender retries a receiver that is down."""
+"""How long a sender keeps retrying a receiver that is down after the task has exited."""
 RECOVERY_S: Final = 30.0
 """A receiver that has not failed for this long is healthy again."""
 RETRY_CAP_S: Final = 30.0
@@ -62,7 +62,7 @@ class LogSendPolicy:
 
 
 class LogSender:
-    """Queues and sends the lines of one task. `run` returns once it is closed and its queue is empty."""
+    """Queues and sends the log lines of one task. `run` returns once the sender is closed and its queue is empty."""
 
     def __init__(
         self,

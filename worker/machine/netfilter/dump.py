@@ -39,9 +39,10 @@ class NftChainInfo:
 
 @dataclass(frozen=True)
 class NftRuleInfo:
-    """A rule. `goes_to` lists its jump and goto targets, and `compared` the values of its `cmp` expressions.
+    """An nftables rule.
 
-    `drops_all` is whether it drops or rejects every packet that reaches it.
+    `goes_to` lists its jump and goto targets, and `compared` lists the values of its `cmp` expressions. `drops_all` is
+    whether the rule drops or rejects every packet that reaches it.
     """
 
     handle: int

@@ -74,7 +74,10 @@ class IpsecManager:
             self._change(self._peers)
 
     def retain(self, network_ids: Collection[str]) -> None:
-        """Drop all other networks. If none remain, remove all IPsec state, including that of a previous worker."""
+        """Keep IPsec only for these networks.
+
+        If no network remains, remove all IPsec state, including any that a previous worker created.
+        """
         peers = {network_id: nodes for network_id, nodes in self._peers.items() if network_id in network_ids}
         if peers:
             self._change(peers)
@@ -139,7 +142,10 @@ class IpsecManager:
         self._open().run(*(messages.request(change, own, port) for change in plan_changes(current, desired)))
 
     def read(self, own: IPv4Address, port: int = 0) -> IpsecState:
-        """Read the kernel's IPsec state for a node address, whichever worker created it. Port 0 means the node's."""
+        """Read the kernel's IPsec state for a node address, whichever worker created it.
+
+        A `port` of 0 means this node's VXLAN port for encrypted networks.
+        """
         port = port or self._port
         associations, policies = map(self._open().dump, map(messages.dump, messages.GET_ALL))
         return IpsecState(

@@ -22,7 +22,10 @@ _KEY_SLOTS: Final = 4
 
 @dataclass(frozen=True, slots=True)
 class IpsecSecurityAssociation:
-    """An IPsec security association: one direction between two nodes, with one key. Hidden keys read back as zeros."""
+    """An IPsec security association: one direction between two nodes, with one key.
+
+    If the kernel hides an association's keys, they are read back as zeros.
+    """
 
     sender: IPv4Address
     receiver: IPv4Address
@@ -94,8 +97,8 @@ class IpsecChange:
 def spi_of(key: NetworkKey, sender: IPv4Address) -> int:
     """Return the SPI (security parameter index) for a key and sender.
 
-    It is unique across senders and across the keys of consecutive rings, unless two node addresses differ only in their
-    first two bits.
+    The SPI is unique across senders, and across the keys that are in use before and after a key rotation. The exception
+    is two node addresses that differ only in their first two bits.
     """
     return int(sender) ^ (key.number % _KEY_SLOTS) << 30
 

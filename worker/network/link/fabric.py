@@ -61,7 +61,7 @@ class NetworkDeviceConfig:
 
 @dataclass(slots=True)
 class _ConfiguredNetwork:
-    """A network that this process has set up: its device indexes and cached forwarding entries (None if unread)."""
+    """A network that this process has set up: its device indexes and cached forwarding entries (None until read)."""
 
     segment: NetworkDeviceConfig
     mtu: int
@@ -75,7 +75,8 @@ class BridgeAndVxlanManager:
     """Manages the bridges and tunnels of a node's networks. All methods are idempotent.
 
     Attributes:
-        mesh: if set, tunnels use it instead of the data address and its link. `ensure` applies a change to a network.
+        mesh: if set, VXLAN tunnels run over this WireGuard mesh instead of the link that has the data address. After a
+            change, call `ensure` for each network.
     """
 
     def __init__(self, host: RtnetlinkSocket, config: NodeNetworkConfig) -> None:

@@ -57,8 +57,8 @@ class EgressLinkManager:
     """Manages the egress links of all tasks on a node. All methods are idempotent.
 
     Attributes:
-        mesh: if set, tasks get a route to it with its MTU. They then fragment large datagrams themselves, while their
-            other traffic keeps the link's MTU.
+        mesh: if set, tasks get a route to this WireGuard mesh, with the mesh's MTU. Tasks then fragment large datagrams
+            for the mesh themselves, while their other traffic keeps the link's MTU.
     """
 
     def __init__(
@@ -140,7 +140,8 @@ class EgressLinkManager:
         address = IPv4Interface(self._allocate(task_id))
         veth = VethPair(inner, address, gateway.address.ip, derive_mac_address(address.ip), self._mtu, namespace)
         name = names.host_end(self._config.key, task_id)
-        # If the default route is via a LAN, route the node's address here: a macvlan cannot reach its parent.
+        # If the task's default route is on a macvlan, still route the node's own address over this link, because a
+        # macvlan cannot reach its parent interface.
         routed = _DEFAULT if default_route else IPv4Network(self._config.public_address)
         existing = self._rtnl.get(name)
         index = configure(
@@ -218,8 +219,8 @@ class EgressLinkManager:
     def _choose_subnet(self) -> IPv4Network:
         """Choose an unused subnet, create the gateway device with it, and return it.
 
-        The recorded subnet is always kept while tasks have addresses in it. Several nodes on one machine may be
-        choosing at once, so a node that sees a conflict after creating its device tries the next subnet.
+        The subnet that is saved on disk is always kept while tasks have addresses in it. Several nodes on one machine
+        may be choosing at once, so a node that sees a conflict after creating its device tries the next subnet.
         """
         recorded = self._recorded_subnet()
         if recorded is not None and self._lease_directory.read(recorded).held:
@@ -333,7 +334,8 @@ def _overlaps(subnet: IPv4Network, others: Iterable[IPv4Network]) -> bool:
 
 def _host_end_settings(name: str) -> dict[str, str]:
     return {
-        # Connections from 127.0.0.x to a published port go out here with that address until they are translated.
+        # A connection from 127.0.0.x to a published port is routed to this link while it still has its loopback source
+        # address. SNAT changes that address only later.
         f"net/ipv4/conf/{name}/route_localnet": "1",
         f"net/ipv4/conf/{name}/rp_filter": "1",
         f"net/ipv4/conf/{name}/send_redirects": "0",

@@ -42,7 +42,7 @@ _LINK_SETTINGS: Final = {
 
 
 def is_available() -> bool:
-    """Return whether IPv6 is enabled on an interface of the host's own, even if that is not up yet."""
+    """Return whether IPv6 is enabled on any of the host's own interfaces, even on an interface that is not up yet."""
     own = (name for name in _interfaces() if name not in ("lo", "default") and not name.startswith(names.COMMON_PREFIX))
     return any(_read(name, "disable_ipv6") == _OFF for name in own)
 
@@ -55,7 +55,7 @@ def task_address(ipv4: IPv4Address, *, is_preferred: bool) -> IPv6Address:
 def connect(veth: VethPair, outer: str, address: IPv6Address) -> None:
     """Give a task an address and a default route on its egress link, whose host end is `outer`. Idempotent.
 
-    Both ends have permanent neighbor entries, so they work at once, and whatever a firewall does with ICMPv6.
+    Both ends get permanent neighbor entries, so the link works at once, even if a firewall drops ICMPv6.
 
     Raises:
         SwarmError: the kernel rejects a request, as it does if the link's MTU is below 1280.
@@ -101,7 +101,7 @@ def is_forwarding_for_tasks() -> bool:
 
 
 def routing_interfaces() -> tuple[str, ...]:
-    """Return the interfaces for which another program has turned on forwarding, as Linux 6.17 and later allow."""
+    """Return the interfaces for which another program has set `force_forwarding` (Linux 6.17 and later)."""
     return tuple(name for name in _interfaces() if _read(name, "force_forwarding") == _ON)
 
 
@@ -126,7 +126,7 @@ def restore_forwarding() -> None:
 
 
 def _set_forwarding(value: str) -> None:
-    """Write `all/forwarding`, and undo what the kernel derives from that for each interface."""
+    """Write `all/forwarding`, then restore the per-interface settings that the kernel changes as a side effect."""
     interfaces = _interfaces()
     before = {(name, key): _read(name, key) for name in interfaces for key in (_FORWARDING, "force_forwarding")}
     listening = [name for name in interfaces if (_read(name, "accept_ra"), before[name, _FORWARDING]) == (_ON, _OFF)]
@@ -143,9 +143,9 @@ def _set_forwarding(value: str) -> None:
 
 
 def _interfaces() -> list[str]:
-    """Return the names of the interfaces, and `default`, which has the settings for future ones.
+    """Return the names of the interfaces, and `default`, whose settings apply to future interfaces.
 
-    There are none if the kernel lacks IPv6.
+    The list is empty if the kernel lacks IPv6.
     """
     return sorted(path.name for path in _INTERFACES.glob("*") if path.name != _ALL)
 

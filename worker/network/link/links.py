@@ -36,8 +36,9 @@ class LinkCleanupResult:
 
 
 class NetworkLinkManager:
-    """Manages a node's namespaces and links. All methods are idempotent, so they can be retried
-    after an interruption.
+    """Manages a node's network namespaces and links.
+
+    All methods are idempotent, so they can be retried after an interruption.
     """
 
     def __init__(
@@ -140,7 +141,10 @@ class NetworkLinkManager:
     # -- networks -----------------------------------------------------------------------------------------------
 
     def set_mesh(self, mesh: MeshUnderlay | None) -> bool:
-        """Set the mesh that carries tasks' packets, and return whether it changed. Tasks must then be joined again."""
+        """Set the WireGuard mesh that carries tasks' packets, and return whether it changed.
+
+        After a change, the caller must connect each task again with `join_gateway` and `join_network`.
+        """
         before = self._fabric.mesh
         self._fabric.mesh = self._egress.mesh = mesh
         return before != mesh
@@ -170,7 +174,10 @@ class NetworkLinkManager:
     # -- cleanup ------------------------------------------------------------------------------------------------
 
     def sweep(self, tasks: Collection[str], networks: Collection[str]) -> LinkCleanupResult:
-        """Remove this node's namespaces and links that are not for `tasks` or `networks`, as left by a crash."""
+        """Remove this node's namespaces and links that belong to none of `tasks` and `networks`.
+
+        A crash can leave such leftovers.
+        """
         pins = namespace.list_pinned(self._config.netns_directory) - {names.FABRIC} - set(tasks)
         for name in sorted(pins):
             namespace.unpin(self._config.netns_directory / name)

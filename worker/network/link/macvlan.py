@@ -57,7 +57,11 @@ class MacvlanConfig:
 
 @dataclass(slots=True)
 class _TrackedMacvlan:
-    """A tracked macvlan: its parent's index at creation (0 until then), and whether its loss has been logged."""
+    """A macvlan that this node has given to a task.
+
+    It records the index that the parent interface had when the macvlan was created (0 until then), and whether the loss
+    of the macvlan has been logged.
+    """
 
     berth: MacvlanConfig
     parent: int = 0

@@ -35,11 +35,12 @@ def for_address(address: IPv4Address, addresses: Iterable[tuple[int, IPv4Interfa
 
 
 def for_egress(routes: Iterable[Route], links: Iterable[Link], underlay: int = ETHERNET) -> int:
-    """Return the MTU of a task's egress link: that of the host's default route, at most 1500.
+    """Return the MTU of a task's egress link: the MTU of the host's default route, but at most 1500.
 
     Args:
-        underlay: the MTU of the link to other nodes, which is a limit too. If a program on another node connects to
-            a published port on that node, it uses loopback, so only the task's MSS keeps its packets small enough.
+        underlay: the MTU of the link to other nodes, which also caps the result. A program on another node may connect
+            to a published port over that node's loopback, which has a large MTU. Only the MSS that the task announces
+            then keeps the program's packets small enough.
     """
     mtus = {link.index: link.mtu for link in links}
     found = [mtus[route.index] for route in routes if route.destination.prefixlen == 0 and route.index in mtus]

@@ -8,7 +8,10 @@ from ipaddress import IPv4Address
 from typing import Final
 
 FABRIC: Final = "fabric"
-"""The pin name of the fabric namespace. It cannot clash with a task's, because no task ID has six characters."""
+"""The file name of the network namespace that holds the bridges and VXLAN tunnels.
+
+It cannot clash with the name of a task's namespace, because no task ID has six characters.
+"""
 
 COMMON_PREFIX: Final = "sp"
 """The name prefix shared by all nodes' links in the host namespace."""
@@ -32,7 +35,7 @@ def anchor(key: str) -> str:
 
 
 def mesh(key: str) -> str:
-    """Return the name of a node's WireGuard device. It lacks the node's `prefix`, which marks links to tasks."""
+    """Return the name of a node's WireGuard device. It does not start with `prefix(key)`, which marks task links."""
     return f"{MESH_PREFIX}{key[:6]}"
 
 

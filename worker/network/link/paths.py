@@ -40,7 +40,7 @@ def save_vxlan_port(state_dir: Path, port: int) -> None:
 
 @dataclass(frozen=True, slots=True)
 class MeshUnderlay:
-    """The mesh as the carrier of tasks' packets: its range, this node's address in it, and its MTU."""
+    """The WireGuard mesh over which tasks' packets travel: its address range, this node's address, and its MTU."""
 
     subnet: IPv4Network
     address: IPv4Address

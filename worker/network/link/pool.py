@@ -56,7 +56,7 @@ class SubnetConstraints:
 
 @dataclass(frozen=True, slots=True)
 class HostRoutes:
-    """The host's non-default routes: directly connected networks (`near`) and all others (`far`)."""
+    """The host's non-default routes: `near` has the directly connected networks, and `far` has all the others."""
 
     near: tuple[IPv4Network, ...] = ()
     far: tuple[IPv4Network, ...] = ()

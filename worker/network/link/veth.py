@@ -55,7 +55,8 @@ def configure(
 
     Args:
         beyond: the network to route via `veth.gateway`; 0.0.0.0/0 for the default route.
-        homes: node-local networks whose gateway is routed over this link, from the task's address on them.
+        homes: the task's addresses on node-local networks. The gateway of each is routed over this link, with the
+            task's address on that network as the source.
         mesh: a range to route via `veth.gateway` with a smaller MTU.
 
     Raises:
@@ -90,8 +91,8 @@ def _ensure_pair(rtnl: RtnetlinkSocket, task: RtnetlinkSocket, veth: VethPair, o
     inner = task.get(veth.inner) if index else None
     if existing is not None and inner is not None and messages.read_link(inner).peer == index:
         if messages.read_link(existing).mtu != veth.mtu:
-            # Set the outer end last, because its MTU shows that both ends were updated. The inner end's MTU would not,
-            # since the task may change it.
+            # Set the outer end's MTU last, so that it shows whether both ends were updated. The inner end's MTU cannot
+            # show that, since the task may change it.
             task.run(messages.set_link(messages.link_index(inner), f"set the MTU of {veth.inner}", mtu=veth.mtu))
             rtnl.run(messages.set_link(index, f"set the MTU of {outer}", mtu=veth.mtu))
         return index

@@ -63,10 +63,10 @@ _log: Final = structlog.get_logger()
 
 
 class MeshController:
-    """The mesh on this node. Call `set_node`, `restore` and `run`, and feed it the endpoint updates.
+    """Manages the WireGuard mesh on this node. Call `set_node`, `restore` and `run`, and feed it endpoint updates.
 
     Attributes:
-        report: the mesh's part of the node's description; None for a capable node in a swarm without a mesh.
+        report: the mesh status for the node's description; None if the swarm has no mesh and the node could join one.
         is_capable: whether the node could take part in a mesh.
     """
 
@@ -83,7 +83,8 @@ class MeshController:
         self._marker = node_env.state_dir / "run" / MESH_DIRECTORY
         self._saved = self._files.load_state()
         self._state = self._saved or MeshState()
-        # Without its file, a node that is on the mesh waits for the managers. Switching back could send plaintext.
+        # If the node uses its mesh address but its state file is lost, wait for the managers to resend the state.
+        # Switching back to the address outside the mesh could send plaintext.
         self._is_state_lost = self._saved is None and node_env.is_on_mesh
         self._configured_endpoint = read_node_file(node_env.state_dir).mesh_endpoint
         self._advertised_host = ""
@@ -118,7 +119,7 @@ class MeshController:
 
     @property
     def next_data_addr(self) -> str:
-        """The data address with which this process is about to be restarted; empty if it keeps its own."""
+        """The new data address with which this process is about to be restarted; empty if there is no change."""
         wanted = self._state.data_address
         if self._is_state_lost or (wanted and not self._is_ready):
             return ""
@@ -152,10 +153,13 @@ class MeshController:
             self._wake.set()
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Do nothing: the device's own counters tell which peers need another endpoint."""
+        """Do nothing: WireGuard's traffic counters already show which peers need another endpoint."""
 
     async def restore(self) -> None:
-        """Bring up the saved mesh, or remove what is left of one. Call it before anything binds the data address."""
+        """Bring up the mesh from its saved state, or remove its leftovers if the node has no mesh.
+
+        Call this before anything binds the data address.
+        """
         if self._has_booted_elsewhere():
             self.pause()
         await self._check()
@@ -163,13 +167,18 @@ class MeshController:
     def pause(self) -> None:
         """Drop all peers for `PAUSE_S`, or until the managers send an update, because this machine may be a clone.
 
-        A clone has the original's key, and WireGuard sends to whichever of the two it has last heard from.
+        A cloned machine has the same key as the original, and WireGuard peers send to whichever of the two they last
+        heard from.
         """
         self._paused_until_s = self._clock.monotonic() + PAUSE_S
         self._wake.set()
 
     def _has_booted_elsewhere(self) -> bool:
-        """Return whether the mesh device is gone, and so are all the machine's addresses from when it last existed."""
+        """Return whether this machine may be a clone that has booted at another location.
+
+        That is assumed if the mesh device is gone, and the machine has none of the endpoint addresses that it had
+        before.
+        """
         own = self._state.own
         has_device = any(name == names.mesh(self._key) for _, name in socket.if_nameindex())
         return own is not None and not has_device and not any(map(is_local_address, own.endpoints))
@@ -178,7 +187,8 @@ class MeshController:
         """Keep the mesh up until cancelled. It stays up afterwards.
 
         Args:
-            set_guards: `NodeNetworks.set_mesh`; None if the node has no task networks, as with an IPv6 data address.
+            set_guards: installs the route and firewall rules that keep mesh traffic inside WireGuard
+                (`NodeNetworks.set_mesh`). None if the node has no task networks, as with an IPv6 data address.
         """
         self._set_guards = set_guards or self._set_guards_directly
         try:
@@ -319,9 +329,9 @@ class MeshController:
         return self._tunnel
 
     async def _describe(self, config: MeshConfig, tunnel: MeshTunnel) -> None:
-        """Update the key and the endpoints in the report, and check that the mesh fits this machine.
+        """Put the node's WireGuard key and endpoints in `report`, and check that this machine can run the mesh.
 
-        The key is left out until the check has passed, because the managers admit any node that reports one.
+        The key is left out until the check has passed, because the managers admit any node that reports a key.
         """
         from swarmpy.worker.network.mesh import endpoint_choice, underlay
 

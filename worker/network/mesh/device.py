@@ -1,4 +1,4 @@
-"""The mesh's network device: one of the kernel's WireGuard module, or else a tun device that wireguard-go serves.
+"""The mesh's network device: a kernel WireGuard device, or else a tun device that wireguard-go serves.
 
 The tun device is persistent, so that its address and route stay while wireguard-go restarts. Calls block.
 """

@@ -22,11 +22,14 @@ from swarmpy.model.mesh import MeshConfig, MeshPeer
 from swarmpy.worker.network.mesh.wg_config import PeerStatus
 
 SILENCE_S: Final = 2.5
-"""How long a peer that has worked may leave probes unanswered. Checks are a second apart, so this is three probes."""
+"""How long a previously responsive peer may leave probes unanswered.
+
+Checks are a second apart, so this allows three probes.
+"""
 ATTEMPT_S: Final = 1.5
 """How long to wait for a handshake at one of a peer's candidate addresses before trying the next."""
 KEEPALIVE_S: Final = 20
-"""Below the 30 s for which Linux and many routers keep an idle UDP mapping."""
+"""The keepalive interval. It is below the 30 s for which Linux and many routers keep an idle UDP NAT mapping."""
 _KEEPALIVE_BYTES: Final = 32
 
 
@@ -65,8 +68,9 @@ def rank_candidates(peer: MeshPeer, own: MeshPeer, config: MeshConfig, routed: S
 def keepalive_s(own: MeshPeer, candidates: Sequence[str]) -> int:
     """Return the keepalive interval for a peer with these candidates: 0 unless this node reaches it through NAT.
 
-    `observed_endpoint` is set if the leader sees this node behind NAT, which it cannot if both are at the same site. So
-    NAT is also assumed if this node has only private addresses and the peer's best address is public.
+    `observed_endpoint` is set if the leader sees this node behind NAT. The leader cannot see that if it is at the same
+    site as this node. So NAT is also assumed if this node has only private addresses and the peer's best address is
+    public.
     """
     leaves_site = (
         bool(candidates) and not is_private_address(candidates[0]) and all(map(is_private_address, own.endpoints))
@@ -80,7 +84,7 @@ def to_endpoints(hosts: Sequence[str], port: int) -> tuple[str, ...]:
 
 @dataclass(slots=True)
 class EndpointActions:
-    """What to do with the device's peers, by public key and in this order."""
+    """The actions to take on the WireGuard device's peers. Peers are given by public key, and fields apply in order."""
 
     initial: dict[str, str] = field(default_factory=dict)
     """The endpoints of the peers that the device does not have yet."""
@@ -94,11 +98,14 @@ class _Peer:
     working: str
     status: PeerStatus
     reset_at_s: float | None = None
-    """None unless a response is awaited."""
+    """When to reset the peer if it stays silent; None if no response is awaited."""
     attempts: int = 0
 
     def next_attempt(self, now_s: float) -> str:
-        """Start an attempt, and return its endpoint; empty if the peer has none and must make contact itself."""
+        """Start a handshake attempt, and return the endpoint to try.
+
+        Return an empty string if no endpoint of the peer is known. The peer must then make contact itself.
+        """
         endpoints = tuple(dict.fromkeys(filter(None, (self.working, *self.candidates))))
         self.reset_at_s = now_s + ATTEMPT_S
         if not endpoints:
@@ -150,7 +157,7 @@ class EndpointSelector:
         return actions
 
     def _new_peer(self, key: str, now_s: float, statuses: Mapping[str, PeerStatus]) -> _Peer:
-        """Start following a peer. One that an earlier worker has configured keeps its session if it responds."""
+        """Start tracking a peer. If an earlier worker has configured it, it keeps its session if it responds."""
         return _Peer((), self._saved.pop(key, ""), statuses.get(key, PeerStatus()), now_s + SILENCE_S)
 
 

@@ -152,7 +152,11 @@ def _forward(layout: MeshLayout, device: str, tasks: str) -> list[Expressions]:
 
 
 def _translate(layout: MeshLayout, device: str) -> list[Expressions]:
-    """Peers accept only this node's mesh address through the device, and only its former address elsewhere."""
+    """Return the SNAT rules that choose the source address while the swarm is being converted to the mesh.
+
+    Through the WireGuard device, peers accept only this node's mesh address. On other links, they accept only the data
+    address that it had before the conversion.
+    """
     rules: list[Expressions] = [(*out_interface(device), LoadConstant(layout.address.packed), SourceNat())]
     if (former := layout.own_former_address) is not None:
         as_before = (destination(), NftSetLookup(FORMER_ADDRESSES), LoadConstant(former.packed), SourceNat())

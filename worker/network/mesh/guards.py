@@ -53,7 +53,7 @@ def install_guards(key: str, layout: MeshLayout, ports: GuardedPorts | None = No
 
 
 def set_guarded_ports(key: str, layout: MeshLayout, ports: GuardedPorts) -> None:
-    """Update only the table, which is cheaper than `install_guards`.
+    """Update only the mesh's nftables table and its port sets, which is cheaper than `install_guards`.
 
     Raises:
         SwarmError: the kernel rejects the change.
@@ -63,7 +63,7 @@ def set_guarded_ports(key: str, layout: MeshLayout, ports: GuardedPorts) -> None
 
 
 def remove_guards(key: str) -> None:
-    """Remove all that `install_guards` has added, and the tracked connections to the mesh.
+    """Remove the mesh's `unreachable` route and firewall rules, and the conntrack entries for mesh addresses.
 
     Raises:
         SwarmError: the kernel rejects a change.

@@ -15,10 +15,10 @@ class MeshLayout:
     """The mesh's range, UDP port and MTU, and this node's `address` in it.
 
     Attributes:
-        carries_overlays: whether VXLAN runs between mesh addresses. In a conversion, all nodes start that when the
-            first one switches. A converted node has no IPsec, so the mesh is the only encryption that it shares with
-            the others, and a network must have one MTU on all nodes.
-        former_addresses: during a conversion, the mesh address for each node's data address outside the mesh.
+        carries_overlays: whether VXLAN runs between mesh addresses. While a swarm is converted to the mesh, this
+            becomes true on all nodes as soon as the first node switches. That is because a converted node has no IPsec,
+            so it can encrypt only through the mesh, and because a network must have the same MTU on all nodes.
+        former_addresses: while a swarm is converted to the mesh, maps each node's old data address to its mesh address.
     """
 
     subnet: IPv4Network

@@ -1,4 +1,4 @@
-"""A node's view of the mesh, and the files with which the mesh comes up while no manager is reachable."""
+"""A node's view of the WireGuard mesh, and the files that let it start the mesh while no manager is reachable."""
 
 from __future__ import annotations
 
@@ -24,7 +24,8 @@ class MeshState(Model, frozen=True):
     """What the managers have told the node `node_id` about the mesh. `config` is None if there is no mesh.
 
     Attributes:
-        own: the node's own row. It is kept while the managers refuse the node, because processes use its address.
+        own: this node's own peer entry. It is kept even while the managers refuse the node, because the node's
+            processes still use the mesh address in it.
         peers: the other admitted nodes, by ID.
         working_endpoints: by public key, the `host:port` at which a peer last responded. For a peer behind NAT, only
             this has the port that its router has mapped.
@@ -59,9 +60,9 @@ class MeshState(Model, frozen=True):
 
 
 class MeshFiles:
-    """The directory `mesh/` in the state directory.
+    """The files in `mesh/` in the state directory: the node's WireGuard key and its saved mesh state.
 
-    Autolock does not encrypt it, because a locked node keeps serving traffic and needs its WireGuard key for that.
+    Autolock does not encrypt them, because a locked node keeps serving traffic and needs its WireGuard key for that.
     """
 
     def __init__(self, state_dir: Path) -> None:

@@ -26,7 +26,10 @@ from swarmpy.worker.network.mesh.support import port_problem, userspace_unsuppor
 from swarmpy.worker.network.mesh.wg_config import DeviceConfig, PeerConfig
 
 PEERLESS_CHECK_INTERVAL_S: Final = 60.0
-"""How often a device without peers is read. It carries no traffic, and each reading starts a process."""
+"""How often the status of a WireGuard device without peers is read.
+
+This is rare because such a device carries no traffic, and each read starts a process.
+"""
 _START_TIMEOUT_S: Final = 5.0
 _START_POLL_INTERVAL_S: Final = 0.01
 _DISCARD_PORT: Final = 9
@@ -78,7 +81,10 @@ class MeshTunnel:
         self.connected: frozenset[str] = frozenset()
 
     async def ensure_key(self, peers: Mapping[str, MeshPeer]) -> None:
-        """Load the node's key. Make a new one if there is none, or if a peer has it, as after cloning a machine."""
+        """Load the node's WireGuard key.
+
+        Generate a new key if there is none, or if a peer has the same key, which happens when a machine is cloned.
+        """
         if not self.public_key:
             await asyncio.to_thread(self._load_key)
         if not self.public_key or any(peer.public_key == self.public_key for peer in peers.values()):
@@ -134,7 +140,7 @@ class MeshTunnel:
             _probe(self._plan.addresses[key])
 
     async def _start_driver(self) -> None:
-        """Have wireguard-go started unless it runs, and keep a connection to it, which ends when it exits."""
+        """Make sure that wireguard-go runs, and keep a connection to it open in order to notice when it exits."""
         deadline_s = self._clock.monotonic() + _START_TIMEOUT_S
         if self._connect_to_driver():
             return
@@ -187,7 +193,7 @@ def _plan_peers(config: MeshConfig, own: MeshPeer, peers: Mapping[str, MeshPeer]
 
 
 def _probe(address: str) -> None:
-    """Send a datagram to a closed port of a peer. Its kernel's ICMP error shows in the device's counters."""
+    """Send a datagram to a closed port of a peer. A live peer returns an ICMP error, which WireGuard counts."""
     # Sending fails if the peer has no endpoint yet, which is the same as no response.
     with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sock:
         sock.sendto(b"", (address, _DISCARD_PORT))

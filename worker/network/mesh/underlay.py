@@ -1,4 +1,4 @@
-"""The machine's side of the mesh: the addresses at which other nodes may reach it, their links' MTU, and its routes."""
+"""The network below the WireGuard mesh: this machine's reachable addresses, the MTU of their links, and its routes."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def range_problem(address_range: str, device: str) -> str:
 
 
 def find_conflict(mesh: IPv4Network, routes: Iterable[messages.Route]) -> IPv4Network | None:
-    """Return a network that would hide a part of the mesh, or a directly connected one that the mesh would hide.
+    """Return a routed network that lies inside the mesh's range, or a directly connected network that overlaps it.
 
     A wider route through a gateway, such as a provider's 10.0.0.0/8, is no conflict: it is like a default route.
     """

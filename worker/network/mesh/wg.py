@@ -38,7 +38,7 @@ def sync(device: str, config: DeviceConfig, endpoints: Mapping[str, str]) -> Non
 def reset_peers(device: str, config: DeviceConfig, endpoints: Mapping[str, str]) -> None:
     """Discard the sessions of the peers in `endpoints`, so that the next packet to each starts a handshake there.
 
-    Unlike `syncconf`, this does not make wireguard-go reopen its socket, which drops other peers' packets.
+    This uses `wg set`, because `wg syncconf` makes wireguard-go reopen its socket and so drop other peers' packets.
     """
     _run("set", device, *wg_config.reset_arguments(config, endpoints))
 
@@ -52,7 +52,7 @@ def _run(command: str, *arguments: str, stdin: str = "") -> str:
         raise precondition(NO_WG) from None
     except OSError as error:
         raise precondition(f"cannot run `wg {command}`: {error.strerror}") from None
-    except subprocess.TimeoutExpired:  # not chained, because it holds the output
+    except subprocess.TimeoutExpired:  # not chained, because the exception holds the command's output
         raise precondition(f"`wg {command}` did not finish within {_TIMEOUT_S:g} s") from None
     if done.returncode:
         raise precondition(f"`wg {command}` failed: {' '.join(done.stderr.split())}")

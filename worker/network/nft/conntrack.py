@@ -50,7 +50,7 @@ _SEEN_REPLY: Final = 1 << 1
 
 @dataclass(frozen=True)
 class ConntrackEntry:
-    """A conntrack entry: its original destination and actual backend. `identity` is its key for deletion."""
+    """A conntrack entry: its original destination and its actual backend. `identity` is the key for deleting it."""
 
     address: IPv4Address
     port: int
@@ -160,7 +160,7 @@ class Conntrack:
     def udp_flows(self, port: int, address: IPv4Address | None = None) -> list[UdpConntrackEntry]:
         """Return the UDP flows whose backend has this port and, if given, address. The list may be very long."""
         rows = self._rows(UDP, address, port)
-        # All rows have the same layout, so checking the fast decoder on one is enough.
+        # All rows have the same layout, so it is enough to check on one row that the fast decoder is correct.
         read = (
             decode_udp_flow_fast
             if rows and decode_udp_flow_fast(rows[0]) == decode_udp_flow(rows[0])

@@ -38,7 +38,7 @@ class Firewalld:
         self._chain = f"filter_{opening.chain}"
 
     def ensure(self) -> tuple[str, ...]:
-        """Add the rules if they are missing. Return messages explaining why that is not possible, if so.
+        """Add the accept rules if they are missing. If that is not possible, return messages that explain why.
 
         Raises:
             SwarmError: the kernel rejects the change.
