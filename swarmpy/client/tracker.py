@@ -449,7 +449,7 @@ class ProgressTracker:
 
 
 def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:
-    """Return whether tasks of this version can stay, because only their placement rules have changed."""
+    """Return whether `version` has the same task template as `spec`, ignoring placement. If so, its tasks can stay."""
     return task_template(version.task, version.ports) == task_template(spec.task, target_ports(spec))
 
 

@@ -24,7 +24,10 @@ LEADERLESS_TIMEOUT_S: Final = 120.0
 
 
 class Transfers:
-    """Moves, exports and imports of local volumes (`client.transfers`), for admins. The managers execute a transfer."""
+    """The admin calls that move, export and import local volumes (`client.transfers`).
+
+    The managers carry out each transfer.
+    """
 
     def __init__(self, stub: TransfersAsyncStub, call: Caller, on_node: Callable[[str], NodeClient]) -> None:
         self._stub = stub
@@ -42,7 +45,9 @@ class Transfers:
         return _plan(await self._call(self._stub.MoveVolume, request))
 
     async def move(self, name: str, *, to_node: str = "", from_node: str = "") -> VolumeTransfer:
-        """Start to move a volume, and all other volumes that its replicas write to. Use `wait` for the outcome.
+        """Start to move a volume to another node. Use `wait` for the outcome.
+
+        The replicas that use the volume may write to other volumes. Those volumes are moved too.
 
         Args:
             to_node: by default, the managers choose a node.

@@ -56,4 +56,4 @@ def make_stub(channel: Any, messages: ModuleType, service: str) -> Any:
 
 
 PlainTransport = GrpcTransport
-"""The name of a second transport in 0.2.0, kept for programs that pass it to `Client`."""
+"""An alias for compatibility: programs written for release 0.2.0 may pass this name to `Client`."""

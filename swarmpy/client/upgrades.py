@@ -28,7 +28,7 @@ _PRUNE_TIMEOUT_S: Final = 60.0
 
 
 class NodeReleases:
-    """One node's part in an upgrade. These calls are for `Upgrades` and the leader, and are not a stable API."""
+    """The calls that upgrade a single node. Only `Upgrades` and the leader use them; they are not a stable API."""
 
     def __init__(self, stub: NodeReleasesAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -52,7 +52,10 @@ class NodeReleases:
             await self._call.upload(self._stub.UploadArchive, requests(), _UPLOAD_TIMEOUT_S)
 
     async def find_space_problem(self, archive: UpgradeArchive, size_bytes: int) -> str:
-        """Return why the node cannot both store and unpack an archive; empty if it can, or will not have to."""
+        """Return an error message if the node lacks the disk space to store and unpack a release archive.
+
+        The result is empty if the node has enough space, or does not need the archive.
+        """
         request = pb.UploadArchiveRequest(sha256=archive.sha256, size_bytes=size_bytes + archive.needed_bytes)
         try:
             await self._call(self._stub.CheckUpload, request)
@@ -74,14 +77,17 @@ class NodeReleases:
         await self._call(self._stub.DiscardArchive, pb.DiscardArchiveRequest(sha256=sha256))
 
     async def stage(self, archive: UpgradeArchive) -> tuple[str, str]:
-        """Have the node stage an archive. Return its running release, and the reason if it staged nothing."""
+        """Have the node prepare a release archive for an upgrade.
+
+        Return the release that the node runs now, and the reason why it skipped the archive (empty if it did not).
+        """
         request = pb.UpgradeArchive()
         fill(request, archive)
         response = await self._call(self._stub.StageRelease, request, _STAGE_TIMEOUT_S)
         return response.running, response.skip_reason
 
     async def switch(self, release: str, attempt: int, *, may_restart: bool, may_confirm: bool) -> bool:
-        """Return whether the node has completed its switch to a release."""
+        """Ask the node to switch to a release, and return whether the switch is complete."""
         request = pb.SwitchReleaseRequest(
             release=release, attempt=attempt, may_restart=may_restart, may_confirm=may_confirm
         )
@@ -92,7 +98,10 @@ class NodeReleases:
 
 
 class Upgrades:
-    """Upgrades of all nodes, which the managers execute (`client.upgrades`). Only admins may change them."""
+    """The calls for cluster-wide upgrades (`client.upgrades`).
+
+    The managers carry out an upgrade. Only admins may start or control it.
+    """
 
     def __init__(self, stub: UpgradesAsyncStub, call: Caller, on_node: Callable[[str], NodeReleases]) -> None:
         self._stub = stub
@@ -109,7 +118,10 @@ class Upgrades:
         await self._call(self._stub.StartUpgrade, self._request(archives, unlock_key, dry_run=True))
 
     async def check_space(self, archives: Mapping[UpgradeArchive, Path], nodes: Iterable[Node]) -> None:
-        """Raise FAILED_PRECONDITION with every node whose disk is too full for the upgrade, and what it needs."""
+        """Raise FAILED_PRECONDITION if any node lacks disk space for the upgrade.
+
+        The error lists each such node and the space that it needs.
+        """
         plan, limit = Upgrade(UPGRADE_ID, archives=tuple(archives)), asyncio.Semaphore(_MAX_PARALLEL_CHECKS)
         sizes = {archive: path.stat().st_size for archive, path in archives.items()}
 

@@ -21,9 +21,10 @@ _HOST: Final = r"[\w.:\[\]-]{1,260}"
 
 
 class UserPortContext(NamedTuple):
-    """The managers of a cluster, in the order to try them.
+    """A context that connects to the managers' TLS port for users. `hosts` are tried in order.
 
-    The token is the first of these: `token_file`, the environment's, and the `session_file` that a login wrote.
+    The token is read from `token_file` if that is set, otherwise from the environment, and otherwise from the
+    `session_file` that a login wrote.
     """
 
     name: str
@@ -71,5 +72,5 @@ def _read_token_file(path: str, what: str) -> str:
     try:
         with Path(path).open("rb") as file:
             return file.read(_MAX_TOKEN_FILE_BYTES).decode(errors="replace")
-    except OSError as error:  # the path is not quoted, since it could be the token itself
+    except OSError as error:  # the message omits the path, since the user may have given the token itself as the path
         raise invalid(f"cannot read {what}: {str(error.strerror).lower()}") from error

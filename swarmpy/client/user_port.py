@@ -37,7 +37,9 @@ class _Candidate(NamedTuple):
 
 
 class UserPortTransport(UserTransport):
-    """Connects to the first of `hosts` whose manager has a quorum or, without any, to one that responds.
+    """A transport that connects to the first of `hosts` whose manager has a quorum.
+
+    If no manager has a quorum, it connects to any host that responds.
 
     Args:
         digest: the digest of the cluster's root certificate. Nothing is sent to a server that it does not verify.
@@ -135,7 +137,8 @@ class UserPortTransport(UserTransport):
             if failed is not None:
                 await failed.close()
         while (state := channel.get_state(try_to_connect=True)) is not grpc.ChannelConnectivity.READY:
-            if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:  # reached within gRPC's own connection timeout
+            # No deadline is needed here: gRPC enters this state when its own connection timeout expires.
+            if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
                 failures[candidate.host] = SwarmError(
                     Code.UNAVAILABLE,
                     "no verified connection: it has just stopped, it is not a manager of this cluster, or a clock is "
@@ -147,7 +150,8 @@ class UserPortTransport(UserTransport):
 
 
 async def _fetch_hello(host: Address) -> _Candidate:
-    context = client_context(verify=False)  # the root is not known yet, and nothing is sent
+    # Verification is impossible before the root certificate has been fetched. This connection sends no data.
+    context = client_context(verify=False)
     context.set_alpn_protocols([HELLO_PROTOCOL])
     wrong_port = "this is not a user port: use the number given to `swarmpy swarm update --user-port`"
     try:

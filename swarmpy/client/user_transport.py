@@ -1,4 +1,4 @@
-"""The base of transports that act with a user's credential, and so reach the managers but no node's own socket."""
+"""The base class of transports that use a user's credential. They reach only managers, never a node's local socket."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class UserTransport(abc.ABC):
 
 
 class _ManagerStub:
-    """A stub that follows its transport to another manager."""
+    """A gRPC stub that always calls the manager to which its transport is currently connected."""
 
     def __init__(self, transport: UserTransport, messages: ModuleType, service: str) -> None:
         self._transport = transport
@@ -76,7 +76,7 @@ class _ManagerStub:
 
 
 class _AbsentNodeStub:
-    """A stub whose methods, except the given ones, fail like those of a node that runs no containers."""
+    """A stand-in for a node's gRPC stub. Calls other than `methods` fail as if the node ran no containers."""
 
     def __init__(self, methods: dict[str, Callable[..., Any]]) -> None:
         self._methods = methods

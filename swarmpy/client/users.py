@@ -45,7 +45,7 @@ class Users:
         self._call = call
 
     async def whoami(self, *, timeout_s: float | None = None, is_sign_in: bool = False) -> CallerIdentity:
-        """Return who this client is to the cluster, with its grants and its token.
+        """Return the identity with which this client is authenticated, including its grants and its token.
 
         Args:
             is_sign_in: record the call in the audit log as a sign-in to the dashboard.
@@ -142,7 +142,7 @@ class UserTokens:
         return CreatedBundle(from_proto(response.token, Token), response.root_pem, response.certificate_pem, key_pem)
 
     async def update(self, token: Token, grants: Sequence[Grant], *, timeout_s: float | None = None) -> Token:
-        """Replace the grants of a token that has its own, and keep its secret. Needs the admin role.
+        """Replace the grants of a token that belongs to no user. The token's secret stays. Needs the admin role.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the token has changed since it was read.

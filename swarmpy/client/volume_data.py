@@ -26,12 +26,12 @@ if TYPE_CHECKING:
 
 _CHUNK_BYTES: Final = 512 * 1024
 _SLOW_TIMEOUT_S: Final = 3600.0
-"""For calls that pull images or flush a disk."""
+"""The timeout for calls that pull images or flush a disk."""
 _IMPORT_TIMEOUT_S: Final = 24 * 3600.0
 
 
 class VolumeData:
-    """The data of one node's volumes. `transfers.proto` describes the calls."""
+    """The calls that read and write the data of one node's volumes. `transfers.proto` describes them."""
 
     def __init__(self, stub: VolumeDataAsyncStub, call: Caller) -> None:
         self._stub = stub
@@ -94,7 +94,7 @@ def _volumes(transfer: VolumeTransfer) -> pb.TransferVolumes:
 
 
 class _StubCall:
-    """A call of the generated stub as a `RawCall`."""
+    """An adapter that gives a call of the generated gRPC stub the `RawCall` interface."""
 
     def __init__(self, call: Any) -> None:
         self._call = call

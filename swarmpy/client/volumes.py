@@ -59,12 +59,15 @@ class Volumes:
         await self._call(self._stub.Remove, pb.RemoveVolumeRequest(name=name, force=force), PRUNE_TIMEOUT_S)
 
     async def list_of_stack(self, stack: str) -> Sequence[LocalVolume]:
-        """Return the named volumes that were created for a stack. Its deployers may call this on any node."""
+        """Return the named volumes that were created for a stack.
+
+        Users with the deployer role on the stack may call this on any node.
+        """
         response = await self._call(self._stub.ListOfStack, pb.StackVolumeRequest(stack=stack))
         return [from_proto(volume, LocalVolume) for volume in response.volumes]
 
     async def remove_of_stack(self, stack: str, name: str) -> None:
-        """Remove one of the volumes of `list_of_stack`, if it is unused."""
+        """Remove a named volume that was created for a stack, if the volume is unused."""
         await self._call(self._stub.RemoveOfStack, pb.StackVolumeRequest(stack=stack, name=name), PRUNE_TIMEOUT_S)
 
     async def prune(

@@ -28,7 +28,10 @@ PATIENCE_S: Final = PROGRESS_TIMEOUT_S
 
 
 def service_wait_type(cluster: Cluster) -> type[ServiceWait]:
-    """Return the kind of wait for a swarm. Its feature level never falls, so the choice holds for a whole command."""
+    """Return the class that waits for services in this swarm, which depends on the swarm's feature level.
+
+    The feature level never falls, so the choice holds for a whole command.
+    """
     if cluster.feature_level >= features.ALL_VERDICTS:
         return ServiceWait
     from swarmpy.legacy.waiting import MonitoredWait
@@ -47,7 +50,7 @@ async def converge(
     until: Callable[[Progress], bool] = lambda progress: False,
     now: float = math.inf,
 ) -> Progress:
-    """Wait for the service that a mutation has returned, as `follow` does. Kept for compatibility."""
+    """Wait for a service that was just created or updated, as `follow` does. Kept for compatibility."""
     from swarmpy.legacy.convergence import Convergence
 
     state = Convergence(service, rollback=rollback, now=now)
@@ -63,7 +66,9 @@ async def follow(
     patience_s: float = PROGRESS_TIMEOUT_S,
     until: Callable[[Progress], bool] = lambda progress: False,
 ) -> Progress:
-    """Wait until the managers judge a service's new version, or else until `monitor_s` passes without a failure.
+    """Wait until the managers have decided whether a service's new version is good.
+
+    If the managers store no such decision, wait until `monitor_s` passes without a failure.
 
     This function is kept for compatibility.
     """

@@ -43,7 +43,7 @@ def grant_group_access(run_dir: str, group: int | None) -> None:
     try:
         os.chown(run_dir, -1, os.getegid() if group is None else group)
         os.chmod(run_dir, 0o750 if group is None else 0o710)
-        for name in SOCKETS:  # may belong to processes that a previous supervisor left running
+        for name in SOCKETS:  # these sockets may already exist, if a previous supervisor left their processes running
             set_socket_group(os.path.join(run_dir, name))
     except PermissionError as error:
         raise StartupError(f"only root can grant CLI access to a group that it is not a member of ({group})") from error

@@ -170,7 +170,8 @@ class AddressWatcher:
         old = self._state.node
         before, self._last_choice = self._last_choice, ("", "")
         self._last_choice = choice = choose_addresses(old, self._settings)
-        # Two checks must agree, since a network manager that restarts removes and adds addresses one by one.
+        # Act only if two polls in a row choose the same addresses. A network manager that restarts removes and adds
+        # addresses one by one.
         if choice == before and choice != (old["addr"], old["data_addr"]):
             self._state.write_node({**old, **address_fields(old, self._settings, *choice)})
             log_changes(old, self._state.node)

@@ -54,7 +54,11 @@ class ApiSockets:
         self._released = False
 
     def open(self, wanted: str) -> None:
-        """Listen on the sockets of a JSON array of `path`, `mode`, `group` (an id), `profile`, `label` and `folder`."""
+        """Listen on the sockets that `wanted` describes.
+
+        `wanted` is a JSON array of objects with the keys `path`, `mode`, `group` (an id), `profile`, `label` and
+        `folder`.
+        """
         for row in json.loads(wanted or "[]"):
             try:
                 sock = fetch_stored_socket(self._task_host_path, row["path"]) or bind(row["path"])

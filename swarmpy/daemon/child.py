@@ -139,7 +139,7 @@ class ChildProcess:
             self.ensure_running()
 
     def set_command(self, argv: Sequence[str]) -> None:
-        """Set the command line, and restart a running process that has another one."""
+        """Set the command line. If it has changed and the process is running, restart the process."""
         is_changed, self._argv = list(argv) != self._argv, list(argv)
         if is_changed and self.alive:
             self.restart()

@@ -57,7 +57,9 @@ _DISABLED_PLUGINS = (
 
 
 class ContainerdChoice:
-    """The selected containerd. `argv` and `path` (its PATH) are set only if a private instance must be started.
+    """The selected containerd.
+
+    `argv` and `path` are the command line and the PATH variable for a private instance, and are otherwise unset.
 
     `missing` is the reason why no containerd is available, or empty.
     """

@@ -1,4 +1,4 @@
-"""A store of named file descriptors, held on behalf of other processes so that they survive their restarts."""
+"""A store of named file descriptors, which keeps them open while the processes that use them restart."""
 
 from __future__ import annotations
 
@@ -31,7 +31,10 @@ class DescriptorStore:
         request.respond({"ok": True}, [self._descriptors[name]])
 
     def retain(self, request: Request) -> None:
-        """Close all descriptors except the named ones and the node key, since they keep their resources alive."""
+        """Close all descriptors except those that the request names and the one that holds a locked node's key.
+
+        An unused descriptor must be closed, because it keeps its kernel resources alive.
+        """
         for name in self._descriptors.keys() - set(request.get_str_list("names")):
             if not name.startswith(_NODE_KEY_PREFIX):
                 os.close(self._descriptors.pop(name))

@@ -19,7 +19,10 @@ NOISE_MARKERS = (
     *(b"[NOTICE] ", b" : Server ", b"has no server available", b"no SSL certificate specified"),
     *(b"': aborting Lua processing on expired timeout", b"': yield not allowed"),
 )
-"""Parts of the lines that HAProxy prints at each start, at each change of a task, and when a waiting client leaves."""
+"""Substrings that identify HAProxy's routine log lines.
+
+HAProxy prints these lines when it starts, when a task changes, and when a waiting client disconnects.
+"""
 ENVIRONMENT = {"MALLOC_TRIM_THRESHOLD_": str(32 * 1024 * 1024)}
 """HAProxy 2.6 frees its large buffers at once. By default, glibc then returns them to the kernel, and faulting them in
 again for the next request doubles its CPU time."""
@@ -28,7 +31,8 @@ again for the next request doubles its CPU time."""
 def command_line(config_path: str) -> list[str]:
     """Return the command line for the current configuration, or an empty list if HAProxy should not run.
 
-    It includes the configuration's checksum as the otherwise unused peer name, so that it changes with the file.
+    The command line must change whenever the file does. So it passes the file's checksum as the peer name, which is
+    otherwise unused.
     """
     try:
         with open(config_path, "rb") as file:

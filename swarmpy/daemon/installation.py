@@ -55,7 +55,7 @@ class Installation:
         return os.path.exists(self.daemon_of(release))
 
     def begin_trial(self, release: str) -> None:
-        self.abort_trial()  # a power failure may have left one
+        self.abort_trial()  # A power failure may have left an unfinished trial
         os.symlink(os.path.join("releases", release), self._trial)
 
     def confirm_trial(self) -> None:
@@ -65,7 +65,7 @@ class Installation:
             sync_directory(self.top)
 
     def abort_trial(self) -> bool:
-        """End the trial and return True, unless it has ended already."""
+        """End the trial of a new release, and return True. Return False if the trial has already ended."""
         try:
             os.unlink(self._trial)
         except FileNotFoundError:

@@ -198,7 +198,8 @@ def main() -> NoReturn:
     except (SwarmError, StartupError) as error:
         sys.stderr.write(f"swarmpyd: {error}\n")
         sys.exit(1)
-    if _SELF_TEST in sys.argv:  # earlier releases run this before they upgrade, and compare the output
+    # Before an upgrade, earlier releases run the new swarmpyd with this option and check its output.
+    if _SELF_TEST in sys.argv:
         for module in _SELF_TEST_MODULES:
             importlib.import_module(f"swarmpy.{module}")
         sys.stdout.write(f"swarmpyd {__version__}\n")

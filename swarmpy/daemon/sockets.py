@@ -145,7 +145,7 @@ def _parse_key(request: Request) -> BindKey:
 
 
 def _bind(transport: str, address: str, port: int, *, is_expected: bool) -> socket.socket:
-    """Bind a socket. With `is_expected`, the machine need not have the address yet."""
+    """Bind a socket. With `is_expected`, the bind succeeds even if the address is not on an interface yet."""
     family = address_family(address)
     assert family is not None, "the key was checked"
     try:

@@ -16,8 +16,8 @@ if TYPE_CHECKING:
 _F_SETPIPE_SZ = 1031
 _PIPE_BYTES = 1 << 20
 _CHUNK_BYTES = 1 << 16
-# containerd's log level filters out the first two for its own lines, but not for those it forwards from shims. The
-# third is logged for every container that exits.
+# The first two markers match info and debug lines from shims, which containerd forwards whatever its own log level. The
+# third marker matches a line that is logged for every container that exits.
 _NOISE_MARKERS = (b" level=info ", b" level=debug ", b'msg="cleaning up after shim disconnected"')
 _LEVEL_MARKERS = {  # containerd's, then HAProxy's
     b" level=fatal ": "critical",
@@ -31,8 +31,8 @@ _LEVEL_MARKERS = {  # containerd's, then HAProxy's
 class StderrForwarder:
     """Reads a child's stderr from a FIFO and forwards the relevant lines to our stderr.
 
-    The child also holds the FIFO open for reading, so it survives while this process is down. Its output then waits in
-    the pipe for the next supervisor.
+    The child also holds the FIFO open for reading, so the child's writes do not fail while the supervisor is down. The
+    output then waits in the pipe for the next supervisor.
     """
 
     def __init__(self, loop: Loop, path: str, noise: tuple[bytes, ...] = _NOISE_MARKERS) -> None:

@@ -65,7 +65,9 @@ EX_TEMPFAIL = 75  # the exit status that asks systemd for a restart
 
 
 def supervise(settings: Settings) -> int:
-    """Run the node in `settings.state_dir` until it is told to stop, and return the exit status, or exec its successor.
+    """Run the node in `settings.state_dir` until it is told to stop, and return the exit status.
+
+    For a switch to another release, exec that release's swarmpyd instead of returning.
 
     Raises:
         StartupError: the node cannot start; the message says why.
@@ -125,7 +127,8 @@ def prepare_node(state: StateDirectory, settings: Settings) -> None:
         "manager": old.get("manager") is True,
         "boot_id": boot,
     }
-    if old.get("mesh_addr"):  # not checked: after a reboot, the machine has it only once the worker has started
+    # Do not check that the machine has the mesh address. After a reboot, the worker has yet to add it.
+    if old.get("mesh_addr"):
         node["mesh_addr"] = old["mesh_addr"]
     if old.get("boot_id") != boot:
         state.clear_run_directory()
@@ -285,8 +288,9 @@ class Supervisor:
         return name != MANAGER or self._state.node["manager"] is True
 
     def close(self) -> SocketHandoverSender | None:
-        """Close all sockets or, if the tasks keep running, return a `SocketHandoverSender` that passes them to
-        the next supervisor.
+        """Close all sockets, unless the tasks keep running.
+
+        In that case, return a `SocketHandoverSender` that passes the sockets to the next supervisor.
         """
         for forwarder in (self._containerd_stderr, self._haproxy_stderr):
             if forwarder:
@@ -458,7 +462,7 @@ class Supervisor:
             raise RequestError("unavailable", "the node is stopping")
 
     def _reap(self) -> None:
-        """Reap every child that has exited: ours, and orphans whose exits a task host may ask for."""
+        """Reap every child that has exited. Record the exits of orphaned tasks, since a task host may ask for them."""
         children = (*self._children.values(), *self._haproxies, self._wireguard, self._container_shutdown_helper)
         ours = {child.pid: child for child in children if child.alive}
         while True:
@@ -488,7 +492,8 @@ class Supervisor:
             notify("STOPPING=1")
         log_line("swarmpyd: stopping" + (" with all tasks" if tasks else "; tasks keep running"), "info")
         self._api.release(for_good=tasks)
-        self._wireguard.disable_restart()  # it serves the tasks until they have stopped and its device is deleted
+        # Leave wireguard-go running. It carries the tasks' traffic until they have stopped and its device is deleted.
+        self._wireguard.disable_restart()
         for child in self._haproxies:
             if tasks:
                 child.stop()
@@ -528,7 +533,7 @@ class Supervisor:
             )
             self._task_shutdown.start()
         else:
-            # Do not restart them while this process is exiting.
+            # Do not restart the remaining children while this process is exiting.
             for name in self._left_running:
                 self._children[name].disable_restart()
             self._loop.stop()

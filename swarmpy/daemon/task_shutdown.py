@@ -95,7 +95,7 @@ class TaskShutdown:
         try:
             sock.connect(self._path)
         except OSError:
-            sock.close()  # it is still starting; the next step tries again
+            sock.close()  # the task host is still starting; the next poll tries again
             return
         self._connection = Connection(self._loop, sock, self._on_response, self._on_close)
         self._connection.send({"op": "shutdown", "grace_s": STOP_GRACE_S})

@@ -1,7 +1,8 @@
 """The watchdog of a trial (see `installation.py`): `python -m swarmpy.daemon.watchdog STATE_DIR RELEASE`.
 
-swarmpyd starts it just before it execs another release, so that a rollback does not depend on that release. Unless the
-managers confirm the trial in time, the watchdog makes swarmpyd exit with an error, and systemd starts `current` again.
+swarmpyd starts the watchdog just before it execs a new release on trial, so that a rollback does not depend on the new
+release. Unless the managers confirm the trial in time, the watchdog makes swarmpyd exit with an error. systemd then
+starts the previous release (`current`) again.
 """
 
 from __future__ import annotations
@@ -21,9 +22,15 @@ from swarmpy.linux import syscalls
 from swarmpy.linux.json_lines import log_line
 
 TRIAL_TIMEOUT_S: Final = 45.0
-"""Less than the managers' grace period for a restart, so that the node can return before its tasks are replaced."""
+"""How long a new release has to get confirmed before it is rolled back.
+
+This is less than the managers' grace period for a restart, so that the node returns before its tasks are replaced.
+"""
 MAX_RESTARTS: Final = 3
-"""The restarts of one process that a trial allows. Replacing a process of the previous release counts as one."""
+"""How often one process may restart during a release's trial.
+
+Replacing a process of the previous release counts as a restart.
+"""
 STOP_TIMEOUT_S: Final = 25.0
 _SHUT_DOWN: Final = "swarmpyd was stopped"
 _POLL_INTERVAL_S: Final = 0.25
@@ -33,7 +40,8 @@ _CALL_TIMEOUT_S: Final = 2.0
 def process_failure(processes: object) -> str:
     """Return why one of the processes in a supervisor's status does not work, or "" if none has failed.
 
-    The status comes from another release, so it may have any shape. The timeout must still end such a trial.
+    The status comes from another release, so it may have any shape. This function must not raise on it, or the watchdog
+    could no longer end the trial at its timeout.
     """
     for name, report in processes.items() if isinstance(processes, dict) else ():
         if not isinstance(report, dict):
@@ -50,7 +58,7 @@ def _is_shutting_down(status: dict[str, Any]) -> bool:
 
 
 class Watchdog:
-    """Watches the trial of `release` by the swarmpyd that `pidfd` refers to."""
+    """Watches the swarmpyd `pidfd` while it tries out `release`, and rolls the release back on failure."""
 
     def __init__(self, installation: Installation, state_dir: Path, release: str, pidfd: int) -> None:
         self._installation, self._state_dir, self._release, self._pidfd = installation, state_dir, release, pidfd

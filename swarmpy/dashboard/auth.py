@@ -31,7 +31,10 @@ _POLICY: Final = (
 )
 PAGE_POLICY: Final = _POLICY.format(styles="'self'", ancestors="'none'")
 TERMINAL_POLICY: Final = _POLICY.format(styles="'self' 'unsafe-inline'", ancestors="'self'")
-"""xterm.js generates style elements, so it runs in a frame of its own. Inline scripts stay forbidden."""
+"""The Content Security Policy of the terminal's frame.
+
+xterm.js generates style elements, so it runs in a separate frame that allows them. Inline scripts stay forbidden.
+"""
 POLICY_HEADER: Final = "Content-Security-Policy"
 
 _DEFAULT_HEADERS: Final = {
@@ -50,7 +53,7 @@ def _digest(token: str) -> bytes:
 
 
 class LoginSessionStore:
-    """The current one-time login token and the sessions that earlier ones opened. Kept only in memory."""
+    """An in-memory store of the current one-time login token, and of the sessions that earlier tokens opened."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

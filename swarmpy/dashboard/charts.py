@@ -40,7 +40,7 @@ OPTIONAL_METRICS: Final = (
     Metric("written_bytes_per_s", "Disk writes", formatting.throughput, 1024),
     Metric("disk_used_bytes", "Disk used", formatting.size, 2**20),
 )
-"""Charted only if they were above zero at some time."""
+"""The metrics that get a chart only if they were above zero at some time."""
 
 
 @dataclass(frozen=True)

@@ -40,7 +40,7 @@ _UNSAFE_IN_FILE_NAME: Final = re.compile(r"[^A-Za-z0-9_.-]")
 
 @dataclass(eq=False)
 class BrowserSession:
-    """The cluster as one user sees it. Setting `ended` stops its live pages, logs and terminals."""
+    """One user's dashboard session. Setting `ended` stops the session's live pages, logs and terminals."""
 
     state: ClusterState
     ended: asyncio.Event = field(default_factory=asyncio.Event)

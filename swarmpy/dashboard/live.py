@@ -17,7 +17,10 @@ TICK_S: Final = 2.0
 """The longest pause between messages. It advances ages, refreshes queries, and proves to the page that we are alive."""
 MIN_PAUSE_S: Final = 0.1
 COST_FACTOR: Final = 3.0
-"""A tab pauses this many times as long as its rendering took, so that a busy cluster cannot saturate the process."""
+"""The pause after rendering a tab, as a multiple of the rendering time.
+
+The pause keeps a busy cluster from saturating the dashboard process.
+"""
 
 
 class LivePage:

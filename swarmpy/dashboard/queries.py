@@ -18,7 +18,10 @@ T = TypeVar("T")
 MAX_AGE_S: Final = 4.0
 MIN_AGE_S: Final = 0.2
 COST_FACTOR: Final = 5.0
-"""After a change, a query waits this many times its own duration, which limits the load on a busy leader."""
+"""The minimum pause before a cluster change repeats a query, as a multiple of the query's duration.
+
+The pause limits the load on a busy leader.
+"""
 MAX_ENTRIES: Final = 128
 FORGET_AFTER_S: Final = 30.0
 

@@ -1,4 +1,7 @@
-"""The forms that edit a service. They become flags of `service update`, so both check and apply a change alike."""
+"""The forms that edit a service.
+
+A form is converted to flags of `service update`, so the dashboard and the CLI check and apply a change alike.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +102,7 @@ SETTINGS: Final[Mapping[str, Sequence[Setting]]] = {
 def settings_flags(spec: ServiceSpec, form: Mapping[str, str]) -> Iterator[FlagValue]:
     """Yield the flags for the fields of the settings form that differ from the spec."""
     for setting in (setting for group in SETTINGS.values() for setting in group if setting.flag in form):
-        # Browsers remove line breaks from a one-line field, which is no edit.
+        # Browsers remove line breaks from a one-line field. That must not count as an edit by the user.
         shown = setting.read(spec).replace("\r", "").replace("\n", "")
         if (entered := form[setting.flag].strip()) != shown:
             yield FlagValue(setting.flag, entered or setting.when_empty)

@@ -17,7 +17,10 @@ _LABELS: Final = {"env": "environment", "nano_cpus": "CPU", "memory_bytes": "mem
 
 
 class SpecChange(NamedTuple):
-    """A changed field. The values are empty unless they are numbers, choices or an image: text may hold passwords."""
+    """A changed field of a spec.
+
+    The values are given only for numbers, choices and images, because other text may hold passwords.
+    """
 
     field: str
     old: str

@@ -40,7 +40,7 @@ class ClusterState:
         self.mirror = ClusterMirror()
         self.queries = QueryCache(clock, self._notify)
         self.identity = CallerIdentity(LOCAL_USER, (Grant(Role.ADMIN),))
-        """Decides which controls the pages offer. The manager decides what is allowed."""
+        """The user's identity. It only selects the controls that pages offer; the manager enforces permissions."""
         self.consensus: Consensus | None = None
         self.confirmed_at = 0.0
         """The Unix time at which the mirror was last known to be current, or 0."""
@@ -172,8 +172,9 @@ class ClusterState:
 
 
 def _may_have_diverged(before: Consensus, after: Consensus) -> bool:
-    """Return whether the manager may have another history now, as after a restore from a backup.
+    """Return whether the manager's store may have been replaced, for example by a restore from a backup.
 
-    The client resumes a broken watch at its last revision, and a store that has not reached it just stays silent.
+    The watch would not show that. The client resumes a broken watch at its last revision, and a store that has not
+    reached that revision sends nothing.
     """
     return (after.node_id, after.term) != (before.node_id, before.term) or after.applied_index < before.applied_index

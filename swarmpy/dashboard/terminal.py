@@ -20,7 +20,10 @@ from swarmpy.errors import invalid
 
 SHELL: Final = ("sh", "-c", "export TERM=xterm-256color; if command -v bash >/dev/null; then exec bash; fi; exec sh")
 MAX_UNACKNOWLEDGED: Final = 16
-"""Browsers buffer WebSocket messages without limit, so output waits for the page's acknowledgements."""
+"""The maximum number of output messages that the page has not acknowledged.
+
+Further output waits, because browsers would buffer WebSocket messages without limit.
+"""
 MAX_QUEUED_INPUTS: Final = 256
 
 _Dimension = Annotated[int, msgspec.Meta(ge=1, le=10_000)]

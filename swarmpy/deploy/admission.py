@@ -155,7 +155,7 @@ async def review_stack(
 async def _check(
     client: Client, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, replaced: Sequence[str] = ()
 ) -> SpecCheck:
-    """Return the managers' check of a spec, with any validation errors as its conflicts."""
+    """Have the managers check a spec, and return the result. Validation errors are returned in its `conflicts`."""
     try:
         return await client.services.check(spec, replaced=replaced)
     except InvalidSpecError as error:
@@ -219,7 +219,10 @@ async def _check_services(
     *,
     prune: bool,
 ) -> list[StackService]:
-    """Check each service that the deploy would write, add the results to `review`, and return the stored forms."""
+    """Have the managers check each service that the deploy would write, and add the results to `review`.
+
+    Return the services as the managers would store them.
+    """
     admitted = dict(services)
     replaced = [service.name for service in existing if prune or service.name in services]
     for step in plan_deploy(list(services.values()), existing, prune=False):

@@ -27,7 +27,10 @@ if TYPE_CHECKING:
 async def with_stored_payloads(
     client: Client, stack: str, parts: Sequence[StackConfigOrSecret], found: StackDiagnostics
 ) -> list[StackConfigOrSecret]:
-    """Return the parts, each with the version of its secret that already has its data, if any."""
+    """Return the parts of the uploaded files, with `stored_payload` set for those that need not be sent again.
+
+    `stored_payload` is the version of the part's secret that already holds the same data.
+    """
     rows = {row.name: row for row in await client.secrets.list()} if parts else {}
     marked = []
     for part in parts:
@@ -50,7 +53,9 @@ async def send_parts(
     existing: Mapping[tuple[str, str], Secret],
     planned: list[PlannedChange] | None,
 ) -> dict[str, str]:
-    """Store the parts that have changed, and return the version of each part by name. No service is updated.
+    """Store the changed parts of a stack's uploaded files, and return the version of each part by name.
+
+    No service is updated.
 
     Args:
         planned: if given, do a dry run and append the planned changes to this list.

@@ -15,9 +15,9 @@ T = TypeVar("T")
 
 MAX_CALLS: Final = 64
 MAX_BYTES: Final = MAX_CONFIG_BYTES
-"""The size limit of a batch, which equals that of the largest single call.
+"""The size limit for the data of all calls that run concurrently. It equals the size limit of a single call.
 
-With larger batches, calls could time out on a slow link that could carry them one at a time.
+With a higher limit, concurrent calls could time out on a slow link that could carry them one at a time.
 """
 
 
@@ -26,7 +26,8 @@ async def call_for_each(
 ) -> AsyncIterator[tuple[StackConfigOrSecret, T]]:
     """Yield each secret or config with the result of its call, in order.
 
-    If a call fails, the other results of its batch are yielded first, so that every change can be reported.
+    The calls run concurrently, in batches. If a call fails, the other results of its batch are yielded before the error
+    is raised, so that every change can be reported.
     """
     for batch in _batches(data):
         results = await asyncio.gather(*map(call, batch), return_exceptions=True)

@@ -36,7 +36,10 @@ def report_behaviors(listener: DeployListener, stack: str, behaviors: Sequence[S
 
 
 class StackBehavior:
-    """Describes the behavior of the services of one plan or deploy. With Docker's defaults, it reports nothing."""
+    """Describes how each service of a plan or a deploy handles its data, a node failure and an update.
+
+    It reports nothing if the swarm uses Docker's defaults instead of swarmpy's safe defaults.
+    """
 
     def __init__(
         self, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
@@ -73,7 +76,7 @@ class StackBehavior:
         return self._changed(existing, self._expected)
 
     async def corrections(self) -> list[ServiceBehavior]:
-        """Return the behavior of the services in whose images the nodes have found other volumes than predicted."""
+        """Return the corrected behavior of the services whose images have `VOLUME` paths that were not predicted."""
         if not self._is_safe:
             return []
         expected = {service.name: set(service.image_volumes) for service in self._expected}

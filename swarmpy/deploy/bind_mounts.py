@@ -1,4 +1,4 @@
-"""The check of a stack's bind mounts against the nodes, which turns those of the project's files into uploads."""
+"""The check of a stack's bind mounts against the nodes. Mounts of project files that the nodes lack become uploads."""
 
 from __future__ import annotations
 

@@ -70,7 +70,10 @@ class StackBuild:
         upload: bool,
         quiet: bool,
     ) -> dict[str, tuple[str, tuple[str, ...], str]]:
-        """Return each image's reference, the platforms of the nodes that can run it and its database, by its name.
+        """Build and upload the images, and return a tuple for each image name.
+
+        A tuple has the image's reference, the platforms of the nodes that can run it, and a summary of its database
+        settings (see `database_base`).
 
         Args:
             chosen: the services to deploy. An image that none of them runs is only a base, and is not uploaded.
@@ -108,7 +111,7 @@ class StackBuild:
         return results
 
     def _platforms(self, nodes: Sequence[Node]) -> dict[str, list[Platform]]:
-        """Return the platforms of each image, including those that other builds need it for."""
+        """Return the platforms to build each image for. A base image also gets those of the images that build on it."""
         found: dict[str, set[Platform]] = {image.name: set(image.build.platforms) for image in self._images}
         for image in reversed(self._images):
             for spec in (self._specs[short] for short in image.services):

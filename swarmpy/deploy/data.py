@@ -54,8 +54,9 @@ async def apply_data(
     services: Collection[str],
     planned: list[PlannedChange] | None = None,
 ) -> Payloads:
-    """Create missing secrets and configs, update the rest, and return their versions. Services that use them update
-    too.
+    """Create or update a stack's secrets and configs, and return their versions.
+
+    The services that use a changed secret or config are updated too.
 
     Args:
         data: the declarations, with their contents loaded.
@@ -71,7 +72,10 @@ async def apply_data(
             planned.append(PlannedChange(action, declared.kind.noun, declared.name))
 
     async def write(declared: StackConfigOrSecret) -> tuple[Any, Sequence[str]]:
-        """Return the row after the write, or None after a planned creation, and the warnings."""
+        """Create or update one secret or config. Return the stored object and the warnings.
+
+        The object is None if a dry run would create it.
+        """
         api, row = _data_api(client, declared.kind), existing.get((declared.kind.noun, declared.name))
         if row is None:
             return await api.create(declared.spec) if planned is None else None, ()

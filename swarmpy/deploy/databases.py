@@ -54,7 +54,7 @@ async def check_data_directories(
 
 
 def new_engine_volumes(cluster: Cluster, deployed: Service | None, spec: ServiceSpec) -> list[str]:
-    """Return the paths of the `engine_volumes` that the managers will add when a service gets this spec."""
+    """Return the database directories for which the managers will add volumes when a service gets this spec."""
     is_supported = cluster.spec.has_safe_defaults and cluster.feature_level >= features.ENGINE_VOLUMES
     if not is_supported or (deployed is not None and lasting_template(deployed.spec) == lasting_template(spec)):
         return []
@@ -75,10 +75,10 @@ def _new_volume_paths(cluster: Cluster, step: DeployStep) -> list[str]:
 
 
 class UnsavedDatabases:
-    """The databases outside any volume that a deploy's new tasks will start without, as reported by the nodes.
+    """Reports the databases that a deploy's new tasks will start without, because their files are in no volume.
 
-    They never block a deploy, even with `--strict`: the fix is itself a deploy, and the node keeps the old task's
-    files.
+    The nodes find these databases. A finding never blocks a deploy, even with `--strict`: the fix is itself a deploy,
+    and the node keeps the old task's files.
     """
 
     def __init__(self, listener: MessageListener, client: Client, cluster: Cluster, stack: str) -> None:

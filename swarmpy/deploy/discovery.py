@@ -59,8 +59,8 @@ async def check_discovery(
         blamed = own.get(proxy.spec.name) or next(iter(backends), None)
         if blamed is None or blamed.node is None:
             continue
-        # This is an error only for the stack's own single proxy. Across stacks, or with two proxies of one product, the
-        # labels may be meant for another proxy.
+        # Report an error only if this stack has both the proxy and its backends, and no second proxy of the same
+        # product. Otherwise, the backends' labels may be meant for another proxy.
         is_only_one = sum(other.product == proxy.product and other.spec.name in own for other in proxies) == 1
         if backends and proxy.spec.name in own and is_only_one and not problem.may_work:
             found.error(blamed.node, f"services.{blamed.short}", problem.message)

@@ -1,4 +1,4 @@
-"""The error of a deploy that the leader has ended: its stored cause, a log, what is serving, and the next command."""
+"""The error message for a failed deploy: the cause, a task's log, which version is serving, and what to run next."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def explain_failure(
 
     Args:
         data: the secrets and configs that got new data.
-        saved_logs: by service name, what to show if the undo has removed the service with its logs.
+        saved_logs: log lines by service name. They are shown if undoing the deploy has removed a service and its logs.
     """
     assert deploy.run is not None, "the leader has carried it out"
     failed, rollouts = deploy.run.failed, list["Rollout"]()
@@ -70,7 +70,7 @@ def _fold(line: str) -> str:
 
 
 async def _fetch_rollout(client: Client, deploy: StackDeploy, service: Service) -> Rollout:
-    """Return the state of a service, with the tasks of the deploy's version as the new ones."""
+    """Return the rollout state of a service. The tasks of the version that `deploy` wrote count as the new tasks."""
     versions = (entry.spec_version for entry in deploy.services if entry.name == service.name and entry.spec_version)
     state = ProgressTracker(replace(service, spec_version=next(versions, service.spec_version)), now=deploy.created_at)
     state.reset(service, await client.tasks.list(TaskFilter(service_ids=(service.id,))), await client.nodes.list())

@@ -88,7 +88,7 @@ class DeployFollower:
         self._failures: dict[str, SwarmError] = {}
 
     async def follow(self, run: Callable[[Show], Awaitable[StackDeploy]]) -> DeployOutcome:
-        """Show the deploy that `run` follows until it returns.
+        """Call `run`, which follows a deploy and reports its changes to a callback, and show the deploy's progress.
 
         Raises:
             SwarmError: the deploy has not succeeded, or a service that it has yet to change waits for the user.

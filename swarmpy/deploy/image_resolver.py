@@ -244,7 +244,7 @@ class ServiceImageResolver:
         return found.volumes if isinstance(found, RegisteredImage) else None
 
     async def predict_database(self, image: str) -> str:
-        """Return an image's `database_base`, as read from its registry; empty if it cannot be read."""
+        """Return a summary of an image's database settings, read from its registry; empty if they cannot be read."""
         found = await self._cached_volumes(image)
         return found.database if isinstance(found, RegisteredImage) else ""
 

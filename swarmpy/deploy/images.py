@@ -41,7 +41,8 @@ class StackImages:
         builder: the value of `--builder`.
         upload: False for a plan, which only computes the references that new images would have.
         source: the commit of `directory`.
-        whole: as in `DeployRequest`. Services that were not chosen may share an image with those that were.
+        whole: all services of the files, if the user has chosen only some. The other services may share an image with
+            the chosen services.
     """
 
     listener: DeployListener
@@ -58,7 +59,7 @@ class StackImages:
     async def expect(self, client: Client, cluster: Cluster, desired: ConvertedStack) -> ConvertedStack:
         """Return the stack as `provide` would, but with placeholders for images that are not built yet.
 
-        Used for checks.
+        The deploy's checks use this result, since they run before the build.
         """
         unbuilt = {short: image.name for image in desired.images for short in image.services}
         kept = await self._keep(client, cluster, desired) if unbuilt and not self.build else {}

@@ -35,7 +35,10 @@ if TYPE_CHECKING:
 
 
 class KeptImages:
-    """Applies `swarmpy.stack.pull_policy` to one deploy, unless the user has passed `--resolve-image`."""
+    """Decides which services of a deploy keep their current image, by the rules in `swarmpy.stack.pull_policy`.
+
+    Those rules do not apply if the user has passed `--resolve-image`.
+    """
 
     def __init__(
         self,
@@ -50,7 +53,7 @@ class KeptImages:
         self._unpinned: set[str] = set()  # the names of the services that keep a tag without a digest
 
     async def apply(self, stack: ConvertedStack, existing: Iterable[Service]) -> ConvertedStack:
-        """Return the stack with the images that its services keep. The resolver then leaves those alone."""
+        """Return the stack with the images that its services keep, and tell the resolver to skip those images."""
         deployed, services = {service.name: service for service in existing}, []
         await self._repeat_issues(stack, deployed)
         if self._request.has_resolve_flag:

@@ -19,7 +19,10 @@ INSECURE_VARIABLE: Final = "SWARMPY_INSECURE_REGISTRIES"
 
 @asynccontextmanager
 async def open_registry(environ: Mapping[str, str], keychain: Keychain | None = None) -> AsyncIterator[RegistryClient]:
-    """Yield a registry client with the user's settings. Its TLS errors point to those settings, not to a node's."""
+    """Yield a registry client with the user's settings.
+
+    Its TLS error messages advise changing the user's settings instead of a node's configuration.
+    """
     certificates = config_path(environ, Path(environ.get("HOME", "/"))).with_name("certs.d")
     insecure = environ.get(INSECURE_VARIABLE, "").replace(",", " ").split()
     settings = read_settings({"insecure": insecure, "certificates": str(certificates)}, INSECURE_VARIABLE, environ)

@@ -64,9 +64,8 @@ async def _update_network(listener: MessageListener, client: Client, spec: Netwo
 def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:
     """Return whether a deploy changes the IPv6 setting of an existing network, which must be the stack's own.
 
-    If IPv6 is on and the file omits the setting, it stays on. The tasks that run until the deploy succeeds may need it,
-    and so may the
-    version that a rollback restores.
+    If IPv6 is on and the file omits the setting, IPv6 stays on. The old tasks may need it until the deploy succeeds,
+    and so may the version that a rollback restores.
     """
     is_own = existing.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
     return is_own and spec.ipv6 != existing.spec.ipv6 and not (spec.ipv6 is None and existing.spec.ipv6)

@@ -29,7 +29,7 @@ def timezone_note(spec: ServiceSpec, *, is_from_file: bool) -> str:
         return ""
     try:
         load_timezone(zone)
-    except SwarmError:  # a file, or a POSIX rule
+    except SwarmError:  # TZ is not a zone name, but for example a file or a POSIX rule
         zone = "ZONE"
     in_file = f'write `schedule: {{cron: "{schedule.cron}", timezone: {zone}}}`'
     fix = in_file if is_from_file else f"run `swarmpy service update --schedule-timezone {zone} {spec.name}`"

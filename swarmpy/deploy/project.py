@@ -124,7 +124,7 @@ def _check_unread_files(listener: MessageListener, cwd: Path, name: str, listed:
     """Warn about files that Compose would also read. They usually hold development settings, such as debuggers.
 
     Raises:
-        OptionsError: Compose would read the `listed` files instead of this path.
+        OptionsError: `listed`, the files in COMPOSE_FILE, does not include `name`, so Compose would read other files.
     """
     unread = [path for path in listed if (cwd / path).resolve() != (cwd / name).resolve()]
     if listed and len(unread) == len(listed):

@@ -44,7 +44,10 @@ class DeployOrigin(NamedTuple):
 async def conclude(
     listener: DeployListener, client: Client, stack: str, outcome: DeployOutcome, origin: DeployOrigin
 ) -> tuple[str, list[str]]:
-    """Report a deploy's warnings. Return its summary (empty if an update waits for the user) and the URLs' warnings."""
+    """Report a deploy's warnings. Return its summary line, and the warnings about its routes.
+
+    The summary is empty in quiet mode, or if an update waits for the user.
+    """
     await report_warnings(listener, client, outcome.changed)
     for progress in outcome.results:
         report_next_step(listener, progress)

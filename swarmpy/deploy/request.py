@@ -175,7 +175,7 @@ async def read_request(
         whole,
     )
     policy = parse_choice(options.resolve_image or "always", ResolveImagePolicy)
-    # Take the ticket first: a secret command may wait minutes for a password, and a later deploy must still win.
+    # Record the start first: a secret's command may wait minutes for a password, and a later deploy must still win.
     ticket = await _take_ticket(client) if upload and any(item.command for item in desired.data) else None
     data = await run_secret_commands(listener, environ, desired.data, is_allowed=options.allow_commands)
     return DeployRequest(

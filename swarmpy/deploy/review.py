@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from swarmpy.stack.order import StackService
 
 LOOKUP_GRACE_S: Final = 2.0
-"""How long a deploy that is refused anyway waits for registries, in order to report missing images too."""
+"""How long to wait for image lookups if the deploy already has errors, so that missing images are reported too."""
 
 
 async def review_request(

@@ -34,7 +34,7 @@ class Check(NamedTuple):
 
 
 class UrlResult(NamedTuple):
-    """The last status of a request and its redirects, or the `error` that ended it.
+    """The result of requesting a URL: the HTTP status after any redirects, or the `error` that ended the request.
 
     `tls_error` is why this machine does not trust the certificate.
     """
@@ -270,7 +270,7 @@ def _proxy_fault(result: UrlResult, route: RouteStatus, *, has_certificate: bool
 
 
 def _check_responder(result: UrlResult, listing: RouteListing, probes: Probes) -> Check | None:
-    """Return a warning if a response may have come from whatever has the route's port on a node."""
+    """Return a warning if the response may have come from another program that holds the route's port on a node."""
     port = listing.settings.https_port if result.url.startswith("https:") else listing.settings.http_port
     reached = [node for node in listing.nodes if probed_address(node, probes.addresses) in probes.addresses]
     if not result.status or not any(port in node.closed_ports for node in reached or listing.nodes):

@@ -162,7 +162,7 @@ class DeployRunner:
             report_behaviors(listener, request.name, await self._behavior.changes(self._steps, existing))
 
     def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
-        """Make the services of a whole stack depend on those whose host names they mention."""
+        """Add a dependency on each service whose host name another mentions. Skip this in a partial deploy."""
         protected = {service.name for service in existing if service.has_safe_defaults}
         return services if self._request.whole else with_named_hosts(services, protected)
 

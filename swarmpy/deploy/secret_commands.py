@@ -87,7 +87,7 @@ def read_output(
     """Run a command, and return its standard output as a secret's data. Its standard error is passed through.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, with a message that follows the program's name.
+        SwarmError: FAILED_PRECONDITION. The message has no subject: the caller puts the program's name before it.
     """
     on_terminal = console.has_terminal()
     timeout_s = timeout_s or (TERMINAL_TIMEOUT_S if on_terminal else TIMEOUT_S)

@@ -40,7 +40,9 @@ async def check_shared_volumes(
     existing: Sequence[Service],
     found: StackDiagnostics,
 ) -> dict[str, dict[str, str]]:
-    """Warn of services that share a volume and will not run on one node. Return labels by service name.
+    """Warn about services that share a volume but will not run on the same node.
+
+    Return, by service name, the labels to add so that the scheduler keeps such services together.
 
     Args:
         services: as the managers would store them.
@@ -105,7 +107,10 @@ def _deployed_members(group: SharingServices, existing: Sequence[Service]) -> li
 
 
 async def _reserved_by_others(client: Client, groups: Sequence[SharingServices]) -> dict[str, Resources]:
-    """Return what visible services outside the groups reserve, by node id; empty if the groups reserve nothing."""
+    """Return, by node id, the resources reserved by the services that are outside `groups` and visible to the user.
+
+    The result is empty if the services in `groups` reserve nothing.
+    """
     from swarmpy.client import TaskFilter
 
     members = [spec for group in groups for spec in group.specs]

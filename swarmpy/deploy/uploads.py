@@ -83,7 +83,10 @@ def builder_names(environ: Mapping[str, str], choice: str | None) -> Sequence[st
 async def open_builder(
     listener: MessageListener, environ: Mapping[str, str], client: Client, name: str, on_output: OutputCallback | None
 ) -> Builder:
-    """Return a builder that works. Without `on_output`, it only needs to read images."""
+    """Return the builder `name`, or raise an error if it does not work.
+
+    Without `on_output`, the builder is used only to read images, so Docker needs no buildx plugin.
+    """
     path = shutil.which(name, path=environ.get("PATH"))
     if path is None:
         raise precondition("it is not installed")

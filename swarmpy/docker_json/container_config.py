@@ -187,8 +187,9 @@ def _short_syntax_mounts(container: Container) -> list[Mount]:
 
 
 def _echo_mount(row: JsonObject) -> Document:
-    """Return a mount exactly as the client sent it, because clients diff it. Templates can still
-    read the other fields.
+    """Return a mount exactly as the client sent it, because clients compare it with their request.
+
+    `--format` templates can still read the fields that the client omitted.
     """
     known = mount_document(parse_mount_entry(row))
     return OmitEmptyDocument(row.document, {**known, **(known.empty if isinstance(known, OmitEmptyDocument) else {})})

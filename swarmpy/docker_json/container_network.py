@@ -189,7 +189,7 @@ def exposed_ports(container: Container) -> list[PortBinding]:
 
 
 def with_protocol(port: str) -> str:
-    """Return a port such as `80`, as some images and clients write it, as `80/tcp`."""
+    """Add `/tcp` to a port that has no protocol. Some images and clients write just `80`."""
     return port if "/" in port else f"{port}/tcp"
 
 

@@ -158,7 +158,10 @@ def preserve_extension_fields(requested: ServiceSpec, before: ServiceSpec, body:
 
 
 def _keep_omitted_extensions(requested: S, before: S, body: JsonObject) -> S:
-    """Return `requested` with the earlier value of each extension that `body` omits. Lists are not searched."""
+    """Return `requested`, with the value from `before` for each swarmpy-only field that `body` omits.
+
+    Nested structs are handled too, but not structs inside lists.
+    """
     changes = {}
     for field in fields_of(type(requested)):
         new, old = getattr(requested, field.name), getattr(before, field.name)
@@ -173,8 +176,9 @@ def _keep_omitted_extensions(requested: S, before: S, body: JsonObject) -> S:
 def _with_versions(
     requested: tuple[FileReference, ...], before: tuple[FileReference, ...]
 ) -> tuple[FileReference, ...]:
-    """Keep the secret or config versions of existing references. Docker clients send none, which
-    would mean the newest.
+    """Keep the secret or config versions of existing references.
+
+    Docker clients send no version, and a missing version would select the newest.
     """
     previous = {(reference.source, reference.target): reference for reference in before}
     return tuple(

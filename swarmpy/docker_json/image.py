@@ -142,8 +142,9 @@ def _repo_digests(image: LocalImage) -> list[str]:
 
 
 def shared_bytes(images: Iterable[ImageDetail]) -> tuple[int, dict[str, int]]:
-    """Return the total size of all layers, each counted once, and the bytes that each image shares
-    with others, by ID.
+    """Return the total size of all layers, and by image ID the bytes that each image shares with other images.
+
+    The total counts a shared layer once.
     """
     sizes: dict[str, int] = {}
     users = Counter[str]()

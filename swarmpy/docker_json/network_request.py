@@ -73,8 +73,9 @@ def parse_network_request(body: JsonObject) -> NetworkSpec:
 
 
 def _ignored_settings_json(body: JsonObject) -> str:
-    """Return the requested settings that have no effect, as JSON. Ansible recreates a network that
-    does not show them.
+    """Return the requested settings that have no effect, as JSON.
+
+    They are stored because Ansible recreates a network if `inspect` does not show them.
     """
     ipam, given = body.get_object("IPAM"), body.get_string_map("Options")
     ignored = {} if is_local(body) else {name: given[name] for name in drop_docker_options(given)[1]}

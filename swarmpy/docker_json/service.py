@@ -119,8 +119,7 @@ def _job_run_document(run: Run) -> Document:
 
 
 def _update_status(service: Service) -> Document | None:
-    """Return `UpdateStatus`, but only if it belongs to the latest change; an older one would
-    mislead waiting clients.
+    """Return `UpdateStatus` if it belongs to the latest change. An older status would mislead waiting clients.
 
     Docker has no state for a canary that waits for promotion. It is shown as paused, which ends a client's wait.
     """

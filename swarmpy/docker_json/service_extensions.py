@@ -158,7 +158,10 @@ def parse_route_document(row: JsonObject) -> RouteSpec:
 
 
 def rollout_status_document(service: Service) -> Document | None:
-    """Return the stage of the rollout in progress, and the latest verdict and hook run, which may be older."""
+    """Return the current rollout's stage, the latest analysis result and the latest run of the before-update command.
+
+    The result and the run may belong to an earlier rollout.
+    """
     stage, analysis, hook = rollout_stage(service), service.analysis, service.hook_run
     if stage is RolloutStage.NONE and analysis is None and hook is None:
         return None

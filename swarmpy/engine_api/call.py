@@ -176,7 +176,10 @@ class ApiCall:
         return await self.resolve_container(self.path_param("id"))
 
     async def resolve_container(self, ref: str) -> str:
-        """Resolve a client's container reference to the node's. Containers of other projects give 404."""
+        """Resolve a Docker container ID or name to a reference that the node understands.
+
+        A socket that is limited to one project responds with 404 for the containers of other projects.
+        """
         found = await self.engine.resolve_container(ref)
         self._client_refs[found] = ref
         if self.project is None:

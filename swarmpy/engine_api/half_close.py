@@ -95,7 +95,10 @@ async def track_requests(
 
 
 async def listen(runner: web.AppRunner, sock: socket.socket) -> asyncio.Server:
-    """Serve a runner that has been set up on a bound UNIX socket. Close the result before cleaning up the runner."""
+    """Serve an aiohttp runner on a bound UNIX socket.
+
+    Set the runner up before this call, and close the returned server before cleaning the runner up.
+    """
     make_protocol = cast(web.Server, runner.server)
     loop = asyncio.get_running_loop()
     return await loop.create_server(lambda: HalfCloseProtocol(make_protocol()), sock=sock, backlog=socket.SOMAXCONN)

@@ -29,14 +29,16 @@ _log = structlog.get_logger()
 
 
 class ContainerLookupResult(NamedTuple):
-    """A container and, if the managers had to find it, its task."""
+    """The result of a container lookup. `task` is set only if the container was found through the managers."""
 
     container: Container
     task: RunningTask | None = None
 
 
 async def locate_container(call: ApiCall, *, size: bool = False, by_task_id: bool = True) -> ContainerLookupResult:
-    """Return the container in the request path: this node's or, on a manager's full-access socket, any running task's.
+    """Return the container that the request path names.
+
+    This node is searched first. On a manager's full-access socket, the running tasks of all nodes are searched too.
 
     Raises:
         ApiError, SwarmError: this node's own error, if no other node has the container either.
@@ -73,7 +75,8 @@ async def _find_task(client: Client, ref: str, *, by_task_id: bool) -> RunningTa
                 return (await client.services.running_tasks(ref))[0]
             task_id = from_docker_id(ref) or await _match_task_id(client, ref, by_task_id=by_task_id)
             return (await client.services.running_tasks(task_id))[0] if task_id else None
-    except (SwarmError, TimeoutError) as error:  # also on a worker, and outside a swarm
+    # The lookup also fails on a worker node, and on a node that is in no swarm.
+    except (SwarmError, TimeoutError) as error:
         _log.debug("task_lookup_failed", ref=ref, error=str(error))
         return None
 

@@ -32,8 +32,9 @@ _HEADERS: Final = {
 }
 NOT_FOUND: Final = "page not found"
 _MAX_HEADER_BYTES: Final = 1024 * 1024
-"""The same limit as Docker's. dockerode repeats whole container and service specs in the query string, and build
-credentials are long too.
+"""The size limit for request headers, which is the same as Docker's.
+
+dockerode repeats whole container and service specs in the query string, and build credentials are long too.
 """
 _SHUTDOWN_TIMEOUT_S: Final = 2.0
 _CLUSTER_ROUTES: Final = ("/services", "/tasks", "/nodes", "/networks")

@@ -126,7 +126,8 @@ class HandshakeQueue:
         async with self._source_locks.setdefault(source, asyncio.Lock()), self._lock:
             while not self._limit.allows(""):
                 await self._clock.sleep(1 / HANDSHAKES_PER_S)
-            # On a slow machine the thread is the bottleneck. The backlog must stay here, where the order is fair.
+            # Wait until the handshake thread is free. On a slow machine that thread is the bottleneck, and connections
+            # must queue on the fair locks instead of in the thread's queue.
             await self.run(lambda: None)
 
     async def run(self, step: Callable[[], None]) -> None:

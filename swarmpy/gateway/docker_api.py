@@ -24,7 +24,7 @@ from swarmpy.gateway.registry_login import RegistryLogins
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME
 
 MAX_CERTIFICATES: Final = 1000
-"""The number of most recently used certificates whose exec instances are kept."""
+"""Exec instances are kept for this many client certificates, the most recently used."""
 
 # A trailing * matches the rest of a route's path. The manager authorizes what the handlers of these routes do.
 CLUSTER_ROUTES: Final = (

@@ -80,7 +80,7 @@ class LoginLimiter:
         self._connections.authenticate(connection, digest)
 
     def confirm(self, connection: Connection, digest: str) -> None:
-        """Record that the manager accepted a credential whose digest had not arrived yet."""
+        """Record that the manager accepted a credential that its updates to the gateway did not list yet."""
         self._connections.authenticate(connection, digest)
 
     async def admit_anonymous(self, connection: Connection) -> None:

@@ -17,7 +17,10 @@ from swarmpy.model.access import Role, is_granted
 
 
 async def inspect_network(call: ApiCall) -> web.Response:
-    """Inspect a network. A name outside a deployer's stacks is refused in the same way whether it exists or not."""
+    """Inspect a network.
+
+    A deployer who names a network outside their stacks gets the same error whether or not the network exists.
+    """
     try:
         return await networks.inspect(call)
     except SwarmError as error:

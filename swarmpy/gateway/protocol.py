@@ -26,8 +26,8 @@ class GatewaySettings(msgspec.Struct, frozen=True):
 class GatewayUpdate(msgspec.Struct, frozen=True):
     """A change of the gateway's state.
 
-    `credentials` maps digests of tokens to their expiry (0: never). An update with `settings` lists all of them; any
-    other lists those that are new, and `revoked` those that are gone.
+    `credentials` maps the digests of tokens to their expiry (0: never). In an update that has `settings`, it lists all
+    tokens. In other updates it lists only new tokens, and `revoked` lists the tokens that are gone.
     """
 
     has_quorum: bool

@@ -1,4 +1,4 @@
-"""The client's own judgment of a version on which the managers store no verdict. No I/O."""
+"""Decides in the client whether a service's new version is good, if the managers store no such verdict. No I/O."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _FINISHED: Final = frozenset({UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLE
 
 
 class EarlyExits(ExitHistory):
-    """Keeps a crash loop from succeeding between two crashes."""
+    """Tracks tasks that crash soon after their start, so that a crash loop does not pass as healthy between crashes."""
 
     @property
     def min_uptime_s(self) -> float:
@@ -32,7 +32,7 @@ class EarlyExits(ExitHistory):
 
 
 class Convergence(ProgressTracker):
-    """Tracks a service that may have no verdict.
+    """Tracks a service's rollout, for managers that may store no verdict on whether the new version is good.
 
     Args:
         min_uptime_s: how long the tasks must stay up if the managers store no verdict, even after the update's end.
@@ -58,7 +58,10 @@ class Convergence(ProgressTracker):
         return self._service.verdict is not None and super().awaits_verdict
 
     def progress(self) -> Progress:
-        """Return the service's progress. It is not verified by a verdict from before the wait, which may be old."""
+        """Return the service's progress.
+
+        A verdict that the managers stored before this wait began may be outdated, so it does not set `verified`.
+        """
         progress = super().progress()
         is_judged = self._status.state in _FINISHED and not self.min_uptime_s
         if verdict := self._service.current_verdict:
@@ -68,7 +71,10 @@ class Convergence(ProgressTracker):
         return progress if is_job or is_judged or has_completed else replace(progress, verified=False)
 
     def _has_started(self, serving: Task) -> bool:
-        """Also wait for a port, because no verdict would report that it stays closed."""
+        """Return whether a task has started. A task that should serve a port may also have to listen on it.
+
+        Without a verdict from the managers, nothing else would report that the port stays closed.
+        """
         service = self._service
         is_public = service.spec.routes or any(port.publish for port in service.spec.endpoint.ports)
         is_suspect = service.created_at == service.updated_at or serving.status_reason == Reason.LISTENS_ELSEWHERE

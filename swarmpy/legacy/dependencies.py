@@ -60,7 +60,7 @@ class DependencyWaiter:
         self._passed_hooks: set[str] = set()
 
     def awaited_by(self, names: Collection[str]) -> set[str]:
-        """Return the other services for which those with these names may have to wait."""
+        """Return the services that the services in `names` may have to wait for, except those in `names` themselves."""
         return {
             dependency for name in names for dependency in (*self._hooks[name], *self._conditions[name])
         }.difference(names)

@@ -106,7 +106,10 @@ class ClientDeploy(DeployRunner):
 async def back_up_before_update(
     listener: MessageListener, client: Client, steps: Sequence[DeployStep], existing: Sequence[Service]
 ) -> None:
-    """Run all backups of a stack if a ready-made image changes. These older managers store no restore point."""
+    """Run all backups of a stack if the deploy changes third-party software, which may migrate the data.
+
+    The client must do this, because older managers store no restore point before an update.
+    """
     updates = {
         step.name: (step.service.spec, step.spec)
         for step in steps

@@ -26,7 +26,9 @@ def failure_report(
     rolled_back: Collection[str],
     is_latest: bool = True,
 ) -> str:
-    """Return the lines that follow a deploy's error; empty if it concerned one object, which the error describes.
+    """Return the lines that follow a deploy's error.
+
+    The result is empty if the deploy changes at most one object, since the error itself describes that object.
 
     Args:
         sent: the steps that the managers accepted.

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class LaterDeploy(NamedTuple):
-    """The latest deploy that has begun after this one. It `has_won` if it took over before this one had ended."""
+    """A deploy that began after this command's deploy. `has_won` is set if it took over before ours had ended."""
 
     deploy: StackDeploy
     has_won: bool
@@ -25,14 +25,17 @@ class LaterDeploy(NamedTuple):
 
 
 class DeployOrder:
-    """Has the managers order and record one deploy. `deploy` is None below feature level 9, where they cannot."""
+    """Records one deploy with the managers, so that a later deploy of the stack can supersede it.
+
+    `deploy` is None below feature level 9, where the managers keep no such record.
+    """
 
     def __init__(self, client: Client, deploy: StackDeploy | None) -> None:
         self._client, self._deploy = client, deploy
 
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[None]:
-        """Make the block's writes fail once a later deploy has begun, and record when the last one has ended."""
+        """Make the block's writes fail once a later deploy has begun. When the block ends, record this deploy's end."""
         if self._deploy is None:
             yield
             return

@@ -43,7 +43,7 @@ class DeployRollouts(RolloutGroup):
         return [name for name, watcher in self._watchers.items() if watcher.has_failed]
 
     async def wait_until(self, name: str, is_met: Condition | None, *, watch_others: bool) -> Progress:
-        """Wait until a service meets a condition, if there is one, has converged or needs the user.
+        """Wait until a service has converged, needs the user, or meets the optional condition `is_met`.
 
         Raises:
             SwarmError: it has failed or, with `watch_others`, another changed service has.

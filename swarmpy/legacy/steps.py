@@ -119,7 +119,10 @@ class StepRunner:
             self._rollouts.add_service(service, is_changed=is_changed, min_monitor_s=_min_monitor_s(step))
 
     async def _wait_until_stopped(self, removed: Service) -> None:
-        """Wait for a removed service's tasks. The scheduler alone would not, for example with a file server."""
+        """Wait until a removed service's tasks have stopped, so that another service can take over its data.
+
+        The scheduler does not always wait for that by itself, for example for a file server.
+        """
         self._listener.set_row(removed.name, removed.name, "stopping")
         try:
             async with asyncio.timeout(removed.spec.task.container.stop_grace_period_s + STOP_MARGIN_S):

@@ -20,7 +20,10 @@ from swarmpy.model.service import Service
 
 
 class MonitoredWait(ServiceWait):
-    """A wait for a service that may have no verdict. `monitor_s` replaces the service's own monitor period."""
+    """Waits for a service whose new version the managers may not judge.
+
+    `monitor_s` replaces the service's own monitor period.
+    """
 
     state: Convergence
 

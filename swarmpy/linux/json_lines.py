@@ -288,7 +288,7 @@ def _send_error(connection: Connection, body: dict[str, object], code: str, mess
 
 
 def log_line(message: str, level: str = "warning") -> None:
-    """Log one line to standard error. Only systemd's journal gets its level."""
+    """Log one line to standard error. The level is included only if standard error goes to systemd's journal."""
     if is_stderr_journal():
         message = with_priority(message, level)
     with contextlib.suppress(OSError, AttributeError):  # it may have been closed before we started

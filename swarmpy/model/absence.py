@@ -107,7 +107,9 @@ def rule_on_task(
     data: SlotData = SlotData.NONE,
     is_needed: bool = False,
 ) -> FateDecision:
-    """Return the fate of a task that has not been reported as stopped.
+    """Decide whether the swarm waits for a task or replaces it, given the state of the task's node.
+
+    The task must not have been reported as stopped.
 
     Args:
         spec: the spec of the task's service.

@@ -12,7 +12,7 @@ EXPIRY_NOTICE_S: Final = 14 * 86400.0
 
 
 class Role(enum.StrEnum):
-    """A set of permissions. Each role includes those above it."""
+    """A set of permissions. Each role includes the permissions of the roles that are listed before it."""
 
     VIEWER = "viewer"
     LOG_READER = "log-reader"
@@ -45,8 +45,8 @@ NO_QUOTA: Final = Quota()
 class Grant(Model, frozen=True):
     """A role on the stacks that match one of the patterns in `stacks`. The admin role always covers the whole cluster.
 
-    A pattern is a stack's name, or a prefix followed by `*`. `allow` lists a deployer's exceptions, as `kind=value`.
-    `quota` limits what the holder's changes may make each of the stacks use.
+    A pattern is a stack's name, or a prefix followed by `*`. `allow` lists the restricted settings that a deployer may
+    use anyway, as `kind=value`. `quota` limits the resources that the holder may give each of the stacks.
     """
 
     role: Role

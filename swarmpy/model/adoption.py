@@ -13,7 +13,7 @@ MAX_VOLUMES: Final = 50
 MAX_REPLICA_VOLUMES: Final = 100
 """The maximum number of volume claims of an adoption, which are stored in one transaction."""
 SERVER_GUIDE: Final = '"Moving a whole server" in the manual'
-"""The page that messages name for docs/guide/whole-server.md."""
+"""The name by which messages refer to docs/guide/whole-server.md."""
 GIVEN_UP_MESSAGE: Final = "the adoption made no progress for minutes, so the managers have given it up: run it again"
 
 
@@ -176,8 +176,8 @@ class NetworkMember(Model, frozen=True):
     """A container on Docker's networks. `project` is empty if Compose did not create it.
 
     Attributes:
-        networks: the names of those on which it reaches other containers.
-        addresses: its own on those networks, and their gateways.
+        networks: the names of the networks on which the container reaches other containers.
+        addresses: the container's IP addresses on those networks, and the networks' gateway addresses.
         ports: the node's ports that it publishes.
         directory, files: its project's directory and Compose files on the node.
         is_on_host: it is a proxy on the host's network, which reaches its sites without joining their `networks`.
@@ -209,7 +209,8 @@ class ComposeProject(Model, frozen=True):
         paths: the sources of writable bind mounts, and of any inside them.
         other_writers: by path, a container outside the project that mounts it for writing.
         members: the project's containers, and all others that are running; None from a node of release 0.6.0.
-        networks: by name, those that end at the node. Containers on a LAN (macvlan) stay within each other's reach.
+        networks: Docker's node-local networks, by name. LAN (macvlan) networks are omitted, since their containers can
+            still reach each other after an adoption.
     """
 
     name: str
@@ -306,7 +307,7 @@ class Adoption(Model, frozen=True):
 class AttemptPhase(enum.IntEnum):
     """What the leader does about an adoption whose client has gone."""
 
-    ENDED = 0  # nothing: one of the two sites has run since
+    ENDED = 0  # nothing: the Compose project or the stack has run since the attempt
     STARTED = 1  # it starts the Compose project again
     KEPT = 2  # it only reports the adoption, since the copies may have the newest data
     RETURNING = 3  # it is starting the Compose project, and the copies are given up
@@ -319,7 +320,8 @@ class AdoptionAttempt(Model, frozen=True):
 
     Attributes:
         problem: why the site may be down. It is the cause of an issue.
-        given_up_at: the revision at which the leader last gave an attempt up. Deploys with earlier tickets are refused.
+        given_up_at: the store revision at which the leader last abandoned an attempt. Deploys that started before that
+            revision are refused.
     """
 
     id: str

@@ -16,7 +16,10 @@ MAX_QUEUED_MESSAGES: Final = 500
 
 
 class ReceiverKind(enum.StrEnum):
-    """A webhook in one of two formats, email, or a URL that is requested while the cluster has a quorum."""
+    """The kind of an alert receiver.
+
+    JSON and SLACK are webhooks. HEARTBEAT is a URL that is requested regularly while the cluster has a quorum.
+    """
 
     JSON = "json"
     SLACK = "slack"
@@ -48,7 +51,7 @@ class AlertReceiver(Model, frozen=True):
 
     @property
     def queues(self) -> tuple[str, ...]:
-        """The `recipient` values of its alerts: each email address has its own alerts, and a webhook has only ""."""
+        """The keys of the receiver's alert queues: one for each email address, or just "" for a webhook."""
         return self.recipients or ("",)
 
     def covers(self, stack: str) -> bool:
@@ -59,9 +62,10 @@ class AlertReceiver(Model, frozen=True):
 class Alert(Model, frozen=True):
     """One occurrence of an issue, for one receiver. Only the leader's alert loop writes it.
 
-    The row is stored before the first message is sent and deleted after the second was delivered, so a new leader
-    continues where the last one stopped. `issue` is as it was at the start. `start_revision` and `end_revision` order
-    the messages; the latter is 0 while the issue lasts. `recipient` is one of the receiver's `queues`.
+    An alert has two messages, for the issue's start and for its end. The alert is stored before the first is sent and
+    deleted after the second is delivered, so a new leader can continue the delivery. `issue` is the issue as it was at
+    the start. `start_revision` and `end_revision` order the messages; `end_revision` is 0 while the issue lasts.
+    `recipient` is one of the receiver's `queues`.
     """
 
     id: str

@@ -10,8 +10,8 @@ from swarmpy.model.spec import NetworkAttachment
 class ContainerAttachment(Model, frozen=True):
     """A standalone container's attachment to cluster networks.
 
-    `id` and `name` are the container's. Both, and its aliases, resolve on its networks while it is `running`. It keeps
-    its addresses for as long as it exists, even when stopped.
+    `id` and `name` are the container's. While the container is `running`, its id, name and aliases resolve in DNS on
+    its networks. The container keeps its addresses for as long as it exists, even when stopped.
 
     The allocator writes `addresses` and `problem` (why an address is missing). The API writes the other fields as the
     node reports them.

@@ -26,7 +26,7 @@ class BackupPoint(Model, frozen=True):
         size_bytes: the size of its files, before deduplication and compression.
         is_stream: it holds a dump or the swarm's state instead of a directory.
         node: the name of the node that made it.
-        run: the same for all volumes that were saved together.
+        run: identifies the backup run. It is the same for all volumes that were saved together.
         shrunk_from_bytes: if it is suddenly empty or tiny, the size of the last backup that was not.
         hostname: the name that the volume's replica kept, if it is known.
     """
@@ -46,7 +46,7 @@ class BackupPoint(Model, frozen=True):
         return self.id[:8]
 
     def began_by(self, at: float) -> bool:
-        """Return whether the backup began in or before the second of a Unix time. 0 stands for any time."""
+        """Return whether the backup began no later than the Unix time `at`, in whole seconds. True if `at` is 0."""
         return not at or int(self.created_at) <= at
 
 
@@ -58,7 +58,8 @@ def select_point(
     Args:
         at: skip those that began after the second of this Unix time, if it is not 0.
         ref: skip those whose id does not start with this.
-        now: if there are others, skip those that a wrong clock has dated well after this Unix time.
+        now: the current Unix time. Backups that a wrong clock has dated well after it are used only if no other backup
+            matches.
     """
     matching = [point for point in points if point.id.startswith(ref) and point.began_by(at)]
     if matching:
@@ -153,7 +154,7 @@ class WorkStatus(Model, frozen=True):
 
     Attributes:
         requested: how many requests users and deploys have made. They write only this field and `canceled`.
-        canceled: the value of `requested` after the last request to cancel, which counts as one too.
+        canceled: the value of `requested` after the last cancellation. A cancellation also increments `requested`.
         served: the value that `requested` had at the start of the last run that has ended.
         next_at: when the next run is due.
         error: why the last run failed; empty if it succeeded.
@@ -181,7 +182,7 @@ class WorkStatus(Model, frozen=True):
 
 
 class BackupState(enum.StrEnum):
-    """A status in a few words."""
+    """A short summary of the status of a volume's backups."""
 
     NONE = "no backups"
     NOT_SCHEDULED = "not scheduled"

@@ -89,7 +89,10 @@ class PageContext:
         return self.url.query.get(name, "")
 
     def url_with(self, **parameters: str | int) -> str:
-        """Return this URL with other parameters, on the first page unless one is given. Empty ones are omitted."""
+        """Return this URL with `parameters` changed, and without empty parameters.
+
+        The page number is reset to the first page, unless `page` is given.
+        """
         merged = {**self.url.query, "page": "", **parameters}
         return str(self.url.with_query({name: value for name, value in merged.items() if value}))
 

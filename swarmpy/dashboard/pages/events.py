@@ -61,7 +61,7 @@ _ACTIONS: Final = {
 
 
 class VisibleEventHistory(NamedTuple):
-    """The events worth showing, newest first, and the latest marker for missing ones."""
+    """The events worth showing, newest first. `gap` is the latest marker that says that some events were lost."""
 
     events: list[NodeEvent]
     gap: NodeEvent | None

@@ -40,7 +40,7 @@ _CERTIFICATE_TONES: Final = {
 
 
 def _users(mirror: ClusterMirror, references: Callable[[ServiceSpec], Iterable[str]]) -> dict[str, list[Service]]:
-    """Return the services that use each of the names or ids that `references` finds in their specs."""
+    """Map each name or id that `references` finds in a service's spec to the services that use it."""
     users: defaultdict[str, list[Service]] = defaultdict(list)
     for service in by_name(mirror.services.values()):
         for reference in set(references(service.spec)):

@@ -57,7 +57,7 @@ class StackRow(NamedTuple):
 
 
 class TaskRow(NamedTuple):
-    """A task. `failure` is the latest failed task of its slot, if that explains why this one is not ready."""
+    """A row of the task table. `failure` is the slot's latest failed task, if that explains why `task` is not ready."""
 
     task: Task
     is_history: bool
@@ -143,7 +143,10 @@ def stack_detail(view: PageContext, name: str) -> Page:
 
 
 def _deploy_values(view: PageContext, stack: str, services: list[Service]) -> dict[str, Any]:
-    """Return a stack's URLs, its deploys, and the commit of its last successful deploy or else of its last change."""
+    """Return the template values for a stack's URLs, deploys and Git commit.
+
+    The commit is that of the last successful deploy, or else that of the stack's last change.
+    """
     deploys = view.query(("deploys", stack), lambda client: client.deploys.list(stack), follows_store=True)
     listing = route_listing(view).value if any(service.spec.routes for service in services) else None
     live = next((deploy for deploy in deploys.value or () if deploy.result is DeployResult.SUCCEEDED), None)

@@ -25,7 +25,10 @@ if TYPE_CHECKING:
 
 TARGET_PORT: Final = 8377
 DEFAULT_USER: Final = "64377"
-"""A uid of its own: it cannot open the node's sockets, and tasks that run as `nobody` cannot read its memory."""
+"""The dashboard's own uid.
+
+This uid cannot open the node's sockets, and tasks that run as `nobody` cannot read the dashboard's memory.
+"""
 
 
 @click.command()

@@ -30,7 +30,10 @@ from swarmpy.security.pkce import state_of
 # With this prefix, browsers accept a cookie only from this host, not from a service on a sibling domain.
 SESSION_COOKIE: Final = "__Host-swarmpy_session"
 LOGIN_COOKIE: Final = "__Host-swarmpy_login_"
-"""A prefix. Each login in progress has its own cookie, so it takes no memory here, and tabs do not interfere."""
+"""The name prefix of login cookies.
+
+Each login in progress has its own cookie, so a login takes no server memory, and tabs do not interfere.
+"""
 LOGIN_LIFETIME_S: Final = 600
 CALLBACK_PATH: Final = "/login/callback"
 PUBLIC_ROUTES: Final = frozenset({"static", "token_login", "sso_login", "callback"})
@@ -144,7 +147,8 @@ class SharedDashboard:
 def _visitor(request: web.Request) -> str:
     """Return the client's IPv4 address or IPv6 network, or "" if it is not known.
 
-    The route appends its peer to X-Forwarded-For, and keeps earlier entries only if that peer is a trusted proxy.
+    The proxy in front of the dashboard appends its peer's address to X-Forwarded-For. It keeps earlier entries only if
+    that peer is a trusted proxy.
     """
     entries = ",".join(request.headers.getall(hdrs.X_FORWARDED_FOR, [request.remote or ""])).split(",")
     try:

@@ -128,5 +128,5 @@ class SessionStore:
         if entry.owns_token and state.identity.token is not None and not is_invalid:
             try:
                 await state.client.tokens.revoke(state.identity.token.id, timeout_s=REVOKE_TIMEOUT_S)
-            except SwarmError as error:  # no one else has the token, and it expires
+            except SwarmError as error:  # logging the failure is enough: no one else has the token, and it will expire
                 log.warning("dashboard_token_not_revoked", user=state.identity.user, error=error.message)

@@ -1,1 +1,5 @@
-"""Migration from Docker Compose: the checks of a first deploy, `stack deploy --adopt`, and what later deploys keep."""
+"""Migration from Docker Compose.
+
+This package checks a first deploy for data that Docker has, runs `stack deploy --adopt`, and keeps the adopted volumes
+and images in later deploys.
+"""

@@ -58,7 +58,7 @@ def path_key(source: str, directory: Path) -> str:
 def with_volumes(service: StackService, paths: Sequence[AdoptedPath], directory: Path) -> StackService:
     """Return a service with volumes in place of the bind mounts of adopted paths and their subpaths.
 
-    A volume that bound such a path loses its `driver_opts`.
+    If a volume bind-mounted an adopted path through `driver_opts`, those options are removed.
     """
     copies = {path.volume for path in paths}
     mounts = [
@@ -96,8 +96,8 @@ def _as_volume(bind: BindMount, paths: Sequence[AdoptedPath], directory: Path) -
 def with_container_names(stack: ConvertedStack, adoption: Adoption, existing: Sequence[Service]) -> ConvertedStack:
     """Return the stack with aliases such as `blog-web-1`, by which a proxy's configuration may name a container.
 
-    A service that is already deployed keeps only the aliases that it has. It may have been adopted by a release of
-    swarmpy that added none, and adding one now would replace its tasks.
+    A service that is already deployed gets no new aliases, because adding an alias would replace its tasks. Such a
+    service may lack the aliases if an older release of swarmpy adopted it.
     """
     deployed = {service.name: service.spec.task.networks for service in existing}
 
@@ -131,9 +131,9 @@ def on_node(stack: ConvertedStack, node_id: str, where: Callable[[ServiceSpec], 
 
 
 def _needs_common_node(spec: ServiceSpec) -> bool:
-    """Return whether a service may be a proxy that sees only its own node's containers, or one of its sites.
+    """Return whether a service may be a reverse proxy that sees only its node's containers, or a proxy's backend.
 
-    A site with routes counts too, since the proxy serves it until the routes get their ports.
+    A backend counts even if it has swarmpy routes, since the proxy serves it until the routes get their ports.
     """
     return mounts_docker_socket(spec) or is_marked_for_a_proxy(spec)
 
@@ -166,7 +166,10 @@ def pulled_services(images: Mapping[str, AdoptedImage], deployed: Mapping[str, s
 
 
 def candidate_images(request: DeployRequest, adoption: Adoption) -> dict[str, AdoptedImage]:
-    """Return the adopted images of the services whose `image` is unchanged, except those that `--build` rebuilds."""
+    """Return the adopted images that a deploy may keep, by service.
+
+    A service qualifies if its `image` in the file is unchanged and `--build` does not rebuild it.
+    """
     built = {short for image in request.desired.images for short in image.services if request.images.build}
     named = {
         service.short: service.spec.task.container.image
@@ -179,7 +182,8 @@ def candidate_images(request: DeployRequest, adoption: Adoption) -> dict[str, Ad
 def keeps_image(image: AdoptedImage, service: StackService, deployed: Service | None, tag_digest: str) -> bool:
     """Return whether a deploy leaves a service on its adopted image. `tag_digest` is empty if no registry has the tag.
 
-    The tag may have moved before the adoption without Compose pulling it. So only a move after the adoption counts.
+    The tag may already have pointed to a newer image before the adoption, without Compose pulling that image. So only a
+    change of the tag after the adoption counts.
     """
     if deployed is None:  # The stack was removed, and a later image may have run on its data since the adoption.
         return not tag_digest and is_swarm_image(image.image)
@@ -202,7 +206,7 @@ async def apply_adoption(
     existing: Sequence[Service],
     resolver: ServiceImageResolver,
 ) -> DeployRequest:
-    """Return an ordinary deploy's request with the adoption's volumes and images."""
+    """Return the request of a later deploy, changed so that it keeps using the adopted volumes and images."""
     deployed = {service.name: service for service in existing}
     images, directory = {}, request.images.directory
     candidates = candidate_images(request, adoption)

@@ -89,7 +89,7 @@ def _anonymous_data(
 async def check_first_use(
     client: Client, cluster: Cluster, request: DeployRequest, existing: Sequence[Service], adoption: Adoption | None
 ) -> None:
-    """Ask the nodes about the data of a deploy's new services.
+    """Refuse a deploy whose new services would share another container's data, or ignore their data in Docker.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, with the commands to adopt the data or to start empty.
@@ -123,7 +123,7 @@ async def check_first_use(
 
 
 class FirstUseVerdict:
-    """Turns a survey into errors, and the commands that fix them. Pure.
+    """Turns the nodes' reports on Docker's data (`survey`) into errors, and the commands that fix them. Pure.
 
     Args:
         may_adopt: the stack has no services yet.

@@ -24,7 +24,7 @@ _CODE_SUFFIXES: Final = (".py", ".js", ".ts", ".php", ".rb", ".html")
 
 @dataclass(frozen=True)
 class LocalProject:
-    """The stack as this machine has it.
+    """A stack's services and project files on the machine that runs the deploy.
 
     Attributes:
         fingerprints: by the source of each writable bind mount in the project, the files that a deploy would send, as

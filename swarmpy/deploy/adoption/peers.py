@@ -25,7 +25,8 @@ class NetworkPeers:
     """The running containers that share a network with a project, directly or through other projects.
 
     Args:
-        declared: the networks of the project's file. They count if it has no containers, as after `down`.
+        declared: the networks in the project's Compose file. They are used if the project has no containers, as after
+            `docker compose down`.
     """
 
     def __init__(self, project: ComposeProject, declared: Collection[str]) -> None:
@@ -69,7 +70,7 @@ class NetworkPeers:
                 )
 
     def refusal(self, own_command: Callable[..., str], directory: str, existing: Collection[str]) -> Iterator[str]:
-        """Yield the lines of the error.
+        """Yield the lines of the error that refuses to cut the project off from its peers, with the commands to run.
 
         Args:
             own_command: returns the user's command with these flags.
@@ -125,7 +126,10 @@ class NetworkPeers:
         return not _WEB_PORTS.isdisjoint(ports), not any(map(is_database, specs)), bool(ports), project
 
     def _create_command(self, name: str) -> str:
-        """Return the command that creates a network as the project that declares it would, if there is one."""
+        """Return the command that creates a Docker network's equivalent in the swarm.
+
+        If a Compose project declares the network, the command labels it as belonging to the stack of that name.
+        """
         network = self._project.networks[name]
         flags = [f"--label={STACK_LABEL}={network.project}"] if network.project else []
         return shlex.join(["swarmpy", "network", "create", *flags, *(["--internal"] * network.is_internal), name])

@@ -187,7 +187,10 @@ class _Planner:
             self._compare_variables(service, container)
 
     def _plan_new_volumes(self, container: model.ComposeContainer, mounts: Mapping[str, Mount]) -> None:
-        """Fill the volumes that only the stack mounts with the files that the container has at their targets."""
+        """Plan the volumes that the stack mounts but the old container did not.
+
+        Each such volume is filled with the files that the container has at the volume's mount point.
+        """
         unsaved = list(container.own_data)
         for target, new in mounts.items():
             if not _is_plain_volume(new) or any(old.target == target for old in container.mounts):

@@ -94,7 +94,8 @@ class AdoptionRunner:
             return self._start
         nodes = {node.id: node for node in await client.nodes.list()}
         names = [options.project] if options.project else options.projects
-        if stored is not None and not stored.copied_at and stored.node_id in nodes:  # its project may be stopped
+        # Resume with the project of the interrupted attempt, which may have stopped that project's containers.
+        if stored is not None and not stored.copied_at and stored.node_id in nodes:
             names, node_id = [options.project or stored.project], node_id or stored.node_id
         name, self._node = choose_project(survey, nodes, names, node_id)
         await self._make_plan(client, name, stored)
@@ -176,7 +177,10 @@ class AdoptionRunner:
         return "\n".join((format_effects(heading, map(printable, steps)), *warnings))
 
     async def rehearse(self, client: Client) -> None:
-        """Run all steps before the takeover, so that the adoption itself is quick and unlikely to be refused."""
+        """Run only the steps that precede stopping the Compose project.
+
+        The real adoption is then quick, and unlikely to be refused.
+        """
         if self._start is FirstStep.COPY:
             await self._provide_images(client)
         request = await self._adopted_request(client)

@@ -23,7 +23,7 @@ class FirstStep(enum.Enum):
 def choose_start(
     stack: str, stored: model.Adoption | None, survey: model.Survey, *, has_services: bool, has_succeeded: bool
 ) -> FirstStep:
-    """Return the step at which a command starts, given a survey of the stored adoption's volumes.
+    """Return the step at which `--adopt` starts. `survey` says which of the `stored` adoption's volumes still exist.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, if the stack cannot be adopted in its present state.

@@ -26,7 +26,8 @@ def find_culprit(rollout: Rollout) -> Task | None:
         [task for task in rollout.last_exits if _has_log(task)]
         or [task for task in ran if task.error]
         or [task for task in ran if not task.is_endpoint or task.serves_no_port]
-        or (ran if rollout.service.spec_version != rollout.version else [])  # such as canaries over an error limit
+        # The version was replaced although its tasks look healthy, as when canaries exceed an error limit.
+        or (ran if rollout.service.spec_version != rollout.version else [])
     )
     return suspects[-1] if suspects else None
 

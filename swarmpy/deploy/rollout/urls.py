@@ -66,13 +66,14 @@ async def route_warnings(console: Console, client: Client, services: Sequence[Se
 
 
 async def await_released_ports(console: Console, client: Client, stack: str, before: Sequence[Service]) -> None:
-    """If a deploy has taken a port for routes from the stack's own proxy, wait until the stack's routes serve instead.
+    """Wait until a stack's routes serve, if the deploy has freed the HTTP or HTTPS port of the stack's own proxy.
 
     Args:
         before: the stack's services before the deploy.
 
     Raises:
-        SwarmError: UNAVAILABLE if they do not serve in time. Unlike a new route's failure, that takes a site down.
+        SwarmError: UNAVAILABLE if the routes do not serve in time. This is an error, not a warning, because a site that
+            the proxy served is now down.
     """
     if not _tcp_ports(before):
         return

@@ -101,8 +101,9 @@ def create(kind: ConfigOrSecretType) -> Handler:
 
 
 def update(kind: ConfigOrSecretType) -> Handler:
-    """Return the handler that updates labels. Stack deploys also send the data, which must be
-    unchanged, as in Docker.
+    """Return the handler that updates the labels of a config or secret.
+
+    `docker stack deploy` also sends the data. As in Docker, the data must be unchanged.
     """
 
     async def handle(call: ApiCall) -> web.Response:

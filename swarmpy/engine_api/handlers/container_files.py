@@ -76,8 +76,9 @@ async def export(call: ApiCall) -> web.StreamResponse:
 
 
 async def put_archive(call: ApiCall) -> web.Response:
-    """Extract a tar archive into a container, keeping its file owners or, with `copyUIDGID`, using the container's
-    user.
+    """Extract a tar archive into a container.
+
+    The files keep the owners that the archive gives them. With `copyUIDGID`, the container's user owns them instead.
     """
     path = _path(call)
     chunks = decompress_stream(call.request.content.iter_chunked(256 * 1024))

@@ -45,7 +45,7 @@ _log = structlog.get_logger()
 FILTERS: Final = ("dangling", "driver", "id", "label", "name", "scope", "type")
 
 _POOL_OVERLAP_MESSAGE: Final = "invalid pool request: Pool overlaps with other one on this address space"
-"""Docker's wording, on which programs retry with another subnet."""
+"""Docker's error message for an overlapping subnet. Programs recognize it and retry with another subnet."""
 
 
 async def list_networks(call: ApiCall) -> web.Response:
@@ -200,7 +200,10 @@ async def connect(call: ApiCall) -> web.Response:
 
 
 async def _is_none_network_noop(call: ApiCall, container: str, view: NetworkView) -> bool:
-    """Return whether this connects or disconnects `none` for a container that has only `none`, which is a no-op."""
+    """Return whether `view` is the `none` network and the container is on that network only.
+
+    Connecting or disconnecting the container is then a no-op.
+    """
     return view.id == NONE and network_names(await call.client.containers.get(container)) == [NONE]
 
 

@@ -78,7 +78,8 @@ async def remove(call: ApiCall) -> web.Response:
     except SwarmError as error:
         if error.code is not Code.UNAVAILABLE or not call.query_bool("force") or call.project is not None:
             raise
-        await call.client.volumes.remove(call.path_param("name"), force=True)  # its plugin is down: forget it
+        # The volume's plugin is down, so remove only the node's record of the volume.
+        await call.client.volumes.remove(call.path_param("name"), force=True)
         return empty_response()
     if volume.used_by:
         users = ", ".join(map(container_ids.to_docker_id, volume.used_by))

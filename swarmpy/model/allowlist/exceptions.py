@@ -45,14 +45,15 @@ class ExceptionKind(enum.StrEnum):
 
 
 class NeededException(NamedTuple):
-    """Something in a spec that is refused by default.
+    """A setting in a spec that is refused unless an admin has granted an exception for it.
 
     Attributes:
         path: the field, such as `task.container.mounts[0]`.
         what: a noun phrase for messages.
         kind: with `value`, the exception that allows it; None if there is none.
         hint: how to do without it.
-        detail: settings that decide how much it gives, but are too long or too sensitive for `what`.
+        detail: further values that determine how much access the setting gives, but are too long or too sensitive for
+            `what`.
     """
 
     path: str
@@ -199,7 +200,10 @@ def _parse_one(text: str) -> str:
 
 
 class Exceptions:
-    """A set of exceptions in their stored form. Kinds that only a later release knows allow nothing."""
+    """The allow-list exceptions that an admin has granted, such as `port=8080`.
+
+    An exception of an unknown kind, which a later release may have stored, allows nothing.
+    """
 
     def __init__(self, texts: Iterable[str] = ()) -> None:
         self._values: dict[str, list[str]] = {}

@@ -20,7 +20,7 @@ from swarmpy.model.spec_fields import FIELDS, Deployer, defaults, fields_of
 
 
 class Fields:
-    """The classes of one struct's fields, each given as space-separated names.
+    """The allow-list entry for one struct. It sorts the fields into three groups, each given as space-separated names.
 
     Args:
         free: may have any value. Structs in such a field are checked by their own entry.
@@ -60,7 +60,7 @@ SPEC_FIELDS: Final[AllowList] = {
     SecretSpec: Fields("data template_driver", checked="name labels"),
     ConfigSpec: Fields("data template_driver", checked="name labels"),
 }
-"""The allow-list for deployers, on which the socket profiles build."""
+"""The allow-list for deployers. The allow-lists of restricted Docker API sockets are derived from it."""
 
 _UNCLASSIFIED: Final = Fields()
 

@@ -26,7 +26,7 @@ from swarmpy.model.volume import LOCAL
 _LOCAL_LOG_DRIVERS: Final = ("", "json-file", "local", "none")
 """Log drivers that cannot make the node write to a destination of the user's choice."""
 _PRIORITY_ULIMITS: Final = ("nice", "rtprio")
-"""Raising these lets a process take the CPU from the node's own, as CAP_SYS_NICE does."""
+"""Raising these ulimits lets a task take CPU time from the node's own processes, as CAP_SYS_NICE does."""
 
 
 def task_needs(task: TaskSpec) -> Iterator[NeededException]:

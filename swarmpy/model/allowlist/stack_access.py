@@ -37,7 +37,7 @@ _TEMPLATE_HINT: Final = "use only placeholders such as {{.Task.Slot}}, without l
 
 
 class Neighbors(Protocol):
-    """The rest of the cluster, as far as it decides what belongs to a stack."""
+    """The lookups in the cluster's state that are needed to decide what belongs to a stack."""
 
     def find(self, kind: ExceptionKind, ref: str) -> tuple[str, str] | None:
         """Return the name and the stack of a network, secret or config, given by name or id; None if it is missing."""
@@ -55,7 +55,7 @@ class StackAccess:
     neighbors: Neighbors
 
     def refusals(self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec) -> list[NeededException]:
-        """Return what the spec needs and the exceptions do not allow."""
+        """Return the restricted settings in a spec that the caller's exceptions do not allow."""
         needs = list(find_needs(spec))
         if self.stack and not self._owns_name(spec.name):
             needs.append(NeededException("name", f"the name {spec.name}", hint=self._name_hint(spec.name)))
