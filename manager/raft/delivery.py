@@ -19,8 +19,8 @@ class ApplyBatch:
     Args:
         restore: replace all state with the latest stored snapshot; `entries` is then empty.
         entries: committed entries of every kind, in order and contiguous with earlier deliveries.
-        settled: waiters with their results: a `Commit` for a proposal, a `ConfState` for a membership change, None for
-            a read or transfer, or a `SwarmError`.
+        settled: waiters with their results: a `LogPosition` for a proposal, a `ConfState` for a membership change,
+            None for a read or transfer, or a `SwarmError`.
         leadership: the new leadership, if it changed.
     """
 

@@ -288,7 +288,7 @@ class RaftNode:
         Return whether there was a batch. If so, call `process_ready()` next. Other input may be passed in between; it
         goes into a later batch.
         """
-        assert self._ready is None, "carry_out() comes before the next prepare()"
+        assert self._ready is None, "process_ready() comes before the next prepare()"
         self._waiters.reads.send_request(self._core.read_index)
         self._disk_space.begin_frame()
         self._ready = self._core.ready(hand_out=not self._backlog.is_full)

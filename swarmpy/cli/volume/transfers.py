@@ -51,7 +51,7 @@ _detach_option: Final = click.option(
 def move(session: Session, name: str, detach: bool, from_node: str, to_node: str) -> None:
     """Move a volume, and the replicas that use it, to another node.
 
-    The data is copied and checked while they run. They are then stopped until the latest changes have been too. Their
+    The data is copied and checked while they run. They are then stopped while the last changes are copied. Their
     other volumes move as well, and so do services that a `service==` constraint ties to them. The managers run the
     move, so it continues if this command is interrupted.
     """
