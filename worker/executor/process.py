@@ -358,7 +358,7 @@ class ProcessExecutor:
         return attachment
 
     def _netns_fields(self, assignment: Assignment) -> dict[str, Any]:
-        """Return the request fields that run a program in the task's namespace, with its hosts and resolv.conf."""
+        """Return the request fields that give a program the task's network namespace, hosts and resolv.conf."""
         attachment = self._attachment(assignment)
         if attachment is None:
             return {}

@@ -104,7 +104,7 @@ def swarm_ports(ports: Iterable[PortRule], needed: NeededRules, existing: Sequen
 def closed_on_leaving(ports: Iterable[PortRule], listeners: Iterable[HostListener]) -> set[PortRule]:
     """Return the `ports` on which no other program is listening now.
 
-    The caller passes the ports that were kept open for programs whose executables are gone.
+    The caller passes the ports that were kept open for programs that are uninstalled or have long stopped using them.
     """
     return set(ports) - _other_programs(listeners).keys()
 

@@ -136,7 +136,7 @@ class Puller:
     async def _write_records(self, job: PullJob, target: Descriptor) -> None:
         """Write the image's containerd records.
 
-        A pull for a service never exposes a name or image that a user has added to garbage collection.
+        If a user has added a name or image, a pull for a service never makes it eligible for garbage collection.
         """
         async with self._holds.lock:
             for name in dict.fromkeys((str(job.source.name.with_digest(target.digest)), job.name)):

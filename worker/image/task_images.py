@@ -26,7 +26,7 @@ from swarmpy.worker.image.types import Image, ProgressCallback
 CHECK_TIMEOUT_S: Final = 5.0
 """How long a task that has a local image waits for the registry to resolve its tag."""
 RECHECK_INTERVAL_S: Final = 300.0
-"""After a tag could not be checked at the registry, a service version uses the local image for this long."""
+"""After a failed tag check, a service version's tasks start from the local image for this long without a new check."""
 MAX_VERSIONS: Final = 4096
 
 _CHECK_RETRY_POLICY: Final = RegistryRetryPolicy(connect_s=2.0, call_s=4.0, attempts=1)

@@ -308,7 +308,10 @@ class HostNetwork:
         )
 
     def _ensure_network(self, link: NetworkLink) -> None:
-        """Create a link's network on this node, after setting up IPsec if it is encrypted. LANs need no setup."""
+        """Create a link's network on this node. LANs need no setup.
+
+        If the network is encrypted and the node is not on the mesh, IPsec is set up first.
+        """
         if link.row.is_lan:
             return
         segment = _segment(link)

@@ -27,8 +27,8 @@ from swarmpy.worker.network.view import NetworkView, TaskAddress
 
 ROUND_S: Final = 1.0
 SUSPECT_FOR_S: Final = 10.0
-"""How long a task on a down node is still probed after it has left the endpoints or its node is back. This is long
-enough for two probes.
+"""How long a suspect task is still probed after it has left the endpoints or its node is back. This is long enough for
+two probes.
 """
 _log = structlog.get_logger()
 
@@ -46,7 +46,10 @@ class TaskConnections(Protocol):
 
 
 class LostTaskMonitor:
-    """Probes the tasks on nodes that are down, and resets the connections to those that no longer respond."""
+    """Probes suspect tasks, and resets the connections to those that no longer respond.
+
+    A task is suspect if its node is down, or was recently down, removed or rebooted.
+    """
 
     def __init__(
         self, view: Callable[[], NetworkView], connections: Callable[[], TaskConnections], clock: Clock
@@ -74,7 +77,7 @@ class LostTaskMonitor:
         self._listener = listener
 
     def wake(self) -> None:
-        """Check for tasks on nodes that are down. Call this after an endpoint update."""
+        """Check for tasks on nodes that are down, removed or rebooted. Call this after an endpoint update."""
         self._wake.set()
 
     async def run(self) -> None:

@@ -233,7 +233,7 @@ class MeshController:
         self._wake.set()
 
     async def leave(self) -> None:
-        """Erase the key and take the mesh down now, because the node has left its swarm."""
+        """Forget the mesh as `forget` does, because the node has left its swarm, and run the reconcile pass now."""
         self.set_node("")
         await self._check()
 

@@ -15,7 +15,8 @@ class GuardedPorts(NamedTuple):
 
     Attributes:
         ingress: published on all addresses of every node. Containers may connect to them through the mesh.
-        host_mode: published on one node, given by its data address. Containers may connect to them through the mesh.
+        host_mode: published on all addresses of one node or on its data address, which identifies the node here.
+            Containers may connect to them through the mesh.
         private: this node's task ports, which are served only to the mesh.
     """
 
