@@ -30,7 +30,7 @@ def can_measure(node: Node) -> bool:
 
 
 def untested_node(node: Node, *, on_mesh: bool) -> PingResult | None:
-    """Return a result that explains why a node cannot take part in the ping test; None if it can."""
+    """Return a result that explains why a node cannot test its own paths to other nodes; None if it can."""
     name = node.name or node.id
     if node.state is NodeState.DOWN:
         cause, fix = f"{name} is down, so its pairs were not tested", "see `swarmpy alert issues`"

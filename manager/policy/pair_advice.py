@@ -1,4 +1,4 @@
-"""Causes and fixes of network failures between two nodes, for `node ping`, issues and promotions. Pure. Pure."""
+"""Causes and fixes of network failures between two nodes, for `node ping`, issues and promotions. Pure."""
 
 from __future__ import annotations
 

@@ -85,7 +85,10 @@ def ready_holders(view: StoreView, image: SwarmImage) -> list[Node]:
 
 
 def can_hold(node: Node) -> bool:
-    """Return whether a node can store swarm images: it has a port for serving images, and other nodes can reach it."""
+    """Return whether a node can store swarm images: it has a port for serving images, and other nodes may reach it.
+
+    Only a node that runs containers, and whose release supports swarm images, reports such a port.
+    """
     return bool(node.description.image_port) and not node.is_off_mesh
 
 

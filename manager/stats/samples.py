@@ -122,7 +122,7 @@ class NodeStatsTable:
         self._invalid.discard(node_id)
 
     def reject(self, node_id: str) -> bool:
-        """Forget the sample of a node that sent an invalid report. Return False if its last report was invalid too."""
+        """Forget the sample of a node that sent an invalid report. Return False if the one before was invalid too."""
         self._samples.pop(node_id, None)
         is_first = node_id not in self._invalid
         self._invalid.add(node_id)

@@ -32,11 +32,14 @@ class Destinations:
     def choose(
         self, view: StoreView, transfer: VolumeTransfer, node_id: str, rank: Callable[[Node], tuple[int, ...]]
     ) -> VolumeTransfer:
-        """Return the transfer with its destination node set. Raises FAILED_PRECONDITION if that node is unsuitable.
+        """Return the transfer with its destination node set.
 
         Args:
             node_id: the destination. If empty, the suitable node with the lowest `rank` is chosen, other than the
                 volumes' old node.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if the given node is unsuitable, or if none is given and no node suits.
         """
         transfer = requests.check(view, _with_node(view, transfer, node_id or self._best_node(view, transfer, rank)))
         if not transfer.is_in_place and (problem := self._scheduling_problem(view, transfer)):
