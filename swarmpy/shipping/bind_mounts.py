@@ -223,7 +223,7 @@ def _replace_mount(bind: BindMount, deployed: Deployed) -> MountDecision:
 def decide_host_path(
     bind: BindMount, nodes: Collection[Node], locations: PathLocations, *, may_appear: bool
 ) -> MountDecision:
-    """Decide whether to accept a new bind mount whose source is outside the project directory.
+    """Decide whether to accept a new bind mount whose source is outside the project's directories (see `Project`).
 
     Args:
         may_appear: something may create the path after the deploy has been submitted.

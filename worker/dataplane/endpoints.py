@@ -68,8 +68,8 @@ class EndpointTable:
     def backends(self, service_id: str) -> tuple[Backend, ...]:
         """Return the backends that get a service's traffic, ordered by slot; () if there are none.
 
-        Backends on nodes that this node cannot reach are left out (see `avoided`). So are backends on nodes that are
-        down, unless no other backend is ready.
+        Backends on nodes that this node cannot reach are left out if others can replace them (see `avoided`). Backends
+        on nodes that are down are left out, unless no other backend is ready.
         """
         return _serving(self._reachable(service_id))
 

@@ -1,4 +1,4 @@
-"""Decides the result of HAProxy's health endpoint, which fails if this node reaches no ready task of any route.
+"""Decides the result of HAProxy's health endpoint, which fails if the routes' ready tasks are all unreachable.
 
 The node probes the ports to which HAProxy connects, so the verdict needs neither requests nor a manager. A refused
 connection counts as reachable: it means that the program has ended, which affects every node alike.

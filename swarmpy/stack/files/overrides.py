@@ -95,7 +95,10 @@ def _mark_overrides(merged: MergedStackFiles, kind: str, later: Mapping[str, Yam
 
 
 def _merge_by_key(kind: str, earlier: YamlNode, later: YamlNode) -> YamlNode | None:
-    """Merge two declarations by key, as Compose does. Return None if Compose would reject the pair."""
+    """Merge two declarations by key, as Compose does.
+
+    Return None if Compose would reject the pair. The files then have only one meaning, so no warning is needed.
+    """
     try:
         return merge_at(f"{kind}.*", earlier, later)
     except SwarmError:

@@ -355,8 +355,8 @@ class BackendPool:
     def set_backends(self, backends: Sequence[Backend]) -> None:
         """Replace the pool's backends with those of `backends` that serve this port, and wake the waiting clients.
 
-        Backends that are no longer listed get no new connections. If the service is waiting for a task to start, the
-        clients are not woken here: a `WakePacer` lets them connect a few at a time.
+        Backends that are no longer listed get no new connections. If the service has `expects_task` set, the clients
+        are not woken here: a `WakePacer` lets them connect a few at a time.
         """
         known = {member.address: member for member in (*self.leaving, *self.members.values())}
         desired: dict[str, PooledBackend] = {}

@@ -36,7 +36,7 @@ class VersionTally:
             self._deadlines_s[connection] = now_s + self.max_latency_s
 
     def stop_timer(self, connection: object, now_s: float, *, is_answered: bool) -> None:
-        """Stop timing a response. A request that was abandoned within the latency limit is not counted."""
+        """Stop timing a response. A request that was abandoned within the latency limit says nothing about latency."""
         deadline_s = self._deadlines_s.pop(connection, None)
         if deadline_s is not None and (is_answered or now_s > deadline_s):
             self.timed += 1

@@ -43,7 +43,7 @@ class ContainerFiles:
         self._task = task_directory
         self.root = task_directory / "container"
         self.sent = WritableCopies(task_directory)
-        # This file exists once the data that the stopped task wrote outside its volumes has been saved.
+        # This file exists once any data that the stopped task wrote outside its named volumes has been saved.
         self.searched_marker = self.root / "searched"
 
     def renamed_marker(self, anonymous_volume: str) -> Path:

@@ -62,7 +62,9 @@ class ContainerMountPreparer:
     async def prepare(
         self, assignment: Assignment, image: Image, root: Sequence[Mount]
     ) -> tuple[BindMountSpec | TmpfsMountSpec, ...]:
-        """Return the mounts of a container that is about to start. Its volumes stay mounted until its teardown.
+        """Return the mounts of a container that is about to start.
+
+        Its volumes stay mounted until the container has stopped and is released (`ContainerTeardown.release`).
 
         Raises:
             SwarmError: FAILED_PRECONDITION, before any volume is created, if data that the task requires is missing.
