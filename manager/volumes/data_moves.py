@@ -326,7 +326,7 @@ def _second_writer_warnings(spec: ServiceSpec) -> Iterator[str]:
 
 
 def renamed_stack_notes(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Yield a note for each volume of a new service, if the same service in another stack has data in that volume.
+    """Yield a note for each new volume, if the same service in another stack has data in a matching volume.
 
     The user may have renamed the stack. This is a note and not a warning, because a second copy of a stack, such as one
     for staging, looks exactly the same.

@@ -7,8 +7,8 @@ variables in its argument, so this module follows those through the stages:
     WORKDIR $APP
     RUN --mount=type=bind,source=uv.lock,target=uv.lock uv sync      becomes      target=/srv/app/uv.lock
 
-A variable whose value is unknown stays unexpanded. A step whose working directory depends on such a variable is
-refused.
+A variable whose value is unknown stays unexpanded. If the working directory depends on such a variable, a step
+that needs it to resolve a relative target is refused.
 
 In buildah 1.28, a mount without a `type` inherits the type of the previous mount. So this module also adds the default,
 `type=bind`, explicitly.

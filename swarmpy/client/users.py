@@ -142,7 +142,7 @@ class UserTokens:
         return CreatedBundle(from_proto(response.token, Token), response.root_pem, response.certificate_pem, key_pem)
 
     async def update(self, token: Token, grants: Sequence[Grant], *, timeout_s: float | None = None) -> Token:
-        """Replace the grants of a token that belongs to no user. The token's secret stays. Needs the admin role.
+        """Replace the grants of a token that belongs to no user or issuer. Its secret stays. Needs the admin role.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the token has changed since it was read.

@@ -25,7 +25,8 @@ class DnsTargetContainer(NamedTuple):
         flaw: why it receives no connections; empty if it receives them.
         hostname: its hostname, if the service sets one.
         is_standby: it is a blue-green canary, to which only its `labels` resolve.
-        is_named: its hostname and `labels` resolve to it even with a `flaw`, unless they also match a ready task.
+        is_named: on its networks, its hostname and `labels` resolve to it even with a `flaw`, unless they also match a
+            ready task.
         is_starting: it has no `flaw`, but is still waiting for a listener on a port.
     """
 

@@ -61,7 +61,7 @@ class RestoreDestination:
         self._announce(restored)
         print_recovery_notes(self._session, restored.kept)
         if self.is_drill:
-            # A trial restore must not send alerts, but nodes of release 0.5.0 or earlier restore the alert receivers.
+            # A drill must not send alerts, but nodes of release 0.5.0 or earlier restore the alert receivers.
             for receiver in await client.alerts.list():
                 await client.alerts.remove(receiver.id)
             self._session.echo("- not kept: alert receivers and heartbeat URLs; add them if this copy is to stay")
@@ -85,7 +85,7 @@ class RestoreDestination:
 class _NewHost(RestoreDestination):
     """A server on which swarmpy is installed before the restore.
 
-    The server's context then becomes the current one, unless this is only a trial restore.
+    The server's context then becomes the current one, unless the restore is a drill (`--read-only`).
     """
 
     def __init__(self, session: Session, flags: FlagValues, installer: Installer, *, is_drill: bool) -> None:

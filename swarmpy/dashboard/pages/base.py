@@ -71,7 +71,7 @@ class PageContext:
         self._queries: list[CachedQueryResult[Any]] = []
         self.url = url
         self.is_live = is_live
-        """Whether the page is sent over the WebSocket. Only then may it show environment variables: see `auth.py`."""
+        """Whether the page is sent over the WebSocket. Only then may it show environment values: see `auth.py`."""
         self.mirror = state.mirror
         self.now = state.clock.now()
         self.text = self.parameter("q").strip()
