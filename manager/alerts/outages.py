@@ -89,7 +89,10 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
 
 
 def only_eligible_nodes(view: StoreView, service: Service) -> list[Node]:
-    """Return the nodes that meet a service's constraints, sorted by name, if none of them accepts tasks now."""
+    """Return the nodes that meet a service's constraints, if none of them accepts tasks now.
+
+    The nodes that are down come first, and each group is sorted by name.
+    """
     eligible = []
     for node in view.all(NODES):
         if explain_placement_mismatch(service.spec.task.placement, node) is None:

@@ -75,7 +75,7 @@ class HttpWebhookSender:
 
 
 async def _read_prefix(response: aiohttp.ClientResponse) -> bytes:
-    """Return the start of the body, or as much as arrives promptly. The result may be empty."""
+    """Return the start of the body, or as much as arrives promptly. If it is empty, the status alone decides."""
     import aiohttp
 
     body = b""

@@ -30,8 +30,8 @@ _PROXY_LABELS: Final = ("traefik.", "caddy")
 _LOG_DRIVER: Final = LogDriver(name="json-file", options={"max-size": "100m", "max-file": "2"})
 """The job's log driver. The client may read the output from the log, and the service's driver might not keep it."""
 _IDLE: Final = ("sh", "-c", "sleep 60 && while kill -0 -1 2>/dev/null; do sleep 1; done")
-"""A command that gives the client a minute to connect, and then exits once the container has no other process. `kill
--0` only checks that processes exist."""
+"""A command that gives the client a minute to connect, and then exits once the container has no other process.
+`kill -0` only checks that processes exist."""
 
 
 def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str]) -> ServiceSpec:

@@ -26,7 +26,7 @@ class RebootsApi:
         self._store, self._clock = store, clock
 
     def check(self, refs: Sequence[str], *, force: bool) -> Sequence[str]:
-        """Return what the reboots would interrupt. Raises the same errors as `start`."""
+        """Return what the reboots would interrupt. Raises if `start` would refuse one of the nodes."""
         view = self._store.view()
         return reboot_requests.warnings(view, _checked_nodes(view, refs, force))
 

@@ -118,7 +118,7 @@ class ServicesApi:
             version: the service version that the change is based on.
             auth, deploy_id, take_routes, source: see `WriteOptions`.
             keep_at_most_one: keep the stored `at_most_one`, because the client is too old to send that field.
-            allow_regressions: accept the new version even if it stops running or listening where the old one did.
+            allow_regressions: accept the new version even if a task, a listener or a route that worked stops working.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`, INVALID_ARGUMENT, NOT_FOUND.
@@ -229,7 +229,7 @@ class ServicesApi:
         return find_service(self._store.view(), ref)
 
     def list(self, wanted: pb.ServiceFilter, page: pb.Page) -> ResultPage[Service]:
-        """Return one page of the services that pass the filter, without the internal jobs that run update hooks."""
+        """Return one page of the services that pass the filter, without the helpers for hooks and restores."""
         matches_names, modes = name_filter(wanted), set(wanted.modes)
 
         def matches(service: Service) -> bool:

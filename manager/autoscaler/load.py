@@ -62,7 +62,7 @@ def sum_traffic(samples: Iterable[NodeStatsSample], service_ids: Collection[str]
 class CpuMeter:
     """Sums the CPU use of one service's tasks without the cost of starting them, which is not load.
 
-    A task that is warming up counts for at most the mean CPU use of the other tasks. Ignoring the task would allow only
+    A task that is warming up counts for at most the mean CPU use of the warm tasks. Ignoring the task would allow only
     one scale-up per warm-up period. Counting its full use would make each scale-up trigger the next.
     """
 

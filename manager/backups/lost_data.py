@@ -36,7 +36,7 @@ def is_lost(node: Node | None) -> bool:
 def is_joining(node: Node, now: float) -> bool:
     """Return whether a node has just joined and has not connected yet.
 
-    It may have lost data, or space to restore it.
+    Such a node may hold the data that seems lost, or have space to restore it.
     """
     return not node.boot_id and not node.description.engine_version and 0 <= now - node.created_at < JOIN_TIMEOUT_S
 

@@ -202,8 +202,7 @@ def to_response(issued: IssuedNodeCertificate) -> pb.IssueCertificateResponse:
         root_pem=issued.root_pem,
         node_id=issued.name.node_id,
         cluster_id=issued.name.cluster_id,
-        # Type: ignore[arg-type]  # the role is one of our own enum values.
-        role=types_pb2.NodeRole.Name(int(issued.name.role)),
+        role=types_pb2.NodeRole.Name(int(issued.name.role)),  # type: ignore[arg-type]  # one of our own enum values
         issuer=issued.issuer,
         is_mesh_required=issued.is_mesh_required,
         manages_firewall=issued.manages_firewall,

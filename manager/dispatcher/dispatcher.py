@@ -203,9 +203,9 @@ class Dispatcher:
     def record_backup_heartbeat(self, node_id: str, boot_id: str) -> None:
         """Record a heartbeat that did not come over a session.
 
-        A heartbeat without a boot id counts for the node's session, and comes from a worker whose session stream is
-        blocked. A heartbeat with a boot id only keeps the node from being marked down, and only if it matches the
-        node's stored boot id.
+        A heartbeat without a boot id counts for the node's session, and comes from a worker that is too busy to send
+        it over the session. A heartbeat with a boot id only keeps the node from being marked down, and only if the id
+        matches the node's stored boot id.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, the heartbeat does not count.
