@@ -65,7 +65,7 @@ class KeptImages:
         return replace(stack, services=services)
 
     async def pin_new_tasks(self, steps: Iterable[DeployStep]) -> list[DeployStep]:
-        """Pin a service's image tag to the digest that the nodes have, if the deploy replaces its tasks anyway.
+        """Pin each kept tag without a digest to the nodes' digest, if the deploy replaces the service's tasks anyway.
 
         Without a digest, a node would pull the tag's current image for the new tasks. Pinning the tag any earlier would
         restart the service.

@@ -112,7 +112,7 @@ class DeployRequest:
         has_resolve_flag: the user has passed `--resolve-image`, which overrides each service's `pull_policy`.
         unset_variables: the variables that the files use but that are not set, and so became empty strings.
         whole: all services of the files if only some were chosen, and otherwise empty.
-        ticket: the managers' record of the deploy's start, if it had to be taken before the secrets' commands ran.
+        ticket: marks when the deploy started. It is set only if it had to be taken before the secrets' commands ran.
         takes_new_images: the user has passed `--resolve-image always`.
         take_over: set by `--adopt`. It is called after the checks and the build, and before the first change.
     """

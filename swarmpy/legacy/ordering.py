@@ -35,7 +35,10 @@ class DeployOrder:
 
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[None]:
-        """Make the block's writes fail once a later deploy has begun. When the block ends, record this deploy's end."""
+        """Make the block's writes fail once a later deploy has begun.
+
+        When the block ends, record that this deploy will make no more changes. Its rollouts may still be running.
+        """
         if self._deploy is None:
             yield
             return

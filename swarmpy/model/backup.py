@@ -182,7 +182,7 @@ class WorkStatus(Model, frozen=True):
 
 
 class BackupState(enum.StrEnum):
-    """A short summary of the status of a volume's backups."""
+    """A short summary of the status of the backups of a volume or of the swarm's state."""
 
     NONE = "no backups"
     NOT_SCHEDULED = "not scheduled"

@@ -37,7 +37,7 @@ class DataDirectory(NamedTuple):
 
     @property
     def location(self) -> tuple[str, str]:
-        """The volume or host directory that holds the data (empty if it is neither), and the data's path within it."""
+        """The named volume or host directory that holds the data (or else ""), and the data's path within it."""
         own_volume = [POSTGRES_OLD_DATA] if self.default == POSTGRES_OLD_DATA else []
         around = (target for target in (*self.mounts, *own_volume) if f"{self.path}/".startswith(f"{target}/"))
         target = max(around, key=len, default="/")

@@ -35,7 +35,7 @@ _LIVE_FIELDS: Final = tuple(path for path, field in fields_by_path().items() if 
 
 
 def apply_live_change(old: ServiceSpec, new: ServiceSpec, earlier: ServiceSpec) -> ServiceSpec:
-    """Apply a command's change from `old` to `new` to the spec `earlier`, if the change replaces no tasks.
+    """Return the spec `earlier` with the live settings that a command has changed between `old` and `new`.
 
     A change that includes the task template creates a new version, and none of it is applied. A setting is also skipped
     if it would make the earlier spec invalid, such as a canary for a version with a host-mode port.

@@ -21,7 +21,7 @@ _DISPLAY_NAMES: Final = {VOLUME_DRIVER_PREFIX: "volume driver", RUNTIME_PREFIX: 
 
 
 class Permission(NamedTuple):
-    """A permission that a node's administrator grants: its description, and the node.toml line that grants it."""
+    """A permission that a node's administrator grants: its description, and its line in node.toml's [containers]."""
 
     thing: str
     setting: str

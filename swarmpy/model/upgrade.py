@@ -141,7 +141,7 @@ class Upgrade(Model, frozen=True):
 
     @property
     def waiting(self) -> list[NodeUpgrade]:
-        """The node that is due to be upgraded next but cannot restart yet, as a list; empty if no node is blocked."""
+        """The node that is next to be upgraded or restored but cannot restart yet, as a list; empty if none waits."""
         stopped = (UpgradeStep.SKIPPED, UpgradeStep.FAILED)
         return [node for node in self.nodes if node.message and node.step not in stopped]
 

@@ -39,7 +39,8 @@ async def create(call: ApiCall) -> web.Response:
     command = body.get_strings("Cmd")
     if not command:
         raise ApiError(400, "No exec command specified")
-    parse_detach_keys(body.get_str("DetachKeys"))  # validate now: the start request cannot return an error
+    # Validate the keys now. The start request parses them when it can no longer respond with an HTTP error.
+    parse_detach_keys(body.get_str("DetachKeys"))
     if (workdir := body.get_str("WorkingDir")) and not workdir.startswith("/"):
         raise ApiError(400, f"the working directory {workdir!r} is invalid: it must be an absolute path")
     privileged = body.get_bool("Privileged")
