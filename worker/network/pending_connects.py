@@ -30,7 +30,7 @@ _log = structlog.get_logger()
 
 
 class PendingConnectSweeper:
-    """Redirects the connections that local tasks are still trying to open to unreachable tasks.
+    """Redirects or aborts the connections that local tasks are still trying to open to unreachable tasks.
 
     It checks for such connections for a few seconds each time another task becomes unreachable.
 

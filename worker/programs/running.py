@@ -23,7 +23,7 @@ _CREDENTIALS: Final = struct.Struct("3i")  # PID, UID and GID
 
 
 class ProcessState(enum.Enum):
-    """The state of a daemon's process. OUTDATED means that its binary has been replaced since it started."""
+    """The state of a daemon's process. OUTDATED means that its binary has since been replaced by a different one."""
 
     STOPPED = enum.auto()
     CURRENT = enum.auto()

@@ -144,9 +144,9 @@ class EndpointUpdateForwarder:
         self._listeners.append(listener)
 
     def add_table(self, table: KernelEndpointState) -> None:
-        """Send endpoint updates to another kernel table too.
+        """Send endpoint updates to one more receiver, such as an HAProxy controller.
 
-        It starts at revision 0, so a new session fetches them all.
+        The receiver starts at revision 0, so a new session fetches all endpoints.
         """
         self._tables = (*self._tables, table)
         table.reset(self._report_if_changed)
@@ -183,7 +183,10 @@ class EndpointUpdateForwarder:
             self._queue.put_nowait(update)
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
-        """Set the nodes that this node cannot reach. Their tasks get no new traffic if the service has other tasks."""
+        """Set the nodes that this node cannot reach.
+
+        Their tasks get no new traffic on any path, as long as the service has reachable tasks that can take it.
+        """
         self._unreachable_nodes = node_ids
         self._unreachable_changed.set()
         for table in self._tables:

@@ -132,7 +132,7 @@ class ContainerApi:
         """Return the record of a standalone container. `what` names the operation in the error message.
 
         Raises:
-            SwarmError: NOT_FOUND; FAILED_PRECONDITION if the container belongs to a service.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if the container belongs to a service, which would replace it.
         """
         container_id = self.find(ref)
         record = self.manager.records.get(container_id)

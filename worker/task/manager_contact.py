@@ -47,7 +47,10 @@ def describe_ended_tasks(statuses: Mapping[str, TaskStatus]) -> str:
 
 
 class ManagerContact:
-    """Tracks whether the worker is connected to a manager. Files in `run_dir` keep this state across restarts."""
+    """Tracks whether the worker is connected to a manager.
+
+    Marker files in `run_dir`, if it is given, pass this state on to a restarted worker.
+    """
 
     def __init__(self, clock: Clock, run_dir: Path | None = None) -> None:
         self._clock, self._run_dir = clock, run_dir

@@ -62,8 +62,8 @@ class ChangeTracker:
     async def send(self, name: str, directory: Path, since: float, until: float, sink: Sink, *, is_final: bool) -> None:
         """Send the NUL-terminated paths of the changed files, and of the directories that are new or were replaced.
 
-        A volume move calls this once for each rsync pass. Every directory counts as new, unless `since` equals the
-        `until` of the previous call.
+        A volume move calls this once for each rsync pass that copies files. Every directory counts as new, unless
+        `since` equals the `until` of the previous call.
         """
         action = f"read volume {name}"
         # `find` exits with 1 if a file vanishes. A later pass covers what it missed.

@@ -265,7 +265,7 @@ async def _read_first_errors(process: asyncio.subprocess.Process) -> bytes:
 
 
 def _failure(action: str, errors: str, status: int | None) -> SwarmError:
-    """Return the error for a failed program. Only the first line of `errors` is used, since it has the root cause."""
+    """Return the error for a failed program. The first line of `errors` has the cause, later lines its effects."""
     if "No space left on device" in errors or "Disk quota exceeded" in errors:
         return SwarmError(Code.RESOURCE_EXHAUSTED, f"cannot {action}: the disk is full; free some space")
     cause = errors.strip().partition("\n")[0] or f"the program ended with status {status}"

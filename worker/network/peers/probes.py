@@ -19,8 +19,9 @@ from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was
 
 @dataclass(slots=True)
 class _Target:
-    """A peer's probe sockets, by attempt. The socket of attempt 0 is reused, which halves the cost of a probe.
+    """A peer's probe sockets, by attempt.
 
+    The socket of attempt 0 is reused if the peer answered with a reset, which halves the cost of a probe.
     While probes go unanswered, `port` alternates between the two probe ports, in case the peer forwards one of them to
     a task that is gone.
     """
