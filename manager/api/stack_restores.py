@@ -55,7 +55,7 @@ def by_hand(stack: str, volume: str = "VOLUME") -> str:
 
 
 def _deployed_versions(view: StoreView, stack: str, point: RestorePoint) -> set[tuple[str, int]]:
-    """Return the service name and spec version of every change by the deploys that share a restore point."""
+    """Return the name and new spec version of each service that a deploy with the restore point `point` changed."""
     versions: set[tuple[str, int]] = set()
     for deploy in stack_deploys(view, stack):
         own_point = deploy.run.restore_point if deploy.run else None

@@ -1,4 +1,4 @@
-"""The work of backups: restic on this manager for the swarm's state and for lists, and calls to nodes for volumes."""
+"""Runs backups. This manager runs restic to save the swarm's state and to list backups; nodes save the volumes."""
 
 from __future__ import annotations
 

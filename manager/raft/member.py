@@ -98,7 +98,7 @@ class RaftMemberState:
 
     @property
     def has_lease(self) -> bool:
-        """Whether the leader was heard from so recently that vote requests must be ignored (6; thesis, 4.2.3)."""
+        """Whether the leader was heard from so recently that vote requests must be ignored (Raft thesis, 4.2.3)."""
         has_leader = self.leader_id != NO_MEMBER and self.elapsed < self.config.election_ticks
         return self.config.check_quorum and has_leader
 

@@ -210,7 +210,7 @@ def _selected_stack(stack: ConvertedStack, options: DeployOptions) -> ConvertedS
 
 
 def _upgrade_command(options: DeployOptions, service: str) -> str:
-    """Return the command that gives one service the image that its tag has moved to."""
+    """Return the command that updates one service to the latest image with the same tag."""
     words = ["swarmpy", "stack", "deploy", "--resolve-image", "always"]
     words += (word for file in options.files for word in ("-c", file))
     words += (word for profile in options.profiles for word in ("--profile", profile))
