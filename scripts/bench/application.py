@@ -89,6 +89,6 @@ def write_large_image(path: Path, name: str, megabytes: int, seed: int) -> None:
         size_bytes = int(megabytes * 1_000_000 * share)
         sizes = [int(rng.expovariate(1 / 15_000)) for _ in range(size_bytes // 2 // 15_000)] + [size_bytes // 5] * 2
         files = [Entry(f"lib/{layer}/{number // 20}/{number}", content(size)) for number, size in enumerate(sizes)]
-        files.append(Entry(f"lib/{layer}/random", rng.randbytes(size_bytes // 10)))
+        files.append(Entry(f"lib/{layer}/random", b"".join(rng.randbytes(size_bytes // 1000) for _ in range(100))))
         builder.layer(files if layer else [*busybox_entries(), *files], "none")
     write_docker_tar(path, {name: builder.build({"Env": ["PATH=/bin"], "Cmd": _COMMAND})})
