@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import hashlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Container
 from contextlib import asynccontextmanager
 from typing import Any, Final
@@ -58,12 +56,19 @@ class ImagePeerServicer(swarm_images_pb2_grpc.ImagePeerServicer):
             await swarm_images_pb2_grpc.ImageDirectoryStub(channel).AuthorizeRead(query, timeout=CALL_DEADLINE_S)
 
         await self._managers.request(authorize)
-        found = hashlib.sha256()
-        async for data in self._client.content.read(request.digest, request.offset):
-            await asyncio.gather(context.write(pb.BlobChunk(data=data)), asyncio.to_thread(found.update, data))
-        if not request.offset and f"sha256:{found.hexdigest()}" != request.digest:
+        content = self._client.content
+        chunks = (
+            content.read(request.digest, request.offset) if request.offset else content.read_verified(request.digest)
+        )
+        try:
+            async for data in chunks:
+                await context.write(pb.BlobChunk(data=data))
+        except SwarmError as error:
+            if error.code is not Code.CORRUPT:
+                raise
+            # The stream ends normally, because the reading node checks the digest itself and then tries another node.
             _log.error("swarm_image_blob_damaged", image=request.image_id, digest=request.digest)
-            await self._client.content.delete(request.digest)
+            await content.delete(request.digest)
             await self._report()  # the leader then replaces this copy
 
 

@@ -48,7 +48,8 @@ class Exporter:
         A name without a tag selects all local tags of that repository.
 
         Raises:
-            SwarmError: NOT_FOUND, before the first chunk, if an image or part of it is missing.
+            SwarmError: NOT_FOUND, before the first chunk, if an image or part of it is missing; CORRUPT if a blob is
+                damaged on the disk.
         """
         if not names:
             raise invalid("no image specified to save")
@@ -69,7 +70,7 @@ class Exporter:
                 blob.digest: blob for documents, _ in selected for blob in image_blobs(documents)
             }.items():
                 yield _tar_header(f"blobs/{digest.replace(':', '/')}", blob.size)
-                async for chunk in self._client.content.read(digest):
+                async for chunk in self._client.content.read_verified(digest):
                     yield chunk
                 yield bytes(-blob.size % TAR_BLOCK_BYTES)
             yield TAR_END

@@ -1,4 +1,4 @@
-"""Image names in saved archives."""
+"""The names and the integrity of images in saved archives."""
 
 from __future__ import annotations
 
@@ -12,25 +12,31 @@ from typing import Any, cast
 import pytest
 
 from swarmpy.clock import SystemClock
-from swarmpy.registry.manifests import Descriptor, Manifest
+from swarmpy.errors import Code, SwarmError
+from swarmpy.registry.manifests import Descriptor, Manifest, digest_of
 from swarmpy.registry.platforms import host_platform
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection
+from swarmpy.worker.containerd.content import ContentStoreClient
 from swarmpy.worker.image.catalog import ImageCatalog, ImageEntry
 from swarmpy.worker.image.compressor import LayerCompressor
 from swarmpy.worker.image.exporter import Exporter
 from swarmpy.worker.image.holds import InUseImageTracker
 from swarmpy.worker.image.local import LocalImages
 
-DIGEST, CONFIG = "sha256:" + "a1" * 32, "sha256:" + "c0" * 32
+DIGEST, CONFIG = digest_of(b"[]"), digest_of(b"{}")
+BLOBS = {DIGEST: b"[]", CONFIG: b"{}"}
 
 
-class Content:
+class Content(ContentStoreClient):
+    def __init__(self, blobs):
+        self.blobs = blobs
+
     async def info(self, digest: str) -> None:
         pass
 
     async def read(self, digest: str) -> AsyncIterator[bytes]:
-        yield b"{}"
+        yield self.blobs[digest]
 
 
 async def _found(_: str) -> ImageEntry:
@@ -53,6 +59,19 @@ async def _parts(*_: object) -> Any:
     )
 
 
+async def _save(asked, blobs):
+    client = cast(ContainerdConnection, SimpleNamespace(content=Content(blobs)))
+    local = cast(LocalImages, SimpleNamespace(find_record=_record, documents_for_any_platform=_parts))
+    exporter = Exporter(
+        client,
+        local,
+        cast(ImageCatalog, SimpleNamespace(find=_found, list=_list, holds=InUseImageTracker())),
+        LayerCompressor(client, SystemClock()),
+        host_platform(),
+    )
+    return b"".join([piece async for piece in exporter.save(asked)])
+
+
 @pytest.mark.parametrize(
     ("asked", "tags", "names"),
     [
@@ -60,7 +79,7 @@ async def _parts(*_: object) -> Any:
         (["web"], ["web:1", "web:2"], ["docker.io/library/web:1", "docker.io/library/web:2"]),
         ([f"web@{DIGEST}"], None, [f"docker.io/library/web@{DIGEST}"]),
         ([CONFIG], None, [None]),
-        (["c0c0c0c0"], None, [None]),
+        ([CONFIG[7:15]], None, [None]),
         (
             [CONFIG, "web:1", "web:2", "web:1"],
             ["web:1", "web:2"],
@@ -71,18 +90,15 @@ async def _parts(*_: object) -> Any:
 async def test_image_is_saved_once_with_the_requested_names(
     asked: list[str], tags: list[str] | None, names: list[str | None]
 ) -> None:
-    client = cast(ContainerdConnection, SimpleNamespace(content=Content()))
-    local = cast(LocalImages, SimpleNamespace(find_record=_record, documents_for_any_platform=_parts))
-    exporter = Exporter(
-        client,
-        local,
-        cast(ImageCatalog, SimpleNamespace(find=_found, list=_list, holds=InUseImageTracker())),
-        LayerCompressor(client, SystemClock()),
-        host_platform(),
-    )
-    data = b"".join([piece async for piece in exporter.save(asked)])
+    data = await _save(asked, BLOBS)
     with tarfile.open(fileobj=io.BytesIO(data)) as archive:
         (row,) = json.load(archive.extractfile("manifest.json") or io.BytesIO())
         tops = json.load(archive.extractfile("index.json") or io.BytesIO())["manifests"]
     assert row["RepoTags"] == tags
     assert [top.get("annotations", {}).get("io.containerd.image.name") for top in tops] == names
+
+
+async def test_saving_an_image_with_a_damaged_blob_fails():
+    with pytest.raises(SwarmError, match=f"{CONFIG} is damaged") as caught:
+        await _save(["web:1"], BLOBS | {CONFIG: b"{]"})
+    assert caught.value.code is Code.CORRUPT
