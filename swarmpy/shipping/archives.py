@@ -3,19 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import gzip
 import io
-import lzma
 import posixpath
 import tarfile
-import zlib
 from collections.abc import AsyncIterator, Collection, Iterator
 from pathlib import Path
 from typing import IO, Final
 
 import msgspec
 
-from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.registry.manifests import (
     MAX_MANIFEST_BYTES,
@@ -25,13 +21,12 @@ from swarmpy.registry.manifests import (
     decode,
 )
 from swarmpy.shipping.images import ImageConfig, PackedImage, parse_config
-from swarmpy.shipping.layers import GZIP, PackedLayer, Packing, decompressed, pack_layer
+from swarmpy.shipping.layers import DAMAGED_ARCHIVE_ERRORS, GZIP, PackedLayer, Packing, decompressed, pack_layer
 
 _OCI_INDEX: Final = "index.json"
 _DOCKER_INDEX: Final = "manifest.json"
 _NAME_ANNOTATIONS: Final = ("io.containerd.image.name", "org.opencontainers.image.ref.name")
 _MAX_INDEX_DEPTH: Final = 3
-_DECOMPRESSION_ERRORS: Final = (gzip.BadGzipFile, zlib.error, lzma.LZMAError, zstd.ZstdError, EOFError)
 
 _Entry = tuple[ImageConfig, list[str]]
 """The image of one platform, and the paths of its layers."""
@@ -62,7 +57,7 @@ def read_archive(
             reader = _ArchiveReader(archive, path.name)
             entries, name = reader.entries()
             layers = reader.pack(entries, directory, skip, packing, is_fresh=is_fresh)
-    except (*_DECOMPRESSION_ERRORS, tarfile.TarError, msgspec.MsgspecError) as error:
+    except (*DAMAGED_ARCHIVE_ERRORS, msgspec.MsgspecError) as error:
         reason = str(error).partition("\n")[0].removesuffix(":")
         raise invalid(
             f"{path.name} is not a complete image archive ({reason}): create it with `docker save`"

@@ -9,6 +9,7 @@ from __future__ import annotations
 import contextlib
 import gzip
 import hashlib
+import lzma
 import os
 import re
 import shutil
@@ -29,6 +30,14 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import ImageBlob
 from swarmpy.registry.manifests import OCI_LAYER_GZIP, OCI_LAYER_ZSTD
 
+DAMAGED_ARCHIVE_ERRORS: Final = (
+    tarfile.TarError,
+    gzip.BadGzipFile,
+    zlib.error,
+    lzma.LZMAError,
+    zstd.ZstdError,
+    EOFError,
+)
 _CHUNK_BYTES: Final = 1 << 20
 _TIME_HEADERS: Final = ("mtime", "atime", "ctime", "LIBARCHIVE.creationtime")
 _ZSTD_METADATA_MAGIC: Final = re.compile(rb"[\x50-\x5f]\x2a\x4d\x18")
@@ -188,7 +197,7 @@ def _archive_digests(
             pass
         if archive.first_block.strip(b"\0"):
             tarfile.TarInfo.frombuf(archive.first_block, "utf-8", "surrogateescape")  # raises unless it is a tar header
-    except (tarfile.TarError, gzip.BadGzipFile, zlib.error, zstd.ZstdError, EOFError) as error:
+    except DAMAGED_ARCHIVE_ERRORS as error:
         raise _corrupt(error) from error
     diff_id = diff_id or f"sha256:{hasher.hexdigest()}"
     return diff_id, content_digest or diff_id
