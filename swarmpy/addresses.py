@@ -101,7 +101,10 @@ def bootstrap_address(manager: Address) -> Address:
         SwarmError: INVALID_ARGUMENT, that port would be above 65535.
     """
     if manager.port + BOOTSTRAP_OFFSET > 65535:
-        raise invalid(f"{manager} leaves no port for joining nodes: use a port below {manager.port}")
+        raise invalid(
+            f"{manager} leaves no port for joining nodes, which connect to the next higher port: "
+            f"use a port below {manager.port}"
+        )
     return Address(manager.host, manager.port + BOOTSTRAP_OFFSET)
 
 

@@ -65,7 +65,9 @@ def pick_transferee(peers: Iterable[PeerStatus], leader_id: int) -> int:
     """
     eligible = [peer for peer in peers if peer.active and not peer.is_learner and peer.member_id != leader_id]
     if not eligible:
-        raise precondition("no other manager can take over leadership now: check that another one is up")
+        raise precondition(
+            "no other manager can take over leadership now: check that another manager is up (`swarmpy node ls`)"
+        )
     return max(eligible, key=lambda peer: (peer.match, -peer.member_id)).member_id
 
 

@@ -116,7 +116,9 @@ def require_cluster(state: StoreState) -> Cluster:
     """Return the cluster row. Raises FAILED_PRECONDITION if there is none."""
     for cluster in state.rows(CLUSTERS).all():
         return cluster
-    raise precondition("this manager has not received the state of the swarm yet: use another manager's")
+    raise precondition(
+        "this manager has not received the state of the swarm yet: recover the swarm from another manager"
+    )
 
 
 def _inherited(target: BackupTarget, cluster: Cluster) -> BackupTarget:

@@ -139,7 +139,11 @@ class StoreState:
             return None
         body = codec.decode_body(data)
         if body.revision != self.revision + 1:
-            raise SwarmError(Code.CORRUPT, f"log entry {index} has revision {body.revision} after {self.revision}")
+            raise SwarmError(
+                Code.CORRUPT,
+                f"log entry {index} has revision {body.revision} after {self.revision}: "
+                f"expected revision {self.revision + 1}",
+            )
         # Decode the whole entry before applying any of it, so that a bad entry leaves the state unchanged.
         decoded = [codec.decode_changes(transaction.changes) for transaction in body.transactions]
         commits = []

@@ -209,7 +209,9 @@ class Store:
         if own is not None and commits is not None:
             self._complete_entry(own)
         elif own is not None or commits:
-            self._discard(SwarmError(Code.UNAVAILABLE, "another leader's write came first: try again"))
+            self._discard(
+                SwarmError(Code.UNAVAILABLE, "the leader changed, and another leader's write came first: try again")
+            )
         rows = sum(len(self._state.rows(table)) for table in TABLES)
         for commit in commits or ():
             self._history.publish(commit, rows)

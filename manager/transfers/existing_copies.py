@@ -38,5 +38,7 @@ def _replaced_node(view: StoreView, volume: str, node: Node) -> str:
     holders = data_nodes(view, volume)
     if len(holders) > 1 and node.id not in holders:
         names = ", ".join(sorted(node_name(view, holder) for holder in holders))
-        raise precondition(f"the replicas have separate copies of volume {volume} on the nodes {names}: choose one")
+        raise precondition(
+            f"the replicas have separate copies of volume {volume} on the nodes {names}: choose one of those nodes"
+        )
     return node.id if node.id in holders else next(iter(holders), "")

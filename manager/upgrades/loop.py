@@ -153,7 +153,9 @@ class UpgradeRunner:
                 raise
             path = self._state_dir / upload_name(archive.sha256)
             if not path.exists():
-                raise precondition("the leader lacks the archive: run `swarmpy swarm upgrade ARCHIVE` again") from error
+                raise precondition(
+                    "the leader does not have the release archive: run `swarmpy swarm upgrade ARCHIVE` again"
+                ) from error
             await releases.upload(path, archive.sha256)
             running, skip_reason = await releases.stage(archive)
         if skip_reason:

@@ -122,4 +122,7 @@ def _malformed_error(cause: str) -> SwarmError:
 
 
 def _too_large_error() -> SwarmError:
-    return invalid(f"a task can have at most {MAX_ENTRIES} uploaded files and {human_bytes(MAX_BYTES)}: mount fewer")
+    return invalid(
+        f"a task can have at most {MAX_ENTRIES} uploaded files and {human_bytes(MAX_BYTES)} in total: "
+        "mount fewer or smaller files"
+    )

@@ -199,7 +199,10 @@ def _update_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
             api = kind.calls(client)
             current = await api.get(ref)
             if source := current.spec.labels.get(ARCHIVE_LABEL):
-                raise invalid(f"{noun} {current.name} holds {source!r}: edit the source and run `swarmpy stack deploy`")
+                raise invalid(
+                    f"{noun} {current.name} holds {source!r}, which was uploaded with a stack: edit the local files "
+                    "and run `swarmpy stack deploy`"
+                )
             spec = msgspec.structs.replace(current.spec, data=data)
             updated = await api.update(current.id, spec, again=True)
             latest = getattr(updated, noun)

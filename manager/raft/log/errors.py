@@ -38,7 +38,7 @@ def corrupt_file_error(path: Path, offset: int, problem: str) -> SwarmError:
 def wrong_key_error(path: Path, reason: str) -> SwarmError:
     """Return the error for a wrong or missing encryption key. `reason` continues the sentence "<path> is"."""
     return precondition(
-        f"{path} is {reason}; nothing was changed. Restore its key file. If that is lost: {RECOVERY_HINT}"
+        f"{path} is {reason}; nothing was changed. Restore its key file. If the key file is lost: {RECOVERY_HINT}"
     )
 
 
@@ -51,7 +51,7 @@ def newer_format_error(path: Path, found: int, known: int) -> SwarmError:
     """Return the error for a file that a later version of swarmpy wrote."""
     return SwarmError(
         Code.FAILED_PRECONDITION,
-        f"{path} has format version {found}, written by a newer swarmpy; this one reads up to version {known}:"
+        f"{path} has format version {found}, written by a newer swarmpy; this release reads up to version {known}:"
         " start the newer version again",
     )
 

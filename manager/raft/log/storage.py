@@ -293,5 +293,5 @@ def _wrong_owner_error(directory: Path, expected: LogMetadata, found: LogMetadat
         )
     return precondition(
         f"{directory} belongs to member {found.member_id}, not to {expected.member_id}: each member has its "
-        "own directory"
+        "own directory, so start this manager with its own state directory"
     )

@@ -80,7 +80,8 @@ def check_hello(hello: pb.RaftHello, local: LogMetadata) -> None:
     if hello.cluster_id != local.cluster_id:
         raise SwarmError(
             Code.FAILED_PRECONDITION,
-            f"a manager of cluster {hello.cluster_id} connected to one of {local.cluster_id}: check the addresses",
+            f"a manager of cluster {hello.cluster_id} connected to a manager of cluster {local.cluster_id}: "
+            "check the addresses that the managers advertise",
         )
     if hello.to != local.member_id:
         raise SwarmError(
@@ -92,7 +93,8 @@ def check_hello(hello: pb.RaftHello, local: LogMetadata) -> None:
         raise SwarmError(
             Code.NOT_SUPPORTED,
             f"member {hello.member_id} (version {hello.version}) supports Raft protocol {hello.protocol_min} to "
-            f"{hello.protocol_max}, this one {PROTOCOL_MIN} to {PROTOCOL_MAX}: run the same release on both",
+            f"{hello.protocol_max}, but this manager supports {PROTOCOL_MIN} to {PROTOCOL_MAX}: "
+            "run the same release on both",
         )
 
 

@@ -192,7 +192,7 @@ class PeerRouter:
         try:
             link = self._links.get(message.to)
             if link is None or (channel := link[1].channel) is None:
-                raise SwarmError(Code.UNAVAILABLE, "it cannot be reached")
+                raise SwarmError(Code.UNAVAILABLE, f"member {message.to} cannot be reached")
             hello = make_hello(self._local, message.to, self._network.feature_level)
             if await snapshots.send(channel, hello, message, chunks, progress):
                 progress.done()

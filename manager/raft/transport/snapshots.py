@@ -106,7 +106,8 @@ async def receive(
     message = from_proto(start.message)
     if message.snapshot is None or message.sender != start.hello.member_id or message.to != start.hello.to:
         raise invalid(
-            f"a snapshot from member {start.hello.member_id} to {start.hello.to} has a message that does not match it"
+            f"a snapshot from member {start.hello.member_id} to {start.hello.to} has an invalid Raft message: "
+            "the message has no snapshot metadata, or names a different sender or recipient"
         )
     async with open_sink(message) as sink:
         await reply(pb.InstallSnapshotResponse(needed=sink is not None))

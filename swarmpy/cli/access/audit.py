@@ -41,7 +41,8 @@ def audit(session: Session, since: str, after: int, user: str, follow: bool, for
         async for page in client.audit.read(after=after, since=since_at, user=user, follow=follow):
             if not page.is_enabled:
                 raise precondition(
-                    "this cluster has no audit log: it starts when you create a user or a token, or open the user port"
+                    "this cluster has no audit log: audit logging starts when you create a user or a token, or "
+                    "open the user port with `swarmpy swarm update --user-port PORT`"
                 )
             if page.missed:
                 session.warn(

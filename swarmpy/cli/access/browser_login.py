@@ -36,7 +36,10 @@ async def log_in_with_browser(client: Client, port: int, show: Callable[[str], N
         listener = socket.create_server(("127.0.0.1", port))
     except OSError as error:
         reason = os.strerror(error.errno or 0).lower()
-        raise precondition(f"cannot listen on port {port}: {reason}; end the other login, or use --port") from error
+        raise precondition(
+            f"cannot listen on port {port}: {reason}; stop any other login that is using the port, or choose "
+            "another port with --port"
+        ) from error
     with listener:
         redirect_uri = f"http://localhost:{listener.getsockname()[1]}/callback"
         pending = await client.sso.start_login(redirect_uri)
@@ -52,7 +55,8 @@ async def log_in_with_browser(client: Client, port: int, show: Callable[[str], N
         except TimeoutError as error:
             raise SwarmError(
                 Code.DEADLINE_EXCEEDED,
-                f"no login within {LOGIN_TIMEOUT_S / 60:g} minutes: check that the provider allows {redirect_uri}",
+                f"no login within {LOGIN_TIMEOUT_S / 60:g} minutes: try again, and check that the provider allows "
+                f"{redirect_uri} as a redirect URI",
             ) from error
         finally:
             await runner.cleanup()

@@ -83,7 +83,9 @@ class GrantChange:
     def apply(self, grant: Grant) -> Grant:
         removed = parse_allow(self.allow_rm)
         if missing := [exception for exception in removed if exception not in grant.allow]:
-            raise precondition(f"there is no exception {missing[0]} to remove: the grant is {format_grant(grant)}")
+            raise precondition(
+                f"there is no exception {missing[0]} to remove with --allow-rm: the grant is {format_grant(grant)}"
+            )
         allow = (*(exception for exception in grant.allow if exception not in removed), *self.allow)
         return normalize_grants([replace(grant, allow=allow, quota=parse_quota(self.quota, grant.quota))])[0]
 

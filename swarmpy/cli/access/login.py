@@ -48,7 +48,9 @@ def login(session: Session, root_digest: str, port: int, no_browser: bool) -> No
 
     context = _stored_context(session)
     if context.token_file:
-        raise precondition(f'context "{context.name}" uses a token file: create one without --token-file to log in')
+        raise precondition(
+            f'context "{context.name}" uses a token file: to log in, create a context without --token-file'
+        )
     digest = _find_root_digest(session, context, root_digest)
 
     def show(url: str) -> None:
@@ -121,8 +123,8 @@ def _stored_context(session: Session) -> UserPortContext:
     context = session.remote_context()
     if not isinstance(context, UserPortContext) or context.name == HOST_CONTEXT:
         raise precondition(
-            "a login is stored in a context for the user port: run `swarmpy context create NAME tcp://HOST` and "
-            f"`swarmpy context use NAME`, and unset {HOST_VARIABLE}"
+            "logging in requires a tcp:// context to store the session token in: run "
+            f"`swarmpy context create NAME tcp://HOST` and `swarmpy context use NAME`, and unset {HOST_VARIABLE}"
         )
     return context
 

@@ -157,7 +157,10 @@ def revoke(session: Session, name: str, group: str, claims: Sequence[str], role:
 
     def remove_rules(spec: IssuerSpec) -> IssuerSpec:
         if not any(map(is_selected, spec.rules)):
-            raise precondition(f"issuer {spec.name} has no such rule: give the conditions that `swarmpy sso ls` shows")
+            raise precondition(
+                f"issuer {spec.name} has no such rule: specify the rule's group and claims exactly as "
+                "`swarmpy sso ls` shows them"
+            )
         return replace(spec, rules=tuple(rule for rule in spec.rules if not is_selected(rule)))
 
     session.echo(_format_rules(_change(session, name, remove_rules), "\n"))
@@ -211,18 +214,18 @@ def read_text(session: Session, flag: str, file: str) -> str:
                 text = opened.read(MAX_FILE_BYTES + 1)
         size_bytes = len(text.encode())
     except OSError as error:
-        raise invalid(f"cannot read the file of {flag}: {str(error.strerror).lower()}") from error
+        raise invalid(f"cannot read the file given to {flag}: {str(error.strerror).lower()}") from error
     except UnicodeError as error:
-        raise invalid(f"the file of {flag} is not text") from error
+        raise invalid(f"the file given to {flag} is not text in UTF-8") from error
     if not text.strip() or size_bytes > MAX_FILE_BYTES:
-        raise invalid(f"the file of {flag} must have 1 to {MAX_FILE_BYTES} bytes of text")
+        raise invalid(f"the file given to {flag} must have 1 to {MAX_FILE_BYTES} bytes of text")
     return text.strip()
 
 
 def _with_settings(session: Session, spec: IssuerSpec, *, ca_file: str | None, **flags: Any) -> IssuerSpec:
     changes = {name: value for name, value in flags.items() if value not in (None, ())}
     if changes and spec.kind is IssuerKind.CI:
-        raise usage_error("of these settings, an issuer for CI jobs takes only --ca-file")
+        raise usage_error("an issuer for CI jobs takes only --ca-file: omit the other settings")
     if "session_ttl" in changes:
         changes["session_ttl_s"] = parse_lifetime_flag_s("--session-ttl", changes.pop("session_ttl"))
     if "scopes" in changes:

@@ -89,7 +89,7 @@ def grant(session: Session, /, name: str, role: str | None, stacks: Sequence[str
 def revoke(session: Session, name: str, role: str | None, stacks: Sequence[str], everything: bool) -> None:
     """Take roles away from a user, and print those that remain."""
     if everything == bool(role or stacks):
-        raise usage_error("specify either --all, or --role, --stack or both")
+        raise usage_error("use --all to revoke every role, or else select roles with --role, --stack or both")
 
     def remove(current: User) -> list[Grant]:
         kept = without_grants(current.grants, role, split_patterns(stacks))

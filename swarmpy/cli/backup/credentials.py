@@ -48,7 +48,7 @@ def read_credentials(url: str, flags: FlagValues, environ: Mapping[str, str]) ->
         raise usage_error("AWS_SESSION_TOKEN is set, so the credentials would expire: use a permanent access key")
     host_keys = tuple(_HOST_KEY.findall(_read_file(flags, "ssh-host-key")))
     if flags.any("ssh-host-key") and not host_keys:
-        raise usage_error("the file of --ssh-host-key has no public key: write it with `ssh-keyscan HOST`")
+        raise usage_error("the file given to --ssh-host-key has no public key: create the file with `ssh-keyscan HOST`")
     return TargetCredentials(
         username=username.strip(),
         password=password.strip(),

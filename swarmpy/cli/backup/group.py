@@ -67,7 +67,7 @@ backup.add_command(restore)
 def ls(session: Session, format_: str, quiet: bool, of_swarm: bool, target_name: str, volume: str) -> None:
     """Show which volumes have backups and which have none, or list the backups of a volume or a service."""
     if (volume and of_swarm) or (target_name and not (volume or of_swarm)):
-        raise usage_error("specify either a volume or --state")
+        raise usage_error("specify either a volume or --state, not both; --target requires one of the two")
     if volume or of_swarm:
         found = session.run(lambda client: _find_points(client, volume, target_name))
         points = [(name, point) for name, oldest_first in found.items() for point in reversed(oldest_first)]

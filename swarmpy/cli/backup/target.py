@@ -123,7 +123,10 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
         stored = next((target.url for target in await client.backups.targets() if target.name == ref), "/")
         credentials = read_credentials(url or stored, flags, session.environ if flags.enabled("credentials") else {})
         if flags.enabled("credentials") and credentials == TargetCredentials():
-            raise usage_error("the environment has no credentials for this target: see `swarmpy backup target add -h`")
+            raise usage_error(
+                "the environment has no credentials for this target: set the environment variables listed in "
+                "`swarmpy backup target add -h`"
+            )
         await client.backups.update_target(
             ref,
             url=url,

@@ -124,7 +124,10 @@ async def confirm_firewalls(session: Session, client: Client, node_ids: Collecti
             kept = f" It also keeps open: {', '.join(report.kept_open)}." if report.kept_open else ""
             session.echo(f"{node.name}: ufw is active, and allows the swarm's ports.{kept}")
     if failing:
-        heading = "the firewall is not in force on these nodes; fix each problem, and the node enables it by itself:"
+        heading = (
+            "the firewall is not in force on these nodes; fix each problem, and the node enables its firewall "
+            "automatically:"
+        )
         raise precondition("\n  ".join((heading, *(f"{node.name}: {_problem(node)}" for node in failing))))
     _print_ports(session, cluster.spec, is_converting=cluster.mesh_status.phase is not MeshPhase.ACTIVE)
 

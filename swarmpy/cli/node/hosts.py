@@ -162,8 +162,8 @@ async def assemble_archive(session: Session, architecture: str) -> ReleaseArchiv
 
     if find_spec("rattler") is None:
         raise precondition(
-            f"a swarmpy that runs from a release archive cannot assemble one for {architecture}: name an archive, or "
-            "use a CLI that was installed with pipx"
+            f"a swarmpy that runs from a release archive cannot assemble an archive for {architecture}: "
+            "specify an existing archive, or use a CLI that was installed with pipx"
         )
     from swarmpy.provision.assembly.assembler import Assembler
 

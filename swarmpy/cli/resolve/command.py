@@ -141,7 +141,8 @@ async def _resolve_from_node(client: Client, name: str) -> DnsLookupResult:
     info = await client.node.info()
     if not info.dns_addr:
         raise precondition(
-            "this node is not serving DNS: it is not part of a swarm, or `swarmpy info` shows the reason"
+            "this node is not serving DNS: it is not part of a swarm, or its DNS server is not running; "
+            "`swarmpy info` shows the reason"
         )
     return DnsLookupResult(
         name, parse_response(await send_query(packet, info.dns_addr)), DnsQueryOrigin("this node", info.node_id)

@@ -101,7 +101,9 @@ def purge_logs(session: Session, ref: str, force: bool) -> None:
     session.echo(f"Deleted the logs of {purged.tasks} task(s): {units.human_bytes(purged.size_bytes)}")
     if purged.missing:
         nodes = "; ".join(map(str, purged.missing))
-        raise SwarmError(Code.UNAVAILABLE, f"logs may remain ({nodes}): run the command again later", retryable=False)
+        raise SwarmError(
+            Code.UNAVAILABLE, f"logs may remain on some nodes ({nodes}): run the command again later", retryable=False
+        )
 
 
 @dataclass(frozen=True, slots=True)

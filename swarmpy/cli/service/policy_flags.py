@@ -175,7 +175,7 @@ def apply_route_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
         elif kept:
             kept = [replace(route, **tls) for route in kept]
         else:
-            raise usage_error("--tls applies to routes, and the service has none: add one, or remove --tls")
+            raise usage_error("--tls applies to routes, and the service has none: add a route, or remove --tls")
     return replace(spec, routes=merge_routes(kept, added))
 
 

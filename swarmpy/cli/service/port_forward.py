@@ -45,7 +45,9 @@ def parse_port_mapping(text: str) -> PortMapping:
     """Parse `PORT`, `LOCAL:PORT` or `:PORT`."""
     local, colon, target = text.removesuffix("/tcp").rpartition(":")
     if ":" in local or "/" in target:
-        raise invalid(f'invalid port "{text}": use [LOCAL:]PORT; only TCP is forwarded, and --address sets the address')
+        raise invalid(
+            f'invalid port "{text}": use [LOCAL:]PORT; only TCP is forwarded, and --address sets the local address'
+        )
     port = parse_port_number(target)
     if not colon:
         return PortMapping(port, port)

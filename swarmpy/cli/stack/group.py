@@ -408,7 +408,7 @@ def rm(session: Session, names: Sequence[str], detach: bool, volumes: bool, yes:
     from swarmpy.deploy.remove import remove_stacks
 
     if volumes and detach:
-        raise usage_error("--volumes must wait for the tasks, so it cannot be combined with --detach")
+        raise usage_error("--volumes must wait for the tasks to stop, so it cannot be combined with --detach")
     if volumes:
         return remove_stacks_with_volumes(session, names, asks=not yes)
     session.run(lambda client: remove_stacks(session, SessionConsole(session), client, names, detach=detach))

@@ -310,7 +310,9 @@ def update(session: Session, /, detach: bool, force: bool, yes: bool, **values: 
         cluster = (await client.cluster.get()).cluster
         spec = _apply_settings(cluster.spec, flags)
         if spec.logs != cluster.spec.logs and cluster.feature_level < features.KEPT_LOGS:  # old managers would drop it
-            raise precondition("a manager of this cluster does not know the log settings: upgrade all managers first")
+            raise precondition(
+                "a manager of this cluster does not support the log settings: upgrade all managers first"
+            )
         if spec.firewall is not None and cluster.feature_level < features.MANAGED_FIREWALLS:
             raise precondition("a manager of this cluster does not support --firewall: upgrade all managers first")
         await client.cluster.update(cluster, spec)

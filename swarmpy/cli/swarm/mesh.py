@@ -48,7 +48,7 @@ def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, fo
         session.echo("The swarm has no mesh.")
         return 0
     if cluster.feature_level < features.MESH:  # an older manager would not know the calls
-        raise precondition("a manager of this cluster does not know the mesh: upgrade all managers first")
+        raise precondition("a manager of this cluster does not support the mesh: upgrade all managers first")
     impact = session.run(lambda client: client.cluster.check_mesh(spec, force=force))
     is_new = cluster.spec.mesh is None
     if not is_new and cluster.mesh_status.phase is MeshPhase.ACTIVE:
@@ -100,12 +100,14 @@ async def _follow(session: Session, client: Client) -> None:
         cluster, nodes = await follower.poll(read)
         status = cluster.mesh_status
         if status.is_canceled or cluster.spec.mesh is None:
-            raise precondition("the conversion was canceled: to start it again, run `swarmpy swarm update --mesh`")
+            raise precondition(
+                "the conversion to the mesh was canceled: to start it again, run `swarmpy swarm update --mesh`"
+            )
         nodes.sort(key=lambda node: node.name)
         follower.show({node.id: f"{node.name}: {_progress(node)}" for node in nodes})
         if status.problems:
             raise precondition(
-                "no node has switched, and traffic flows as before:\n"
+                "no node has switched to the mesh, and traffic flows as before:\n"
                 + "".join(f"  - {problem}\n" for problem in status.problems)
                 + "The managers keep checking, and continue as soon as this is fixed."
             )

@@ -101,7 +101,8 @@ class _NewHost(RestoreDestination):
         if host.facts.node_id:
             raise precondition(
                 f"{host.login} is a manager already, so nothing was restored: name an empty server. If an earlier "
-                f"restore was interrupted, `swarmpy swarm init --host {host.login}` saves its context"
+                f"restore was interrupted, `swarmpy swarm init --host {host.login}` creates the CLI context "
+                "for that server"
             )
         self._advertise_addr = self._advertise_addr or host.nat_address
         self._spec = spec

@@ -102,7 +102,9 @@ def _assemble(session: Session) -> list[ReleaseArchive]:
     descriptions = [node.description for node in nodes if Capability.UPGRADE in node.description.capabilities]
     architectures = sorted({description.platform.machine for description in descriptions})
     if not architectures:
-        raise precondition('no node runs from a release archive: follow "From pip to the archive" in the manual')
+        raise precondition(
+            'no node runs from a release archive: follow "From pip to the archive" in docs/reference/upgrading.md'
+        )
     return [asyncio.run(assemble_archive(session, architecture)) for architecture in architectures]
 
 

@@ -25,7 +25,7 @@ def confirm_resets(session: Session, *, yes: bool) -> None:
 
     heading = "As each node switches, its load balancer resets these open connections:"
     if (lines := session.run(read)) and not confirm_on_terminal(session, format_effects(heading, lines), yes=yes):
-        raise precondition("the upgrade was not started")
+        raise precondition("the upgrade was not started: confirm at the prompt, or use --yes")
 
 
 def reset_connections(services: Iterable[Service], nodes: Iterable[Node]) -> Iterator[str]:

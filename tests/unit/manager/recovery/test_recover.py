@@ -389,7 +389,7 @@ def test_manager_without_state_cannot_force_a_new_cluster(directory: Path) -> No
     write_log(directory, LogMetadata("cluster1", 1), [], committed=0)
     assert refused(directory, FORCE, identity()) == (
         "a new cluster was not forced, and nothing was changed: "
-        "this manager has not received the state of the swarm yet: use another manager's"
+        "this manager has not received the state of the swarm yet: recover the swarm from another manager"
     )
 
 

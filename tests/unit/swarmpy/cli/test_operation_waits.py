@@ -86,4 +86,4 @@ def test_a_conversion_prints_the_reboot_that_it_waits_for_and_fails_when_it_is_c
     monkeypatch.setattr(ClusterCalls, "convert_to_mesh", returning(None))
     outcome = manager("swarmpy swarm update --mesh")
     assert f"The conversion to the mesh {wait}" in outcome.out.splitlines()
-    assert (outcome.status, outcome.err.startswith("Error: the conversion was canceled")) == (1, True)
+    assert (outcome.status, outcome.err.startswith("Error: the conversion to the mesh was canceled")) == (1, True)

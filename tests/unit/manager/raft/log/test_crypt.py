@@ -32,7 +32,7 @@ CONF = ConfState(voters=(7,))
 MARK = SnapshotMark(2, 1, CONF)
 SECRET_WORDS = b"a password that nobody may read"
 WAY_OUT = (
-    "Restore its key file. If that is lost: with other managers up, run `swarmpy swarm leave --force`"
+    "Restore its key file. If the key file is lost: with other managers up, run `swarmpy swarm leave --force`"
     " on this node and join again; if it is the only manager, restore a snapshot"
 )
 

@@ -66,7 +66,7 @@ def test_newer_format_and_wrapped_key_have_specific_errors(tmp_path: Path) -> No
     path.write_bytes(msgspec.msgpack.encode({"version": 2, "sealed_by": "who knows"}))
     assert refusal(path) == (
         Code.FAILED_PRECONDITION,
-        f"{path} has format version 2, written by a newer swarmpy; this one reads up to version 1: start the newer"
+        f"{path} has format version 2, written by a newer swarmpy; this release reads up to version 1: start the newer"
         " version again",
     )
     path.write_bytes(msgspec.msgpack.encode(LogKeyFileContents(1, key.key_id, b"sealed", "unlock-key")))

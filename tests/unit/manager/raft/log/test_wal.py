@@ -240,8 +240,8 @@ def test_newer_format_and_unknown_codec_have_specific_errors() -> None:
     for change, sentence in (
         (
             {"version": 2},
-            "has format version 2, written by a newer swarmpy; this one reads up to version 1: start the newer version"
-            " again",
+            "has format version 2, written by a newer swarmpy; this release reads up to version 1: start the newer "
+            "version again",
         ),
         (
             {"codec": 2},

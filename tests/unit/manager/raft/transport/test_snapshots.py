@@ -196,7 +196,7 @@ async def test_malformed_snapshot_stream_is_rejected() -> None:
         assert "unknown kind" in await raw(channel, pb.SnapshotChunk(start=START))
         for message in (of_another, vote):
             wrong = pb.SnapshotStart(hello=HELLO, message=to_proto(message))
-            assert "has a message that does not match it" in await raw(channel, pb.SnapshotChunk(start=wrong))
+            assert "has an invalid Raft message" in await raw(channel, pb.SnapshotChunk(start=wrong))
         assert "in the middle of a chunk" in await raw(
             channel, start, pb.SnapshotChunk(data=b"x", more=True), pb.SnapshotChunk(end=True)
         )
