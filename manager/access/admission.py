@@ -267,7 +267,7 @@ def _denied(caller: Principal, action: str, needs: Sequence[NeededException]) ->
         listed = ",".join(missing)
         if len(listed) > _MAX_LISTED_LENGTH:
             listed = f"{listed[:_MAX_LISTED_LENGTH].rpartition(',')[0]},..."
-        reasons.append(f"in all, ask an admin for `--allow {listed}`")
+        reasons.append(f"to get all of these exceptions, ask an admin for `--allow {listed}`")
     return SwarmError(Code.PERMISSION_DENIED, f"{caller.user} may not {action}: {'; '.join(reasons)}")
 
 

@@ -44,7 +44,10 @@ def set_absence(tx: Transaction, ref: str, requested: NodeAbsence, now_s: float)
             f"node {node.name} is not down, so no task waits for it: to move its tasks, use `swarmpy node drain`"
         )
     if absence.since != requested.since:
-        raise precondition(f"node {node.name} was back in the meantime, and is down again: check it, and try again")
+        raise precondition(
+            f"node {node.name} was back in the meantime, and is down again: check the node's state, and repeat the "
+            "command"
+        )
     before = waits_on(tx, node, now_s)
     if absence.cause in _OVERRIDDEN[requested.cause]:
         node = tx.update(NODES, replace(node, absence=requested))
@@ -64,7 +67,7 @@ def check_no_only_copy_may_run(view: StoreView, node: Node) -> None:
     for task in unconfirmed_tasks(view, node):
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
         raise precondition(
-            f"node {node.name} may still run {version.name if version else task.service_id}.{task.slot_id}, of which "
-            "there must be at most one: make sure that the machine is off and run "
+            f"node {node.name} may still run {version.name if version else task.service_id}.{task.slot_id}, which "
+            "must never run twice at once: make sure that the machine is off and run "
             f"{remedies.confirm_off(view, node).quoted} first, or use --force"
         )

@@ -43,8 +43,8 @@ def check_dns_setting(view: StoreView, spec: AcmeDnsSpec) -> None:
     if users or stack_of(secret):
         owner = f"is used by {format_names('service', users)}" if users else f"belongs to stack {stack_of(secret)}"
         raise precondition(
-            f"secret {secret.name} {owner}, but the DNS provider's credentials stay on the managers: create a secret "
-            "of their own with `swarmpy secret create`"
+            f"secret {secret.name} {owner}, but the DNS provider's credentials stay on the managers: create a "
+            "separate secret for the credentials with `swarmpy secret create`"
         )
     for service, route in all_routes(view):
         if route.host in spec.wildcards and route.tls is not TlsMode.ACME:

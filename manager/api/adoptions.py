@@ -116,7 +116,9 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
         _require_deployer(query.stack)
         name_count = sum(1 + len(candidates) for candidates in query.volumes.values())
         if len(query.paths) + len(query.projects) + name_count > 5 * MAX_PATHS:
-            raise invalid("the stack has too many new mounts for one deploy: name some of its services")
+            raise invalid(
+                "the stack has too many new mounts for one deploy: deploy a few services at a time, by naming them"
+            )
         query = query if current_caller().is_admin else _confined(view, query)
         claimed = (name for name in query.volumes if any(claim.has_data for claim in claims_by(view, "volume", name)))
         survey = Survey(nodes={}, failed={}, claimed=frozenset(claimed))

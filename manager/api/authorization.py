@@ -90,7 +90,7 @@ class Authorizer:
                 raise SwarmError(
                     Code.PERMISSION_DENIED,
                     "workers are not allowed to read cluster state: set `cluster-reads = true` under [docker] in "
-                    "each manager's node.toml, and restart it",
+                    "each manager's node.toml, and restart those managers",
                 )
             raise SwarmError(Code.PERMISSION_DENIED, "only managers may make this call: run it on a manager")
         if node.role is not name.role and is_relayed(context):  # a demoted manager still has its certificate

@@ -176,7 +176,7 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
     async def AcceptVolume(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
         view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)
         if (covered := _covered_volume(view, volume)) is None or covered.service is None:
-            raise not_found(f"no service has volume {volume} backed up: see `swarmpy backup ls`")
+            raise not_found(f"volume {volume} is not in any service's backups: see `swarmpy backup ls`")
         stack, repository = covered.service.stack, await self._writable(view, volume, covered.policy.target)
         if not (points := await self._calls.list_points(repository)):
             raise precondition(f"volume {volume} has no backups, so there is nothing to accept")

@@ -61,7 +61,8 @@ def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str
     spec = command_job(service, _free_name(view, service.name), command, placement, slot=slot)
     if slot > 1 and any(".Task.Slot" in mount.source for mount in spec.task.container.mounts):
         raise precondition(
-            f"a mount of {service.name} computes its source from the slot: use a plain {{{{.Task.Slot}}}}"
+            f"a mount of {service.name} uses .Task.Slot in a template expression, which `service run` cannot evaluate "
+            f"for replica {slot}: use a plain {{{{.Task.Slot}}}} in the mount's source"
         )
     container = spec.task.container
     container = replace(container, labels=_without_proxy_labels(container.labels), tty=False, open_stdin=False)
@@ -97,7 +98,10 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     node = view.get(NODES, node_ids[0])
     if node is None or node.state is NodeState.DOWN or node.spec.availability is not Availability.ACTIVE:
         name = node_ids[0] if node is None else node.name
-        raise precondition(f"node {name}, which has the data of {service.name}, takes no tasks: see `swarmpy node ls`")
+        raise precondition(
+            f"node {name}, which has the data of {service.name}, takes no tasks because it is down, paused, drained or "
+            "removed: see `swarmpy node ls`"
+        )
     volumes = mounted_volumes(version, replica, node)
     require_stopped(view, volumes, node.id)
     for volume in volumes:

@@ -90,9 +90,8 @@ def remove_config_or_secret(tx: Transaction, table: Table[T], ref: str) -> str:
     users = dependent_services(tx, lambda task: uses_object(task, row.id))
     if users:
         raise precondition(
-            f"{noun} {row.name} is in use by {format_names('service', users)}: remove them, or remove "
-            "it from them "
-            f"with `swarmpy service update --{noun}-rm {row.name}`"
+            f"{noun} {row.name} is in use by {format_names('service', users)}: remove each such service, or "
+            f"detach the {noun} with `swarmpy service update --{noun}-rm {row.name}`"
         )
     if isinstance(row, Secret):
         check_secret_is_unused(tx, row.name)

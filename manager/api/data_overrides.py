@@ -129,7 +129,8 @@ def override_member_wait(ref: str, now_s: float, tx: Transaction) -> Service:
     waits += [] if service.member_wait is None else [service.member_wait.missing]
     if not waits:
         raise precondition(
-            f"no update or operation of {service.name} is waiting for a member: see `swarmpy service ps {service.name}`"
+            f"no update or operation of service {service.name} is waiting for a missing replica, so there is no wait "
+            f"to skip: see `swarmpy service ps {service.name}`"
         )
     override = MemberOverride(
         revision=tx.revision,

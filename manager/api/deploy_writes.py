@@ -71,7 +71,10 @@ class DeployWriter:
 
     def _change(self, deploy: StackDeploy, write: Write, tx: Transaction) -> None:
         if tx.get(STACK_DEPLOYS, deploy.id) != deploy:
-            raise SwarmError(Code.OUT_OF_SEQUENCE, "the deploy has changed since this step was chosen")
+            raise SwarmError(
+                Code.OUT_OF_SEQUENCE,
+                f"the deploy of stack {deploy.stack} was modified concurrently, so its next step was not applied",
+            )
         assert deploy.run is not None
         event, events = write.event, list[DeployEvent]()
         warnings: list[str] = []

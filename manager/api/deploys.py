@@ -64,7 +64,10 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
             raise caller.denied(f"deploy stack {request.stack}", Role.DEPLOYER, request.stack)
         names = (request.stack, *request.services, *request.data)
         if not all(names) or sum(map(len, names)) > MAX_NAMES_LENGTH:
-            raise invalid(f"a deploy's names must not be empty, or exceed {MAX_NAMES_LENGTH:,} characters in total")
+            raise invalid(
+                "the stack, service and data names in a deploy must not be empty, and must not exceed "
+                f"{MAX_NAMES_LENGTH:,} characters in total"
+            )
         if request.is_staged and len(request.services) > MAX_STAGED_SERVICES:
             raise invalid(
                 f"stack {request.stack} has {len(request.services)} services, and one deploy takes "
@@ -91,7 +94,9 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
             # Deploys are ordered by the store revision in their ticket, so a future revision would block all other
             # deploys.
             if not 0 < deploy.ticket.revision < tx.revision:
-                raise invalid("the deploy's ticket is not from this swarm, or is older than its restore: deploy again")
+                raise invalid(
+                    "this deploy was started on another swarm, or before this swarm was restored: deploy again"
+                )
             if request.is_staged:
                 require_feature_level(get_cluster(tx), "deploys by the managers", features.LEADER_DEPLOYS)
             return begin_deploy(tx, deploy)
@@ -118,7 +123,8 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         nouns = (NETWORKS.noun, SECRETS.noun, CONFIGS.noun)
         if any(item.noun not in nouns for item in unused) or sum(len(item.name) for item in unused) > MAX_NAMES_LENGTH:
             raise invalid(
-                f"a deploy prunes networks, secrets and configs, with names of {MAX_NAMES_LENGTH:,} characters at most"
+                "a deploy can prune only networks, secrets and configs, and their names must not exceed "
+                f"{MAX_NAMES_LENGTH:,} characters in total"
             )
 
         def change(tx: Transaction) -> StackDeploy:

@@ -197,7 +197,9 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                 if chunk.problem:
                     yield pb.SearchLogsResponse(warnings=[with_node_names(self._store.view(), chunk.problem)])
         if tracker.has_gap:
-            raise SwarmError(Code.UNAVAILABLE, "the reader fell too far behind the logs: search again")
+            raise SwarmError(
+                Code.UNAVAILABLE, "the client read the logs too slowly and fell too far behind: search again"
+            )
 
     def _to_responses(self, entries: Iterable[Entry]) -> Iterator[pb.SearchLogsResponse]:
         for page in paginate(entries):

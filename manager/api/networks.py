@@ -101,9 +101,8 @@ def remove_network(tx: Transaction, ref: str) -> str:
     users = dependent_services(tx, lambda task: any(attachment.target == network.id for attachment in task.networks))
     if users:
         raise precondition(
-            f"network {network.name} is in use by {format_names('service', users)}: remove them, or "
-            "detach them "
-            f"with `swarmpy service update --network-rm {network.name}`"
+            f"network {network.name} is in use by {format_names('service', users)}: remove each such service, or "
+            f"detach the network with `swarmpy service update --network-rm {network.name}`"
         )
     containers = containers_on_network(tx, network.id)
     if containers:

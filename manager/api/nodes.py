@@ -162,7 +162,7 @@ def _check_promotion(view: StoreView, node: Node) -> None:
         if claim := next(claims, None):
             raise precondition(
                 f"node {node.name} cannot be promoted: it has the data of service {service.name} ({claim.label}), "
-                "which is kept off managers for its deployer. Promote another node, or give the deployer the exception "
+                "and that service's deployer may not run tasks on managers. Promote another node, or give the deployer "
                 f"`--allow managers` and run `swarmpy service update --constraint-rm {WORKERS_ONLY} {service.name}`. "
                 "To leave the data behind, drain the node first"
             )

@@ -72,7 +72,9 @@ def unseal(key: bytes, payload: str, sealed: bytes) -> bytes:
     """Decrypt a secret's data. Raises CORRUPT if it was encrypted with another key or for another payload."""
     data = sealing.unseal(key, payload, sealed)
     if data is None:
-        raise SwarmError(Code.CORRUPT, f"cannot decrypt payload {payload}: recreate its secret")
+        raise SwarmError(
+            Code.CORRUPT, f"cannot decrypt the secret version {payload}: remove the secret and create it again"
+        )
     return data
 
 
@@ -109,7 +111,10 @@ class SecretAndConfigDataProvider:
             if former is not None:
                 is_secret = isinstance(row, Secret)
                 return unseal(get_cluster(view).data_key, wanted, former.data) if is_secret else former.data
-        raise not_found(f"no task of this node needs the payload {wanted!r}, or it was removed")
+        raise not_found(
+            f"cannot fetch the secret or config version {wanted!r}: that version was removed, or no task on this node "
+            "uses it"
+        )
 
 
 class PayloadsServicer(payloads_pb2_grpc.PayloadsServicer):

@@ -105,7 +105,10 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         for backup in point.backups:
             view, what = self._store.view(), f"backup {backup.point.short_id} of volume {backup.volume}"
             if (target := view.get(BACKUP_TARGETS, backup.target_id)) is None:
-                raise precondition(f"the target with {what} was removed: add it, {by_hand(stack, backup.volume)}")
+                raise precondition(
+                    f"the backup target that holds {what} was removed: add the target again, then "
+                    f"{by_hand(stack, backup.volume)}"
+                )
             points = await self._calls.list_points(repository_access(unseal_access(view, target), backup.volume))
             if all(stored.id != backup.point.id for stored in points):
                 raise precondition(

@@ -20,7 +20,7 @@ def check_canary_endpoints(service: Service, spec: ServiceSpec) -> None:
     if spec.release.has_canary and (move := _endpoint_move(service, spec)):
         raise precondition(
             f"service {service.name}: a canary cannot move {move}, because the old tasks would lose their traffic "
-            "before the promotion: add the new one in an update of its own, or use `--update-canary none`"
+            "before the promotion: add the new port or network in a separate update, or use `--update-canary none`"
         )
 
 

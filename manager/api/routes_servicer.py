@@ -71,7 +71,7 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
             routes = (*(route for _, route in all_routes(visible(tx))), *certificates.listed_wildcards)
             route = next((route for route in routes if host in route.hosts), None)
             if route is None:
-                raise not_found(f"no such host among the routes: {host[:255]}; see `swarmpy route ls`")
+                raise not_found(f"no route has the host {host[:255]}: see `swarmpy route ls`")
             row = certificates.row(certificates.owner(route, host))
             _check_renewable(host, certificates.needed().get(row.id), certificates.settings)
             number = 1 + row.renewals_requested
@@ -96,4 +96,6 @@ def _check_renewable(host: str, need: NeededCertificate | None, settings: EdgeSp
     if not need.source and settings.acme_email:
         raise precondition(f"cannot renew {host} without a DNS provider: an admin must run {SET_DNS_PROVIDER}")
     if not need.source:
-        raise precondition(f"cannot renew {host}, because ACME is off: an admin must set `swarm update --acme-email`")
+        raise precondition(
+            f"cannot renew {host}, because ACME is off: an admin must run `swarmpy swarm update --acme-email ADDRESS`"
+        )

@@ -117,9 +117,15 @@ def _check_conflicts(view: StoreView, spec: IssuerSpec) -> None:
         raise precondition(f"a cluster can have {MAX_ISSUERS} issuers: remove one first")
     for other in others:
         if other.kind is spec.kind is IssuerKind.BROWSER:
-            raise precondition(f"people already log in at issuer {other.name}, and there can be only one: remove it")
+            raise precondition(
+                f"issuer {other.name} already handles browser logins, and a cluster can have only one such issuer: "
+                f"remove it first with `swarmpy sso rm {other.name}`"
+            )
         if other.url == spec.url and (other.kind is spec.kind or other.audience == spec.audience):
-            raise SwarmError(Code.ALREADY_EXISTS, f"issuer {other.name} already has this URL: add rules to it")
+            raise SwarmError(
+                Code.ALREADY_EXISTS,
+                f"issuer {other.name} already has this URL: add rules to that issuer with `swarmpy sso grant`",
+            )
 
 
 def _find(view: StoreView, ref: str) -> Issuer:

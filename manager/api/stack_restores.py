@@ -149,8 +149,9 @@ class StackRestore:
     def _owner(self, backup: RestoredBackup) -> Service:
         if (service := self._view.get(SERVICES, backup.service_id)) is None:
             raise precondition(
-                f"the service that had volume {backup.volume} was removed, and a rollback creates none: deploy the "
-                f"earlier files, and run `swarmpy volume restore --backup {backup.point.short_id} {backup.volume}`"
+                f"the service that had volume {backup.volume} was removed, and a rollback cannot recreate it: deploy "
+                "the earlier files, and run "
+                f"`swarmpy volume restore --backup {backup.point.short_id} {backup.volume}`"
             )
         return service
 

@@ -135,7 +135,11 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         stored = _find_upload(tx, image_id)
         with_node = tuple(filter(None, dict.fromkeys((*stored.holders, node_id))))
         if not with_node:
-            raise SwarmError(Code.UNAVAILABLE, f"{image_id} has just lost its holders: try again", retryable=False)
+            raise SwarmError(
+                Code.UNAVAILABLE,
+                f"no node has a copy of image {image_id} any more: upload the image again",
+                retryable=False,
+            )
         if node_id:  # a new copy is a new source, so the problem of an earlier attempt to add a holder may be over
             stored = replace(stored, problem="", upload_node="" if is_verified else node_id)
         tx.update(SWARM_IMAGES, replace(stored, pushed_at=self._clock.now(), holders=with_node))
@@ -157,7 +161,9 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
             image = require_role(tx, SWARM_IMAGES, _find(visible(tx), request.ref))
             uses = image_uses(tx).get(image.id, set())
             if current := [use for use in uses if use.is_current]:
-                raise precondition(f"{image.id} is used by {_describe(current)}: update or remove that first")
+                raise precondition(
+                    f"{image.id} is used by {_describe(current)}: update or remove each such service first"
+                )
             if uses and not request.force:
                 raise precondition(
                     f"{image.id} is needed to roll back {_describe(uses)}: use --force to give up those versions"

@@ -144,7 +144,9 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
             if token.user_id or token.issuer_id:
                 raise precondition(f"token {token.name} has no role of its own: change its user or its issuer's rules")
             if not grants:
-                raise invalid(f"token {token.name} needs a role: to take it away, revoke the token")
+                raise invalid(
+                    f"token {token.name} must keep at least one role: to remove all of its access, revoke the token"
+                )
             check_version(f"token {token.name}", request.version, token.version)
             require_grant_features(tx, grants)
             return tx.update(TOKENS, msgspec.structs.replace(token, grants=grants))

@@ -111,7 +111,8 @@ def loader_task(view: StoreView, loader_id: str) -> Task | None:
         if task.exit_code is None:
             raise precondition(f"the task that loads the dump could not run: {cause}")
         raise precondition(
-            f"the task that loads the dump has ended ({cause}): it must start on an empty volume, without a network"
+            f"the task that loads the dump has ended ({cause}): the service's image must be able to start on an empty "
+            "volume, without a network"
         )
     return task
 

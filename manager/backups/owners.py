@@ -74,9 +74,10 @@ async def restorable_points(
     own = without_other_swarms(points, await calls.list_records(repository_access(access)), get_cluster(view).identity)
     trusted = [point for point in own if not point.shrunk_from_bytes]
     if points and not trusted:
-        fix = f"name one from `swarmpy backup ls {volume}` with --backup"
+        fix = f"to restore anyway, name a backup from `swarmpy backup ls {volume}` with --backup"
         raise precondition(
-            f"the backups of volume {volume} in {target.name} are another swarm's, or have shrunk: {fix}"
+            f"the backups of volume {volume} in {target.name} were made by another swarm, or after the volume's data "
+            f"had shrunk: {fix}"
         )
     return trusted
 

@@ -119,7 +119,7 @@ def check_replicas_stay_whole(view: StoreView, transfer: VolumeTransfer) -> None
         len(transfer.volumes) :
     ]:
         has_backup = (status := view.get(BACKUPS, volume)) is not None and status.latest is not None
-        fix = "name it too" if has_backup else "it has no backup, so restore in place"
+        fix = "name it too in the restore command" if has_backup else "it has no backup, so restore in place"
         raise precondition(f"volume {volume} would have to go to node {transfer.node_name} as well: {fix}")
 
 

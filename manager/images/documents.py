@@ -101,7 +101,9 @@ class _ImageReader:
         for entry in document.manifests:
             manifest = decode(self._read(entry), entry.media_type, self._where)
             if isinstance(manifest, Index):
-                raise invalid(f"{self._where} has an index within its index: upload the inner one")
+                raise invalid(
+                    f"{self._where} has an index within its index, which is not supported: upload the inner image index"
+                )
             self._add_manifest(manifest)
 
     def _add_manifest(self, manifest: Manifest) -> None:

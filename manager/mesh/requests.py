@@ -106,7 +106,10 @@ def _node_impact(view: StoreView, node: Node) -> MeshNodeImpact:
 def _refuse_published_port(view: StoreView, port: int) -> None:
     for service in view.all(SERVICES):
         if any((other.published, other.transport) == (port, Transport.UDP) for other in service.spec.endpoint.ports):
-            raise precondition(f"service {service.name} publishes port {port}/udp: choose another one with --mesh-port")
+            raise precondition(
+                f"service {service.name} publishes port {port}/udp, which the mesh would use: choose another port with "
+                "--mesh-port"
+            )
 
 
 def _risks(view: StoreView, force: bool) -> Iterator[str]:

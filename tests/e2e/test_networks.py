@@ -85,7 +85,7 @@ async def test_networks_and_addresses_survive_a_leader_change(tmp_path: Path) ->
 
         refused = await cluster.manager.cli("network", "rm", "front", check=False)
         assert (refused.status, refused.out) == (1, "")
-        assert "network front is in use by services shop_web, web: remove them" in refused.err
+        assert "network front is in use by services shop_web, web: remove each such service" in refused.err
         removed = await cluster.manager.cli("stack", "rm", "shop")
         assert removed.out == "Removing service shop_web\nRemoving network shop_edge\n"
         await cluster.manager.cli("service", "rm", "web")

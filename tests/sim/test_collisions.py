@@ -322,7 +322,7 @@ async def test_one_override_lets_each_operation_stop_a_member(world, kind):
     lost, kept, _ = world.member_nodes()
     volume, spare = world.member_on(kept), world.spare
     await world.lose(lost, loses_power=False)
-    with pytest.raises(SwarmError, match="waiting for a member"):
+    with pytest.raises(SwarmError, match="waiting for a missing replica"):
         await world.proceed()
     await (world.reboot(kept) if kind == "reboot" else world.move(volume, to_node=spare))
     await world.cluster.wait(60)

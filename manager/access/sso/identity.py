@@ -87,7 +87,9 @@ def no_role_error(spec: IssuerSpec, identity: SsoIdentity, claims: Claims) -> Sw
     if claims.get("email") and not _has_verified_email(claims):
         address = ascii(claims["email"])[:100]
         reason += f"; its address {address} was ignored, because the provider does not mark it as verified"
-    return SwarmError(Code.PERMISSION_DENIED, f"{identity.name} has no role: {reason}; ask an admin for `sso grant`")
+    return SwarmError(
+        Code.PERMISSION_DENIED, f"{identity.name} has no role: {reason}; ask an admin to run `swarmpy sso grant`"
+    )
 
 
 def _meets(claims: Claims, condition: str) -> bool:

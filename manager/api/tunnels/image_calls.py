@@ -37,4 +37,6 @@ def authorize_blob_write(view: StoreView, data: bytes, node_id: str) -> bytes:
                 relayed = swarm_images_pb2.BlobChunk(stack=image.stack, offset=request.offset, data=request.data)
                 fill(relayed.blob, layer)
                 return relayed.SerializeToString()
-    raise SwarmError(Code.PERMISSION_DENIED, "none of your uploads expects this layer on this node: upload it again")
+    raise SwarmError(
+        Code.PERMISSION_DENIED, "none of your uploads expects this layer on this node: upload the image again"
+    )

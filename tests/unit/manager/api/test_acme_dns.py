@@ -139,7 +139,7 @@ async def test_a_mounted_secret_is_refused_for_the_setting_and_withheld_if_it_is
     assert payloads.get("worker", payload) == b"token"
     spec = ClusterSpec(edge=EdgeSpec(acme_dns=SETTING))
     await put(rig.store, CLUSTERS, replace(get_cluster(rig.store.view()), spec=spec))
-    with pytest.raises(SwarmError, match="no task of this node needs"):
+    with pytest.raises(SwarmError, match="no task on this node uses it"):
         payloads.get("worker", payload)
 
 

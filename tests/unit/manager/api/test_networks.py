@@ -149,7 +149,7 @@ async def test_network_in_use_cannot_be_removed() -> None:
         error = await expect_error(remove(made, "front"))
         assert (error.code, error.message) == (
             Code.FAILED_PRECONDITION,
-            "network front is in use by service web: remove them, or detach them with "
+            "network front is in use by service web: remove each such service, or detach the network with "
             "`swarmpy service update --network-rm front`",
         )
         old = Task(id="t", service_id=service.id, spec_version=1, slot=1, state=TaskState.RUNNING)
@@ -173,7 +173,9 @@ async def test_network_needed_for_a_rollback_cannot_be_removed() -> None:
         for number, state in enumerate((UpdateState.NONE, UpdateState.UPDATING)):
             await in_update(made, service, state)
             error = await expect_error(remove(made, "front", f"rm{number}"))
-            assert "front is in use by service web (until its update finishes): remove them" in error.message
+            assert (
+                "front is in use by service web (until its update finishes): remove each such service" in error.message
+            )
         await in_update(made, service, UpdateState.COMPLETED)
         assert await remove(made, "front", "at last") == front.id
 

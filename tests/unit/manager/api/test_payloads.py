@@ -93,7 +93,7 @@ async def test_config_in_use_cannot_be_removed() -> None:
         error = await expect_error(remove_config(made, "a"))
         assert (error.code, error.message) == (
             Code.FAILED_PRECONDITION,
-            "config a is in use by services api, web: remove them, or remove it from them with "
+            "config a is in use by services api, web: remove each such service, or detach the config with "
             "`swarmpy service update --config-rm a`",
         )
         await made.remove("api")
@@ -164,7 +164,7 @@ async def test_secret_is_served_only_to_nodes_that_need_it() -> None:
                 payloads.get("n2", f"{secret}.1")
         error = await expect_error(made.servicer.RemoveSecret(pb.RemoveSecretRequest(request_id="r", ref="one"), None))
         assert error.message == (
-            "secret one is in use by service web: remove them, or remove it from them with "
+            "secret one is in use by service web: remove each such service, or detach the secret with "
             "`swarmpy service update --secret-rm one`"
         )
 

@@ -68,7 +68,7 @@ async def test_requests_are_numbered_audited_and_idempotent(api):
 @pytest.mark.parametrize(
     ("route", "words"),
     [
-        (replace(ROUTE, host="b.test"), "no such host"),
+        (replace(ROUTE, host="b.test"), "no route has the host"),
         (replace(ROUTE, tls=TlsMode.OFF), "tls=off"),
         (replace(ROUTE, tls=TlsMode.ACME), "ACME is off"),
         (replace(ROUTE, tls=TlsMode.SECRET, tls_secret="own"), "swarmpy secret update own"),

@@ -244,7 +244,7 @@ async def test_only_a_capable_node_with_the_task_gets_the_data(shop):
     await shop.start_task()
     provider, payload = SecretAndConfigDataProvider(shop.api.store), shop.secrets()["shop_db"].payload
     assert provider.get("a", payload) == b"canary-1"
-    with pytest.raises(SwarmError, match="no task of this node needs"):
+    with pytest.raises(SwarmError, match="no task on this node uses it"):
         provider.get("b", payload)
 
 
