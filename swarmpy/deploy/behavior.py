@@ -68,9 +68,9 @@ class StackBehavior:
         return list(self._describe(self._expected).values())
 
     async def changes(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:
-        """Return the behavior of each service that these steps change.
+        """Return the new behavior of each service whose behavior these steps change.
 
-        New services are included if any of them has data.
+        If any new service has data, all new services are included.
         """
         await self.predict(steps, existing)
         return self._changed(existing, self._expected)

@@ -146,7 +146,10 @@ class _MountPlanner:
         return decisions
 
     async def _can_send(self, bind: BindMount) -> bool:
-        """Return whether a read-only source is within the limits, and no service of the stack writes to it."""
+        """Return whether the source of a read-only bind mount can be uploaded.
+
+        It must be within the upload limits, and no service of the stack may write to it.
+        """
         source = PurePosixPath(bind.source)
         for service in self._request.whole or self._request.desired.services:
             written = (PurePosixPath(other.source) for other in bind_mounts(service) if not other.mount.read_only)

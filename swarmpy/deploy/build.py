@@ -158,7 +158,10 @@ class StackBuild:
     async def _ship(
         self, builder: Builder, name: str, built: Sequence[StoredImage], current: Sequence[str], *, upload: bool
     ) -> str:
-        """Return the reference of a built image, after uploading it unless one of `current` has the same content."""
+        """Upload a built image and return its reference.
+
+        If one of the deployed images in `current` has the same content, return that image's reference instead.
+        """
         sent_bytes: dict[str, int] = {}
         total = ""  # the total size, which is known once all layers are packed
 

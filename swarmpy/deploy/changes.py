@@ -16,7 +16,8 @@ _SIGNS: Final = {DeployAction.CREATE: "+", DeployAction.UPDATE: "~", DeployActio
 class PlannedChange(NamedTuple):
     """What a deploy would do to one object. `kind` is `service`, `network`, `secret`, `config` or `files`.
 
-    Only services and networks have a `summary`. Only updates of services have `keys`, with values masked already.
+    Only services and networks have a `summary`. For a service update, `keys` lists the Compose keys that change. Any
+    values that must be hidden are already masked.
     """
 
     action: DeployAction

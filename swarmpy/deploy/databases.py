@@ -34,7 +34,10 @@ if TYPE_CHECKING:
 async def check_data_directories(
     resolver: ServiceImageResolver, stack: str, services: Sequence[StackService], existing: Sequence[Service]
 ) -> None:
-    """Raise if a PostgreSQL server would exit because of a mount, or miss its data. The images must be pinned."""
+    """Raise an error if a service's mounts would make PostgreSQL exit, or start without its existing data.
+
+    The services' images must already be pinned to digests.
+    """
 
     async def find(spec: ServiceSpec) -> DataDirectory | None:
         base = spec.labels.get(DATABASE_LABEL) or await resolver.predict_database(spec.task.container.image)

@@ -31,7 +31,7 @@ async def check_discovery(
     """Refuse a stack whose reverse proxy would not find its backends, or warn if that is uncertain. Return any notes.
 
     Args:
-        services: as the managers would store them.
+        services: the stack's services, with their specs as the managers would store them.
     """
     own = {service.spec.name: service for service in services}
     if not any(mounts_docker_socket(service.spec) or is_marked_for_a_proxy(service.spec) for service in services):
@@ -75,7 +75,10 @@ async def check_discovery(
 
 
 def _advised_node(spec: ServiceSpec, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]) -> str:
-    """Return the id of the node on which a single replica starts because of its adoption; empty if there is none."""
+    """Return the ID of the node on which a single-replica service starts because it was adopted from Docker there.
+
+    The result is empty if there is no such node.
+    """
     advised = listed_in(spec, START_NODES_LABEL)
     suitable = [node.id for node in nodes if advised == {node.id} and can_run_on(spec, node)]
     is_there = is_single_replica(spec) and advised.issuperset(placed.get(spec.name, ()))
@@ -83,7 +86,7 @@ def _advised_node(spec: ServiceSpec, nodes: Sequence[Node], placed: Mapping[str,
 
 
 def _kept_with(observer: ServiceSpec, specs: Sequence[ServiceSpec]) -> Collection[str]:
-    """Return the names of the services that run on the observer's node because they share volumes with it."""
+    """Return the names of the services that run on the same node as the service `observer`, due to shared volumes."""
     groups = sharing_services(specs) if GROUP_LABEL in observer.labels else []
     return [spec.name for group in groups if observer in group.specs for spec in group.specs]
 

@@ -23,7 +23,8 @@ async def deploy_stack(client: Client, options: DeployOptions, listener: DeployL
         listener: receives the messages and the progress. Without one, they are discarded.
 
     Raises:
-        SwarmError: the deploy was refused, has failed or was rolled back. The message says what stays changed.
+        SwarmError: the deploy was refused, has failed or was rolled back. The message says which changes were
+            not undone.
     """
     listener = listener or DeployListener()
     try:

@@ -132,7 +132,7 @@ class ServiceImageResolver:
         return isinstance(found, SwarmError) and found.reason is Reason.IMAGE_VANISHED
 
     async def look_up(self, spec: ServiceSpec, before: ServiceSpec | None) -> SwarmError | None:
-        """Query the registry as `resolve` will, and return its error instead of warning of it."""
+        """Look up the image's digest ahead of `resolve`. If the lookup fails, return the error, without a warning."""
         image = spec.task.container.image
         if not image or "@" in image or is_swarm_image(image) or not self._needs_lookup(spec, before):
             return None
@@ -140,7 +140,7 @@ class ServiceImageResolver:
         return found if isinstance(found, SwarmError) else None
 
     async def check_login(self, spec: ServiceSpec, before: ServiceSpec | None) -> str:
-        """Return an error message if only the user's login can pull the image, and the nodes would have none.
+        """Return an error message if the image needs the user's registry login, and the nodes would not get that login.
 
         If the tasks may start anyway, only print a warning. That is the case if a node has the image, or if the service
         already uses the same repository, perhaps through a mirror that the lookup does not know.
@@ -203,7 +203,7 @@ class ServiceImageResolver:
         return with_image(spec, await self._lookup_digest(tag) or tag)
 
     async def _index_manifests(self, image: str) -> Mapping[str, str]:
-        """Return the platforms in a pinned image's index by digest; empty if there is no readable index."""
+        """Return the platform of each manifest in an image's index, by digest; empty if no index can be read."""
         if image not in self._manifests:
             found = await self._try_query(self._query_manifests, image)
             # After an error, the image counts as different from any other.
@@ -270,7 +270,7 @@ class ServiceImageResolver:
         return found
 
     async def _latest_upload(self, image: str) -> str:
-        """Return the latest upload of a swarm image that is named without its digest."""
+        """Return the latest uploaded version of an image that is stored in the swarm and named without a digest."""
         repository = image.removesuffix(":latest")
         if repository not in self._uploads:
             uploads = (status.image for status in await self._client.swarm_images.list() if status.image.is_complete)
@@ -318,7 +318,8 @@ class ServiceImageResolver:
     async def _query_registry(self, tag: str, auth: RegistryAuth | None) -> str:
         """Resolve a tag to a digest through the node.
 
-        On the user port, query the registry from this machine instead: users may not make a node connect to a host.
+        A client of the managers' port for remote users queries the registry from its own machine instead, because those
+        users may not make a node connect to other hosts.
         """
         if self._client.has_node:
             return await self._client.images.resolve(tag, auth=auth)

@@ -1,4 +1,4 @@
-"""The images of a stack's services that have a `build`: new ones with `--build`, and otherwise their last ones."""
+"""Images for a stack's services that have a `build` key. Without `--build`, a service keeps its last built image."""
 
 from __future__ import annotations
 

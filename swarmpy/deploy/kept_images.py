@@ -119,9 +119,10 @@ class KeptImages:
         return old if keeps else ""
 
     async def _repeat_issues(self, stack: ConvertedStack, deployed: Mapping[str, Service]) -> None:
-        """Warn of the leader's "image vanished" issues for services whose digest this deploy keeps without a lookup.
+        """Warn if the deploy keeps an image digest that the leader has reported as gone from its registry.
 
-        That happens if the file names the digest, or if `--resolve-image` leaves it unchanged.
+        This covers digests that are kept without a lookup: the Compose file names the digest, or `--resolve-image`
+        leaves it unchanged.
         """
         unchanged = set()
         for spec in (service.spec for service in stack.services if service.spec.name in deployed):

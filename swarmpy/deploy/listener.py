@@ -47,11 +47,11 @@ class DeployListener:
             self.warn(text)
 
     def event(self, text: str) -> None:
-        """Report a step that a row also shows. By default, this calls `echo`."""
+        """Report a step that a progress row (see `set_row`) also shows. By default, this calls `echo`."""
         self.echo(text)
 
     def note(self, text: str) -> None:
-        """Report progress that no row shows. By default, this calls `echo`."""
+        """Report progress that is not shown in a progress row (see `set_row`). By default, this calls `echo`."""
         self.echo(text)
 
     def table(self, rows: Sequence[Sequence[str]]) -> None:
@@ -62,7 +62,7 @@ class DeployListener:
         """Report a piece of an image builder's output, which may end in the middle of a line."""
 
     def start(self) -> None:
-        """Start showing progress. The files have been read, and the secrets' commands have ended."""
+        """Start showing progress. This is called after reading the Compose files and running secret commands."""
 
     def set_row(self, key: str, label: str, text: str, *, is_done: bool = False) -> None:
         """Add or change the row that shows the progress of a service or an image."""

@@ -62,7 +62,7 @@ async def _update_network(listener: MessageListener, client: Client, spec: Netwo
 
 
 def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:
-    """Return whether a deploy changes the IPv6 setting of an existing network, which must be the stack's own.
+    """Return whether a deploy changes the IPv6 setting of an existing network. Only the stack's own networks change.
 
     If IPv6 is on and the file omits the setting, IPv6 stays on. The old tasks may need it until the deploy succeeds,
     and so may the version that a rollback restores.

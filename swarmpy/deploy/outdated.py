@@ -66,7 +66,7 @@ async def _check_service(client: Client, resolver: ServiceImageResolver, service
 
 
 def _pinned(service: Service) -> str:
-    """Return the service's image if it is a registry's digest; otherwise an empty string."""
+    """Return the service's image if it is pinned to a digest in a registry; otherwise an empty string."""
     image = service.spec.task.container.image
     return image if can_vanish(image) else ""
 

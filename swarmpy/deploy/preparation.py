@@ -57,7 +57,7 @@ async def drop_disallowed_settings(
 def keep_deployed_protection(
     listener: MessageListener, desired: ConvertedStack, existing: Iterable[Service]
 ) -> ConvertedStack:
-    """Return the stack with the backups and the volume affinity that its file would otherwise turn off."""
+    """Return the stack with the deployed backup and volume affinity settings that its Compose file does not mention."""
     kept, notes = keep_protection(desired, existing)
     for note in notes:
         listener.warn(f"Note: {note}")
@@ -65,7 +65,7 @@ def keep_deployed_protection(
 
 
 async def check_volumes(client: Client, name: str, desired: ConvertedStack, existing: Sequence[Service]) -> None:
-    """Raise FAILED_PRECONDITION if a repeated declaration would switch the stack to another volume."""
+    """Raise FAILED_PRECONDITION if an ambiguous volume declaration would switch the stack away from its data."""
     if not desired.ambiguous_volumes:
         return
     try:

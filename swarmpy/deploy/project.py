@@ -110,7 +110,7 @@ def _find_default_file(listener: MessageListener, cwd: Path, environ: Mapping[st
 
 
 def _find_above(cwd: Path) -> list[str]:
-    """Return the file that Compose would find in a parent directory, if any. It may be another project's."""
+    """Return the file that Compose would find in a parent directory, if any. The file may belong to another project."""
     paths = (parent / name for parent in cwd.parents for name in DEFAULT_FILES)
     return next(([os.path.relpath(path, cwd)] for path in paths if os.path.lexists(path)), [])
 

@@ -93,7 +93,7 @@ def report_next_runs(listener: DeployListener, specs: Sequence[ServiceSpec]) -> 
 
 
 def repeat_unset_variables(listener: MessageListener, request: DeployRequest) -> None:
-    """Warn again of unset variables, unless the first warning is still among the last lines."""
+    """Repeat the warning about unset environment variables if build or progress output has followed it."""
     names = request.unset_variables
     if names and not request.quiet and (request.images.build or not request.detach):
         subject = f"variable {names[0]} is" if len(names) == 1 else f"variables {join_words(names)} are"

@@ -59,7 +59,7 @@ class Probes(NamedTuple):
 
 
 def find_routes(routes: Sequence[RouteStatus], host: str, path: str) -> list[RouteStatus]:
-    """Return the routes of a host or, for a path other than `/`, the one that serves it.
+    """Return all routes of a host if `path` is `/`. Otherwise, return only the route that serves the path.
 
     Raises:
         SwarmError: NOT_FOUND.
@@ -89,7 +89,7 @@ def foreign_addresses(resolved: Sequence[str], listing: RouteListing) -> list[st
 
 
 def known_problems(listing: RouteListing, service_ids: Collection[str]) -> tuple[list[str], list[str]]:
-    """Return the managers' problems with these services' routes, as two lists: failures, and work still in progress."""
+    """Return the problems that the managers report for these services' routes: (failures, work still in progress)."""
     failed = [f"{check.text}: {check.fix}" for check in _check_any_node(listing)]
     for problem in dict.fromkeys(problem for node in listing.nodes for problem in node.problems):
         names = [node.name for node in listing.nodes if problem in node.problems]

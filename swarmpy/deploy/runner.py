@@ -114,7 +114,10 @@ class DeployRunner:
         )
 
     async def _begin(self, ticket: DeployTicket, *, is_staged: bool) -> StackDeploy:
-        """Record the deploy before its first change. Raises OUT_OF_SEQUENCE if one that started later has begun."""
+        """Register the deploy with the managers, before its first change.
+
+        Raises OUT_OF_SEQUENCE if a deploy that was started later has already been registered.
+        """
         request, images, subject, author = self._request, self._request.images, "", ""
         if images.source is not None:
             where = (images.directory, images.source.commit, images.environ)
@@ -162,7 +165,7 @@ class DeployRunner:
             report_behaviors(listener, request.name, await self._behavior.changes(self._steps, existing))
 
     def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
-        """Add a dependency on each service whose host name another mentions. Skip this in a partial deploy."""
+        """Make each service depend on the services whose host names it mentions. Skip this in a partial deploy."""
         protected = {service.name for service in existing if service.has_safe_defaults}
         return services if self._request.whole else with_named_hosts(services, protected)
 

@@ -36,7 +36,7 @@ _SSH_KEY_END: Final = b"-----END OPENSSH PRIVATE KEY-----\n"
 async def run_secret_commands(
     listener: DeployListener, environ: Mapping[str, str], data: Sequence[StackConfigOrSecret], *, is_allowed: bool
 ) -> list[StackConfigOrSecret]:
-    """Return the secrets and configs with the output of their commands as their text.
+    """Return the secrets and configs. For each that has a command, run the command and use its output as the text.
 
     The commands run one at a time, so that a vault is unlocked once and prompts do not mix.
 

@@ -45,7 +45,7 @@ async def check_shared_volumes(
     Return, by service name, the labels to add so that the scheduler keeps such services together.
 
     Args:
-        services: as the managers would store them.
+        services: the stack's services, with their specs as the managers would store them.
     """
     specs = [service.spec for service in services]
     groups, readers = sharing_services(specs), list(global_readers(specs))

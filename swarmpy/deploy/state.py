@@ -52,7 +52,7 @@ async def vanished_warning(
 
 
 async def task_nodes(client: Client, services: Iterable[Service]) -> dict[str, set[str]]:
-    """Return, by service name, the ids of the nodes that have wanted tasks of these services."""
+    """Return, by service name, the IDs of the nodes on which these services have tasks that should be running."""
     names = {service.id: service.name for service in services}
     found: dict[str, set[str]] = {}
     for task in await client.tasks.list(TaskFilter(service_ids=tuple(names))) if names else ():

@@ -59,7 +59,7 @@ async def choose_builder(
     """Return the chosen builder or else the first that works.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, with the problem of each.
+        SwarmError: FAILED_PRECONDITION if no builder works. The message gives each builder's problem.
     """
     problems = []
     for name in builder_names(environ, choice):

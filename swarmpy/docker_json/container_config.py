@@ -44,7 +44,10 @@ _IGNORED_FIELDS: Final[Mapping[str, object]] = {
     **dict.fromkeys(("ReadonlyPaths", "StorageOpt", "VolumesFrom"), None),
     "ConsoleSize": [0, 0],
 }
-"""`HostConfig` fields that have no effect, with Docker's unset values. A value from the client is echoed back."""
+"""`HostConfig` fields that have no effect, each with the value that Docker shows when the field is unset.
+
+If the client has set a field, the client's value is shown instead.
+"""
 _NULLS: Final[Mapping[str, object]] = {
     "Links": [],
     **{name: [] for name, unset in _IGNORED_FIELDS.items() if unset is None},

@@ -69,10 +69,11 @@ def mark_explicit_configs(requested: ServiceSpec, body: JsonObject) -> ServiceSp
 
 
 def mark_omitted_settings(requested: ServiceSpec, body: JsonObject, service: Service | None = None) -> ServiceSpec:
-    """Record which update settings a client leaves to the swarm, in a new service or an update of `service`.
+    """Record which update and rollback settings the client has omitted, so that the swarm's defaults apply to them.
 
     Docker's clients send back the whole spec that they have read. So a default value that comes back unchanged still
-    counts as omitted, and an update or rollback config that `without_defaults` has hidden stays as it was.
+    counts as omitted. An update or rollback config with only default values is hidden from clients, so its absence from
+    the request changes nothing. `service` is None for a new service.
     """
     was_omitted = omitted_paths(service.spec) if service else ()
     omitted = {}

@@ -39,7 +39,10 @@ _CHOICES: Final = {
 
 
 def matches_all(filters: Filters, tests: Mapping[str, Callable[[str], bool]]) -> bool:
-    """Return whether each filter that has a test is either absent or has a value that passes the test."""
+    """Return whether all filters named in `tests` pass.
+
+    A filter passes if it was not given, or if its test accepts any of its values.
+    """
     return all(not filters[key] or any(map(test, filters[key])) for key, test in tests.items())
 
 

@@ -103,7 +103,7 @@ def parse_oci_platform(text: str) -> str:
     """Return `os/architecture[/variant]` for a JSON-encoded OCI platform; empty for none.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT, it is not one.
+        SwarmError: INVALID_ARGUMENT, `text` is not a valid platform.
     """
     if not text:
         return ""

@@ -95,7 +95,7 @@ def network_row(view: NetworkView, *, no_trunc: bool) -> dict[str, Any]:
 
 
 def network_document(view: NetworkView, containers: Iterable[ContainerAttachment] = ()) -> Document:
-    """Return a network as `network inspect` shows it, with containers that are on it."""
+    """Return a network as `network inspect` shows it, including the attached containers."""
     network, spec = view.network, view.spec
     document: Document = {"Name": view.name, "Id": view.id, "Created": ZERO_TIME}
     config: Document = {}
@@ -137,7 +137,7 @@ def network_document(view: NetworkView, containers: Iterable[ContainerAttachment
 
 
 def with_ignored_settings(document: Document, spec: NetworkSpec) -> Document:
-    """Add the settings that the client requested but that have no effect to a network's document, and return it."""
+    """Add ignored settings to a network's document, and return it. These are requested settings that have no effect."""
     given = JsonObject(json.loads(spec.given or "{}"))
     ipam = given.get_object("IPAM")
     document["Options"] |= given.get_string_map("Options")

@@ -21,7 +21,7 @@ from swarmpy.registry.reference import LEGACY_ADDRESS
 from swarmpy.template.optional_fields import FreeFormMapping
 
 API_VERSION: Final = "1.51"
-"""The API version of `ENGINE_VERSION`: clients derive the features of one from the other."""
+"""The API version reported to clients. It must match `ENGINE_VERSION`, since clients infer features from either."""
 MIN_API_VERSION: Final = "1.24"
 ENGINE_VERSION: Final = "28.5.2"
 """The Docker Engine version reported to clients: a recent release, without a suffix."""

@@ -272,7 +272,7 @@ def _restart_policy_document(policy: RestartPolicy) -> Document:
 
 
 def _mode(spec: ServiceSpec) -> Document:
-    """Return `Mode`. The other modes read as null in templates, which test them to find the active one."""
+    """Return `Mode`. In `--format` templates the inactive modes are null, so templates can test for the active mode."""
     schedule = spec.mode.schedule
     schedule_document = schedule and {
         "Cron": schedule.cron,

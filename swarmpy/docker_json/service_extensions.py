@@ -181,7 +181,7 @@ def rollout_status_document(service: Service) -> Document | None:
 
 
 def autoscaling_status_document(service: Service) -> Document | None:
-    """Return the replica count in force, and the autoscaler's latest decision."""
+    """Return the current desired replica count, and the autoscaler's latest decision."""
     if service.spec.autoscaling is None:
         return None
     decision = service.autoscaled

@@ -34,9 +34,9 @@ class BuildClientDirectory(NamedTuple):
 class BuildInputs:
     """The input locations of a build.
 
-    `session` serves everything except directories. `upload` is an archive that replaces `context` and `dockerfile`.
-    `contexts` (directories) and `images` (`docker-image://NAME`) are the additional build contexts, by their names in
-    the Dockerfile.
+    `session` is the ID of the client session that serves all inputs except directories. `upload` is an archive that
+    replaces `context` and `dockerfile`. `contexts` (directories) and `images` (`docker-image://NAME`) are the
+    additional build contexts, by their names in the Dockerfile.
     """
 
     session: str
@@ -48,7 +48,7 @@ class BuildInputs:
 
     @classmethod
     def default(cls, session: str) -> BuildInputs:
-        """Return a source with the default directory names, `context` and `dockerfile`."""
+        """Return inputs with the default directory names, `context` and `dockerfile`."""
         return cls(session, BuildClientDirectory(_CONTEXT, session), BuildClientDirectory(_DOCKERFILE, session))
 
 

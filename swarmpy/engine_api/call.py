@@ -296,7 +296,10 @@ def empty_response(status: int = 204) -> web.Response:
 
 
 def error_response(error: ApiError) -> web.Response:
-    """Return an error response. Messages quote the request, which may be long, or have unpaired surrogates."""
+    """Return an error response.
+
+    The message may quote the request, so it is shortened if necessary, and unpaired surrogates are escaped.
+    """
     text = error.message.encode(errors="backslashreplace").decode()
     if len(text) > _MAX_MESSAGE_CHARACTERS:
         text = f"{text[: _MAX_MESSAGE_CHARACTERS // 2]} ... {text[-_MAX_MESSAGE_CHARACTERS // 2 :]}"

@@ -25,5 +25,8 @@ def match_prefix(ref: str, own_ids: Iterable[str]) -> list[str]:
 
 
 def refers_to_task(ref: str, container: Container) -> bool:
-    """Return whether `ref` refers to this container's task rather than the container; `docker inspect` tries both."""
+    """Return whether `ref` refers to this container's task rather than to the container.
+
+    `docker inspect` looks up a reference both as a container and as a task.
+    """
     return bool(container.service_id) and container.id.startswith(ref)

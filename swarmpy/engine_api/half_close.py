@@ -1,7 +1,7 @@
 """Serving of clients that close their sending side after a request, as `nc -N` and `socat` do.
 
-aiohttp mistakes the end of input for a disconnect, and cancels the handler. On a UNIX socket, POLLHUP tells the two
-apart.
+aiohttp mistakes the end of input for a disconnect, and cancels the handler. On a UNIX socket, only a real disconnect
+sets POLLHUP.
 """
 
 from __future__ import annotations

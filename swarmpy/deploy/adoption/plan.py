@@ -327,7 +327,7 @@ class _Planner:
                     self._step(f"leave {path} in place, since it has no database; the new tasks write to it")
 
     def _covered(self, bind: BindMount) -> list[str]:
-        """Return the paths inside a bind mount that another Compose mount also covers, or that get their own volume."""
+        """Return the paths inside a bind mount on which Compose mounts something else, or that get their own volume."""
         targets = {mount.target for container in self._containers(bind.service) for mount in container.mounts}
         volumes = filter(_is_plain_volume, bind.service.spec.task.container.mounts)
         targets.update(normalize_path(mount.target) for mount in volumes)

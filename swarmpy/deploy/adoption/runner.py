@@ -224,7 +224,7 @@ class AdoptionRunner:
         return dataclasses.replace(request, desired=desired, take_over=self._take_over)
 
     async def _provide_images(self, client: Client) -> None:
-        """Give the node the images that Docker has, and note them in the record."""
+        """Make Docker's images of the project available to the node, and list them in the adoption record."""
         provider = ImageProvider(self._listener, client, self._request, self._node.id, self._show)
         images = await provider.provide(self._project, self._plan.images)
         services = self._request.desired.services

@@ -40,7 +40,7 @@ class AdoptionUndo:
     async def watch_tasks(self) -> None:
         """Record the tasks that become ready, until cancelled.
 
-        A stopped task does not show whether it was ever ready.
+        This must be recorded as it happens, because a stopped task does not show whether it was ever ready.
         """
         assert self._seen is not None
         with contextlib.suppress(SwarmError):  # if the watch fails, assume below that any task may have served
@@ -57,7 +57,7 @@ class AdoptionUndo:
 
         Args:
             start: the step at which the failed command started.
-            may_be_copied: that command has tried to store `copied_at`.
+            may_be_copied: the failed command has tried to record that the data was copied.
         """
         client, node = self._client, self._node_name
         stored = await client.adoptions.get(record.id)

@@ -43,7 +43,7 @@ async def _warn_about_ports(listener: MessageListener, client: Client, services:
 
 
 async def _warn_about_tasks(listener: MessageListener, client: Client, services: Sequence[Service]) -> None:
-    """Warn about tasks that are away from their volume's data, have closed ports, or have not been seen to stop."""
+    """Report the tasks' data, port and smoke test warnings, and warn about removed tasks that may still be running."""
     from swarmpy.client import TaskFilter
     from swarmpy.client.rollout import is_stopping
 

@@ -35,7 +35,7 @@ MAX_NOTICES: Final = 12
 
 @dataclass(frozen=True)
 class Notice:
-    """Lines for the user, and the task whose log should follow them."""
+    """A message about a rollout problem. If `quoted` is set, that task's log is printed after the `lines`."""
 
     lines: tuple[str, ...] = ()
     quoted: Task | None = None

@@ -112,7 +112,7 @@ def describe_availability(rollout: Rollout, url: str = "") -> str:
 
 
 def _name_version(rollout: Rollout, tasks: Sequence[Task]) -> str:
-    """Return the number, and if it is known the commit, of the version that old tasks run."""
+    """Return the number of the service version that the old tasks run, with its Git commit if that is known."""
     origin = rollout.service.origin
     if rollout.service.spec_version != rollout.version and origin is not None and origin.restored_from:
         return f"{origin.restored_from}, commit {origin.source.short}" if origin.source else str(origin.restored_from)
@@ -120,7 +120,7 @@ def _name_version(rollout: Rollout, tasks: Sequence[Task]) -> str:
 
 
 def one_off_hint(rollout: Rollout) -> Iterator[str]:
-    """Yield a hint for a stack file whose new service keeps exiting, since it may be meant to run only once."""
+    """Yield a hint if a new service of a stack keeps exiting, because the service may be meant to run only once."""
     service = rollout.service
     if not service.stack or service.spec_version > 1 or service.spec.endpoint.ports or service.spec.mode.kind.is_job:
         return
