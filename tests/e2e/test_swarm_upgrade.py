@@ -158,8 +158,8 @@ async def test_node_returns_from_a_release_that_does_not_start_and_rollback_skip
         tasks = await start_web(cluster)
         with HttpLoad("new", [f"{node.address}:{PORT}" for node in cluster.nodes]) as load:
             printed = await upgrade(manager, broken, status=1)
-        cause = f"it returned from {release_name(broken)} to {release_name(old)}, because swarmpyd exited"
-        assert f"node2 failed: {cause}" in printed
+        cause = f"rolled back from release {release_name(broken)} to {release_name(old)}, because swarmpyd exited"
+        assert f"node2 failed: the node {cause}" in printed
         assert (load.outcome.failed, load.outcome.failures) == (0, [])
         assert await versions(cluster) == [__version__] * 2
         assert cluster.current(worker) == release_name(old)

@@ -286,7 +286,7 @@ def validate_ulimits(wanted: tuple[Ulimit, ...]) -> dict[str, tuple[int, int]]:
     checked = {}
     for limit in wanted:
         if limit.name not in ULIMITS:
-            raise invalid(f"unknown ulimit {limit.name!r}")
+            raise invalid(f"unknown ulimit {limit.name!r}; use one of {', '.join(sorted(ULIMITS))}")
         hard = limit.hard if limit.hard != _UNLIMITED else float("inf")
         soft = limit.soft if limit.soft != _UNLIMITED else float("inf")
         if soft > hard:

@@ -56,7 +56,9 @@ class NodeUfwRules:
             SwarmError: ufw is not in force with these rules. The message has the fix.
         """
         if other := await asyncio.to_thread(self._host.other_firewall):
-            raise precondition(f"{other} is in charge, and swarmpy manages only ufw: turn that firewall off")
+            raise precondition(
+                f"{other} is in charge of this node's firewall, but swarmpy manages only ufw: turn off {other}"
+            )
         if not self._ufw.is_installed():
             raise precondition("ufw is not installed: run `apt-get install ufw`")
         settings, existing = await asyncio.to_thread(lambda: (self._ufw.settings(), self._ufw.rules()))

@@ -165,7 +165,10 @@ class HeldBlobs:
 async def _append(writer: ContentWriter, blob: ImageBlob, offset: int, chunks: AsyncIterator[bytes]) -> None:
     """Write `chunks`, which start at `offset` in the blob. Skip bytes that an earlier attempt has stored."""
     if not 0 <= offset <= writer.offset:
-        raise SwarmError(Code.UNAVAILABLE, f"the start of layer {blob.digest} is no longer on the node: try again")
+        raise SwarmError(
+            Code.UNAVAILABLE,
+            f"cannot resume layer {blob.digest}: the node no longer has the part sent earlier; try again",
+        )
     async for chunk in chunks:
         if offset + len(chunk) > blob.size_bytes:
             raise _corrupt_error(blob, f"it has more than the {blob.size_bytes} bytes that the manifest declares")

@@ -144,9 +144,13 @@ class ImageCatalog:
         if named and not [name for name in remaining if "@" not in name] and "@" not in names[0]:
             names, remaining = row.names, ()  # removing the last tag also removes the digest references
         if not named and len(row.tags) > 1 and not force:
-            raise precondition(f"image {text} has the names {', '.join(row.tags)}: remove them, or use --force")
+            raise precondition(
+                f"image {text} has the names {', '.join(row.tags)}: remove it by each name, or use --force"
+            )
         if not remaining and row.used_by and not force:
-            raise precondition(f"image {text} is used by {_format_containers(row.used_by)}: remove those first")
+            raise precondition(
+                f"image {text} is used by {_format_containers(row.used_by)}: remove those containers first"
+            )
         return await self._delete([(row, names, not remaining)])
 
     async def prune(self, prune_filter: PruneFilter, *, every: bool = False) -> ImageRemovalResult:

@@ -111,7 +111,7 @@ def _merge_container_settings(config: Document, container: ContainerSpec) -> Non
 
 def _apply_change(config: Document, line: str) -> None:
     if len(line) > MAX_CHANGE_CHARACTERS:
-        raise invalid(f"a change is {len(line)} characters long; the maximum is {MAX_CHANGE_CHARACTERS}")
+        raise invalid(f"a --change instruction is {len(line)} characters long; the maximum is {MAX_CHANGE_CHARACTERS}")
     word, _, rest = line.strip().partition(" ")
     instruction, rest = _INSTRUCTIONS.get(word.upper()), rest.strip()
     if instruction is None:

@@ -120,7 +120,10 @@ class PeerReader:
                 while (chunk := await asyncio.wait_for(call.read(), IDLE_TIMEOUT_S)) is not grpc.aio.EOF:
                     offset += len(chunk.data)
                     if offset > wanted.size:
-                        raise SwarmError(Code.CORRUPT, f"node {source.name} sent too much of {wanted.digest}")
+                        raise SwarmError(
+                            Code.CORRUPT,
+                            f"node {source.name} sent more than the expected {wanted.size} bytes of {wanted.digest}",
+                        )
                     yield chunk.data
                 return
             except TimeoutError:

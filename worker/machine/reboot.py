@@ -51,7 +51,9 @@ class MachineRebooter(node_pb2_grpc.MachineServicer):
         try:
             return pb.RebootResponse(refusal=await asyncio.to_thread(systemd.reboot, os.environ))
         except subprocess.TimeoutExpired as error:
-            raise SwarmError(Code.DEADLINE_EXCEEDED, "`systemctl reboot` has not returned") from error
+            raise SwarmError(
+                Code.DEADLINE_EXCEEDED, "`systemctl reboot` timed out; the node may still reboot"
+            ) from error
 
     async def _refusal(self) -> str:
         state_dir = self._node_env.state_dir

@@ -70,7 +70,9 @@ def convert_profile(text: str, features: NodeContainerFeatures, capabilities: fr
         SwarmError: INVALID_ARGUMENT for a malformed profile; FAILED_PRECONDITION if this node has no seccomp.
     """
     if not features.seccomp:
-        raise precondition("this node's kernel has no seccomp: run the container elsewhere, or without a profile")
+        raise precondition(
+            "this node's kernel has no seccomp support: run the container on another node, or without a seccomp profile"
+        )
     parsed = parse_profile(text)
     native = _ARCHITECTURES.get(features.arch, ("",))[0]
     mapped = [(m.architecture, *(m.sub_architectures or ())) for m in parsed.arch_map or () if m.architecture == native]

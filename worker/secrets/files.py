@@ -127,7 +127,10 @@ class TaskSecretAndConfigFiles:
             for reference in references:
                 if name in (reference.target or reference.source, reference.source):
                     return self._store.read(reference.payload).decode("utf-8", "surrogateescape")
-            raise invalid(f"template {template.source} refers to {name}, which the service does not have")
+            raise invalid(
+                f"template {template.source} refers to {name}, which the service does not have; add that secret or "
+                "config to the service"
+            )
 
         def variable(name: str) -> str:
             if secret := secret_variables(container).get(name):

@@ -101,7 +101,10 @@ class SecretAndConfigDataStore:
             SwarmError: FAILED_PRECONDITION if it is gone, as after a reboot.
         """
         if not self.contains(payload):
-            raise precondition(f"the data of a secret or config is no longer in {self._root}: replace the task")
+            raise precondition(
+                f"the data of a secret or config is no longer in {self._root}, for example after a reboot: replace "
+                "the task with `swarmpy service update --force SERVICE`"
+            )
         return next((self._data / payload).iterdir()).read_bytes()
 
     def retain(self, task_id: str, payload: str) -> None:
@@ -282,5 +285,6 @@ def _translate_os_errors(location: Path) -> Iterator[None]:
     except OSError as error:
         raise SwarmError(
             Code.RESOURCE_EXHAUSTED,
-            f"cannot store secrets and configs in {location}: {(error.strerror or str(error)).lower()}; free memory",
+            f"cannot store secrets and configs in {location}: {(error.strerror or str(error)).lower()}; free "
+            "some memory on this node",
         ) from error

@@ -30,7 +30,7 @@ async def commit(
     container = api.get(ref)
     base = api.files(container.id).image()
     if base is None:
-        raise precondition(f"container {ref} has no file system yet")
+        raise precondition(f"container {ref} has no file system yet; start the container before you commit it")
     settings = CommitSettings(
         container=api.assignment(container.id).version.task.container,
         ports=[f"{binding.target}/{enum_name(binding.transport)}" for binding in container.config.ports],

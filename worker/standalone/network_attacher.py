@@ -300,7 +300,9 @@ class NetworkAttacher:
             (attachment for attachment in wanted if attachment.links or attachment.mac_address), None
         ):
             what = "links" if with_local_options.links else "a MAC address"
-            raise invalid(f"{what} can only be set on local networks, and {with_local_options.target} is not one")
+            raise invalid(
+                f"{what} can only be set on local networks, and {with_local_options.target} is not a local network"
+            )
         try:
             # The managers may still reserve a static address for a container that was just removed. Send the current
             # attachments first, to free that address. The background loop cannot send them, because the lock is held
@@ -314,7 +316,8 @@ class NetworkAttacher:
             for attachment, actual in zip(wanted, allocated, strict=True):
                 if attachment.address not in ("", actual.address):
                     raise precondition(
-                        f"the managers' version does not support the static address {attachment.address}; upgrade them"
+                        f"cannot assign the static address {attachment.address}: the managers run a release without "
+                        "static addresses; upgrade the managers"
                     )
             return allocated
         finally:

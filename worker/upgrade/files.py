@@ -45,7 +45,7 @@ async def receive_archive(path: Path, sha256: str, size_bytes: int, chunks: Asyn
             file.flush()
             await asyncio.to_thread(os.fsync, file.fileno())
         if digest.hexdigest() != sha256:
-            raise SwarmError(Code.CORRUPT, "the archive that arrived does not have its digest: try again")
+            raise SwarmError(Code.CORRUPT, "the uploaded release archive does not match its SHA-256 digest: try again")
         partial.replace(path)
     finally:
         partial.unlink(missing_ok=True)

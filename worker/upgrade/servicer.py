@@ -119,8 +119,8 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
         if self._attempt_record.exists() and self._attempt_record.read_bytes() == attempt:
             cause = self._failure_record.read_text() if self._failure_record.exists() else "swarmpyd was restarted"
             raise precondition(
-                f"it returned from {request.release} to {installation.running}, because {cause}: "
-                "see `journalctl -u swarmpyd` there"
+                f"the node rolled back from release {request.release} to {installation.running}, because {cause}; "
+                "see `journalctl -u swarmpyd` on that node"
             )
         if installation.current != installation.running or not request.may_restart:
             return  # `current` differs from `running` until an earlier trial has ended

@@ -349,7 +349,8 @@ def _check_plugin_options(found: Volume, wanted: Volume) -> None:
         )
         raise precondition(
             f"volume {found.name} was created with other driver options ({', '.join(names)}), and its driver "
-            f"{found.driver} cannot change them: restore them, omit all of them, or use another volume name"
+            f"{found.driver} cannot change them: restore the original options, omit all driver options, or use "
+            "another volume name"
         )
 
 

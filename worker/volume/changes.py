@@ -49,7 +49,7 @@ class PathSplitter:
         """Return the paths that end in this chunk. Raises INVALID_ARGUMENT if a path is too long."""
         *complete, self._partial = (self._partial + chunk).split(b"\0")
         if len(self._partial) > _MAX_PATH_BYTES:
-            raise invalid("the volume has a path that is too long")
+            raise invalid(f"a file path in the volume is too long: the maximum is {_MAX_PATH_BYTES} bytes")
         return complete
 
 

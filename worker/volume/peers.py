@@ -125,7 +125,10 @@ class VolumePeerServicer(grpc.GenericRpcHandler):
         caller = from_alternative_names(context.auth_context().get("x509_subject_alternative_name", ()))
         offered = self._passes.get(pass_id)
         if caller is None or offered is None or (caller.cluster_id, caller.node_id) != offered.receiver:
-            raise SwarmError(Code.PERMISSION_DENIED, "only the new node of a move may read a volume, during that move")
+            raise SwarmError(
+                Code.PERMISSION_DENIED,
+                "only the destination node of a volume move may read the volume, and only during the move",
+            )
         _log.info("volume_sent_directly", node=caller.node_id)
         return self._passes.pop(pass_id)
 

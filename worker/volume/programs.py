@@ -131,7 +131,7 @@ def find_changed(since: float) -> tuple[str, ...]:
 async def rsync_version() -> tuple[int, ...]:
     """Return the version of this node's rsync; empty if it is not a known release. Raises if there is no rsync."""
     if shutil.which("rsync") is None:
-        raise precondition("rsync is not installed, and volumes are moved with it: install the package rsync")
+        raise precondition("rsync is not installed, but is required to move volumes: install the package rsync")
     banner = await read_program("read the version of rsync", ("rsync", "--version"), Path("/"))
     version = re.match(rb"rsync +version v?(\d{1,4})\.(\d{1,4})\.(\d{1,4})\b", banner)
     return () if version is None else tuple(map(int, version.groups()))

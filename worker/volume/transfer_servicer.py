@@ -78,7 +78,9 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
     async def Receive(self, requests: AsyncIterator[pb.RsyncMessage], context: Any) -> None:  # type: ignore[override]  # a coroutine handler
         begin, header = (await _next(requests)).begin, (await _next(requests)).header
         if begin.purpose == pb.RSYNC_PURPOSE_UNSPECIFIED:
-            raise precondition("the leader runs release 0.4.0, which does not check a volume's copy: upgrade it first")
+            raise precondition(
+                "the leader runs release 0.4.0, which does not check a volume's copy: upgrade the leader first"
+            )
         transfer_id, is_final = _checked_id(begin.transfer_id), begin.is_final
         rsync = RsyncReceiver(await rsync_version(), tuple(header.rsync_version))
         open_stream = partial(self._open_stream, transfer_id, header.offer, requests, context)
@@ -138,7 +140,7 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
 
 async def _next(requests: AsyncIterator[pb.RsyncMessage]) -> pb.RsyncMessage:
     if (message := await anext(requests, None)) is None:
-        raise SwarmError(Code.UNAVAILABLE, "the other node ended the copy before it had begun")
+        raise SwarmError(Code.UNAVAILABLE, "the other node closed the stream before the volume copy started")
     return message
 
 

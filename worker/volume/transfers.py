@@ -72,7 +72,8 @@ class VolumeTransfers:
         old, new = (owning_stack(volume.labels) if volume else "" for volume in (existing, staged))
         if old and new and old != new:
             raise precondition(
-                f"volume {name} on this node belongs to the stack {old}, not to {new}: remove it, or use another node"
+                f"volume {name} on this node belongs to the stack {old}, not to {new}: remove the volume, or "
+                "use another node"
             )
         _refuse_users(name, await self._running_users(name) & await self._standalone_users(name))
 
@@ -151,8 +152,8 @@ class VolumeTransfers:
         If that volume exists, its labels are used instead of `labels`.
         """
         existing, staged = await self._find_plain(name), staging_name(name, transfer_id)
-        if await asyncio.to_thread(self._store.find, staged) is not None:
-            raise precondition(f"volume {staged} exists already: run the command again")  # tar would follow symlinks
+        if await asyncio.to_thread(self._store.find, staged) is not None:  # tar would follow symlinks
+            raise precondition(f"staging volume {staged} exists already: run the command again")
         try:
             async with self.open_staging(transfer_id, name, existing.labels if existing else labels or {}) as staging:
                 if existing is not None:  # the archive may have no entry for its root
@@ -162,7 +163,7 @@ class VolumeTransfers:
                     raise invalid(
                         f"cannot import volume {name}: all files of the archive are below {packed!r}, where the "
                         "service would not find them: import that directory itself, or pack its contents with `tar -C "
-                        "DIRECTORY -c .`; if the volume is to have that directory, pack its parent in that way"
+                        "DIRECTORY -c .`; to keep that directory inside the volume, run that command on its parent"
                     )
         except BaseException:
             with contextlib.suppress(SwarmError):  # the first error is the one to report
@@ -219,7 +220,10 @@ class VolumeTransfers:
             raise precondition(f"volume {name} is anonymous: only named volumes can be moved, exported or replaced")
         if not await asyncio.to_thread(is_plain_directory, self._store, volume):
             location = f"the driver {volume.driver}" if volume.driver else volume.options.get("device", "another mount")
-            raise precondition(f"volume {name} has its data on {location}, not on this node's disk: copy it there")
+            raise precondition(
+                f"volume {name} has its data on {location}, not on this node's disk: copy the data with "
+                "that storage's own tools"
+            )
         return None if found is None else volume
 
     async def _get_plain(self, name: str) -> Volume:

@@ -28,4 +28,6 @@ async def create_mount_points(trees: Sequence[BindMountSpec], mounts: Sequence[B
                 create_mount_point(Path(tree.source), relative, is_directory=is_directory)
             except OSError as error:
                 cause = (error.strerror or "its source does not respond").lower()
-                raise precondition(f"cannot mount {mount.target} in the files at {tree.target}: {cause}") from error
+                raise precondition(
+                    f"cannot mount {mount.target} inside the uploaded directory {tree.target}: {cause}"
+                ) from error

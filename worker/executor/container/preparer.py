@@ -356,7 +356,7 @@ def _check_shared_attachment(attachment: Attachment | None, other: str) -> Attac
 
 def _not_running_error(other: str) -> SwarmError:
     """Return the error for sharing a stopped container's namespace. It is retryable, since both may be restarting."""
-    return SwarmError(Code.UNAVAILABLE, f"container {short_id(other)}, whose namespace it shares, is not running")
+    return SwarmError(Code.UNAVAILABLE, f"cannot join a namespace of container {short_id(other)}, which is not running")
 
 
 def _init_mounts(wanted: bool) -> tuple[BindMountSpec, ...]:

@@ -90,7 +90,9 @@ def translate_start_error(error: SwarmError) -> SwarmError:
         message = f"on this node, containerd cannot find {match['name'] or match['path'] or SHIM}: as root, install it"
         return precondition(message, Reason.PROGRAM_FAULT)
     if _INVALID_NETNS in error.message:
-        return SwarmError(Code.UNAVAILABLE, "the container whose network it shares is not running")
+        return SwarmError(
+            Code.UNAVAILABLE, "cannot join the network of another container: that container is not running"
+        )
     for pattern, (reason, message) in _MESSAGES_BY_PATTERN:
         match = re.search(pattern, error.message)
         if match is not None:

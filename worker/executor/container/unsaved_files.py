@@ -215,7 +215,9 @@ class UnsavedFileTracker:
             if found.paths:
                 await self._keep(task, found, roots)
         except OSError as error:
-            raise SwarmError(Code.UNAVAILABLE, f"cannot keep the files of task {task.id}: {error}") from error
+            raise SwarmError(
+                Code.UNAVAILABLE, f"cannot keep the files of task {task.id} in a new volume: {error}"
+            ) from error
         try:
             files.searched_marker.touch()
         except OSError as error:  # without the marker, a restarted worker merely repeats the rescue

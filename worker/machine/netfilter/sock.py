@@ -166,7 +166,9 @@ class NetfilterSocket:
             found = self._request_once(kind, family, payload, what, flags)
             if found is not None:
                 return found
-        raise SwarmError(Code.UNAVAILABLE, f"cannot {what}: it changes faster than it can be read; try again later")
+        raise SwarmError(
+            Code.UNAVAILABLE, f"cannot {what}: the kernel's data kept changing while being read; try again later"
+        )
 
     def _request_once(self, kind: int, family: int, payload: bytes, what: str, flags: int) -> list[bytes] | None:
         number = self._reserve_sequence(1)

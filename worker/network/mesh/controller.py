@@ -219,8 +219,8 @@ class MeshController:
                 raise precondition(self.problem)
             if self._clock.monotonic() > deadline_s:
                 raise precondition(
-                    f"the managers did not admit it within {JOIN_TIMEOUT_S:g} s: check that they have a leader, and "
-                    "that this node can reach their control port"
+                    f"the managers did not admit this node within {JOIN_TIMEOUT_S:g} s: check that they have a "
+                    "leader, and that this node can reach their control port"
                 )
             await self.wait_for_check()
 
@@ -376,7 +376,7 @@ class MeshController:
             hosts = ", ".join(peer.observed_endpoint or next(iter(peer.endpoints), "?") for peer in running[:3])
             raise precondition(
                 f"no other node has responded on port {config.port}/udp (tried {hosts}): open that port between the "
-                "nodes in all firewalls; of two nodes behind NAT, one needs it forwarded"
+                "nodes in all firewalls; if two nodes are both behind NAT, forward the port to one of them"
             )
         return False
 
@@ -418,7 +418,9 @@ class MeshController:
             await supervisor.call(op, given=None, **fields)
         except SwarmError as error:
             if error.code is Code.INVALID_ARGUMENT:
-                raise precondition("swarmpyd is still of an earlier release: restart it") from error
+                raise precondition(
+                    "the swarmpyd process on this node still runs an older release: restart swarmpyd"
+                ) from error
             raise
         finally:
             supervisor.close()

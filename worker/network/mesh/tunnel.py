@@ -150,7 +150,7 @@ class MeshTunnel:
         while not self._connect_to_driver():
             if self._clock.monotonic() > deadline_s:
                 command = f"wireguard-go --foreground {self._device.name}"
-                raise SwarmError(Code.UNAVAILABLE, f"wireguard-go does not start: run `{command}` to see why")
+                raise SwarmError(Code.UNAVAILABLE, f"wireguard-go failed to start: run `{command}` to see why")
             await self._clock.sleep(_START_POLL_INTERVAL_S)
 
     def _connect_to_driver(self) -> bool:

@@ -300,5 +300,5 @@ def port_conflict_error(publication: HostPortForward, existing: HostPortForward)
     return SwarmError(
         Code.ALREADY_EXISTS,
         f"cannot forward {publication} to {publication.target}:{publication.target_port}: it is already forwarded to "
-        f"{existing.target}:{existing.target_port}; unpublish that first or choose another port",
+        f"{existing.target}:{existing.target_port}; unpublish the existing port first or choose another port",
     )

@@ -93,7 +93,9 @@ async def test_mount_points_are_created_only_inside_the_tree(tmp_path):
     await create_mount_points([tree], mounts)
     assert (root / "real/a").is_dir() and (root / "tmp").is_dir() and (root / "conf/key").is_file()
     assert [one.name for one in outside.iterdir()] == ["file"]
-    with pytest.raises(SwarmError, match="cannot mount /app/conf/key/c in the files at /app: not a directory"):
+    with pytest.raises(
+        SwarmError, match="cannot mount /app/conf/key/c inside the uploaded directory /app: not a directory"
+    ):
         await create_mount_points([tree], [TmpfsMountSpec("/app/conf/key/c")])
 
 

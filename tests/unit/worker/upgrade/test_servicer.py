@@ -135,7 +135,7 @@ async def test_upload_that_fails_midway_is_read_to_its_end_so_that_the_status_ar
             yield pb.UploadArchiveRequest(chunk=b"12")
 
     requests = stream()
-    with pytest.raises(SwarmError, match="does not have its digest"):
+    with pytest.raises(SwarmError, match="does not match its SHA-256 digest"):
         await rig.servicer.UploadArchive(requests, None)
     assert await anext(requests, None) is None
     assert list((rig.directory / "upgrade").iterdir()) == []
@@ -162,7 +162,7 @@ async def test_node_restarts_once_for_each_attempt(rig: Rig) -> None:
     assert not await rig.releases.switch(release, 1, may_restart=False, may_confirm=True)
     assert rig.switches == []
     assert not await rig.switch(release)
-    with pytest.raises(SwarmError, match=f"it returned from {release} to old"):
+    with pytest.raises(SwarmError, match=f"the node rolled back from release {release} to old"):
         await rig.switch(release)
     assert not await rig.switch(release, attempt=2)
     assert rig.switches == [release] * 2

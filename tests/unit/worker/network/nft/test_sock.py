@@ -126,7 +126,7 @@ def test_interrupted_dump_is_retried(kernel: Kernel) -> None:
     kernel.answers = [changed, changed, lambda sent: [row(sent[0], "new") + done(sent[0])]]
     assert kernel.sock.request(0xA01, 2, b"", "list", flags=NLM_F_DUMP) == [text(1, "new")]
     kernel.answers = [changed]
-    with pytest.raises(SwarmError, match="cannot list: it changes faster than it can be read") as refused:
+    with pytest.raises(SwarmError, match="cannot list: the kernel's data kept changing while being read") as refused:
         kernel.sock.request(0xA01, 2, b"", "list", flags=NLM_F_DUMP)
     assert refused.value.retryable
 

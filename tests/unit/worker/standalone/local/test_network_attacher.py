@@ -73,7 +73,10 @@ async def test_static_address_on_cluster_network_needs_manager_support(tmp_path:
         await at.joining.connect("db", NetworkAttachment(target="front", address="10.1.0.2"))
         assert addresses_by_network(at.keeper.get("db")) == {"front": "10.1.0.2"}
         error = await expect_error(at.joining.connect("db", NetworkAttachment(target="back", address="10.1.0.99")))
-        assert error.message == "the managers' version does not support the static address 10.1.0.99; upgrade them"
+        assert error.message == (
+            "cannot assign the static address 10.1.0.99: the managers run a release without static addresses; "
+            "upgrade the managers"
+        )
 
 
 async def test_successor_gets_its_predecessors_address_on_start(tmp_path: Path) -> None:
