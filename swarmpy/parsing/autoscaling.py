@@ -24,7 +24,7 @@ def _parse_count(text: str) -> int:
 
 def _parse_minimum(text: str) -> int:
     if text == "0":
-        raise invalid("use 1 or more; a service scales to zero if it has an idle time (--idle-after, or idle_after)")
+        raise invalid("use 1 or more; to scale to zero when idle, set --idle-after (idle_after in a stack file)")
     return _parse_count(text)
 
 

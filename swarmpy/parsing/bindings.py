@@ -44,7 +44,7 @@ def parse_binding(text: str) -> tuple[PortBinding, ...]:
     if len(targets) == 1 and len(numbers) > 1:
         numbers, last = numbers[:1], numbers[-1]
     if len(numbers) != len(targets):
-        raise invalid(f'the ranges "{published}" and "{target}" differ in length')
+        raise invalid(f'the ranges "{published}" and "{target}" differ in length: use the same number of ports in both')
     host_address = _parse_address(address[0]) if address and address[0] else ""  # empty if a variable was unset
     return tuple(
         PortBinding(target=to, port=number, transport=_TRANSPORTS[protocol or "tcp"], address=host_address, last=last)
@@ -58,7 +58,7 @@ def parse_restart(text: str) -> RestartRule:
     if name not in RESTART_POLICIES or (colon and name != "on-failure"):
         raise invalid("use one of no, on-failure[:NUMBER], always, unless-stopped")
     if colon and not is_whole_number(number):
-        raise invalid(f'"{number}" is not a valid restart count')
+        raise invalid(f'"{number}" is not a valid restart count: use a whole number, as in on-failure:3')
     return RestartRule(kind=RESTART_POLICIES[name], most=int(number) if colon else 0)
 
 

@@ -24,7 +24,7 @@ def split_command_line(text: str) -> tuple[str, ...]:
         if character == "\\" and quote != "'":
             following = next(characters, "")
             if not following:
-                raise invalid("it ends with a backslash: remove it or escape it")
+                raise invalid("the command ends with a backslash: remove or escape the backslash")
             word = [*(word or ()), following]
         elif quote:
             if character == quote:
@@ -45,5 +45,5 @@ def split_command_line(text: str) -> tuple[str, ...]:
             word = word or []
             word.append(character)
     if quote:
-        raise invalid(f"it has an unclosed {quote} quote")
+        raise invalid(f"the command has an unclosed {quote} quote: add the closing quote")
     return (*words, "".join(word)) if word is not None else tuple(words)

@@ -31,7 +31,7 @@ def parse_file_reference(text: str) -> FileReference:
             raise invalid(f'invalid field "{item}": use source=, target=, uid=, gid=, mode= or env=')
         found[_FIELDS[key]] = parse_mode(value) if key == "mode" else value
     if not found.get("source"):
-        raise invalid("it has no source: add source=NAME")
+        raise invalid("the secret or config has no source: add source=NAME")
     if "env" not in found:
         return FileReference(**found)
     if others := sorted(found.keys() - {"source", "env"}):

@@ -38,7 +38,7 @@ def build_gpu_request(driver: str, number: int, ids: Sequence[str], capabilities
     if driver not in ("", NVIDIA):
         raise not_supported(f"the device driver {driver} (pass its device files as devices instead)")
     if number > MAX_GPUS:
-        raise invalid(f"{number} GPUs: a container can have at most {MAX_GPUS}")
+        raise invalid(f"cannot request {number} GPUs: a container can have at most {MAX_GPUS}")
     return GpuRequest(number, ids, capabilities)
 
 

@@ -155,7 +155,7 @@ def build_mount(items: Iterable[str], text: str, base_dir: Path) -> Mount:
         if needed is not kind:
             raise invalid(f'invalid mount "{text}": {key} is not valid for this mount type')
     if not target:
-        raise invalid(f'invalid mount "{text}": it has no target')
+        raise invalid(f'invalid mount "{text}": it has no target; set target to the path in the container')
     _check_target(target, text)
     if kind is MountType.BIND:
         source = _resolve_source(base_dir, source)

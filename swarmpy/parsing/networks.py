@@ -44,7 +44,7 @@ def parse_network(text: str) -> NetworkAttachment:
             case known if known in _UNSUPPORTED_KEYS:
                 raise not_supported(f"the network option {known}")
             case other:
-                raise invalid(f'unknown key "{other}": use name and alias')
+                raise invalid(f'unknown key "{other}": use name, alias, ip or mac-address')
     if not name:
         raise invalid("the network name is missing: add name=NAME")
     return NetworkAttachment(target=name, aliases=tuple(dict.fromkeys(aliases)), address=address, mac_address=mac)

@@ -42,7 +42,7 @@ def parse_publish(text: str) -> tuple[PortSpec, ...]:
     if "=" not in head:
         options = {**_parse_short_syntax(head), **options}
     if "target" not in options:
-        raise invalid(f'invalid port "{text}": it has no target port')
+        raise invalid(f'invalid port "{text}": it has no target port; add target=PORT')
     return build_port_specs(
         target=options["target"],
         published=options.get("published", ""),
@@ -79,7 +79,7 @@ def build_port_specs(
     if len(targets) == 1:
         targets = [*targets] * len(numbers)
     if len(numbers) != len(targets):
-        raise invalid(f'the ranges "{published}" and "{target}" differ in length')
+        raise invalid(f'the ranges "{published}" and "{target}" differ in length: use the same number of ports in both')
     return tuple(
         PortSpec(
             target=to,

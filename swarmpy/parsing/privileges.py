@@ -67,7 +67,7 @@ def parse_security_option(text: str, directory: Path) -> dict[str, Any]:
     if name in _UNSUPPORTED_OPTIONS:
         raise not_supported(f"the security option {name}")
     if name not in SECURITY_FIELDS or (not value and name != "no-new-privileges"):
-        raise invalid(f'invalid security option "{text}": use {", ".join(SECURITY_FIELDS)}, the last two with =VALUE')
+        raise invalid(f'invalid security option "{text}": use no-new-privileges, seccomp=PROFILE or apparmor=PROFILE')
     if name == "no-new-privileges":
         if value not in (None, "true", "false"):
             raise invalid(f'invalid security option "{text}": no-new-privileges must be true or false')

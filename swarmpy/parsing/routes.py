@@ -54,7 +54,9 @@ def normalize_network(text: str) -> str:
 def parse_address(text: str) -> tuple[str, str]:
     """Parse `HOST[/PATH]` into the host and the path."""
     if "://" in text:
-        raise invalid("a route has no scheme: start with the host name, such as shop.example.com")
+        raise invalid(
+            "a route must not include a scheme (https://): start with the host name, such as shop.example.com"
+        )
     host, slash, path = text.partition("/")
     return normalize_host(host), normalize_path(slash + path)
 

@@ -93,7 +93,7 @@ def parse_facts(lines: Mapping[str, str]) -> HostFacts:
     try:
         return msgspec.convert(lines, HostFacts, strict=False)
     except msgspec.ValidationError as error:
-        raise precondition(f"cannot tell what system it runs ({error}): nodes need Linux with glibc") from error
+        raise precondition(f"cannot tell what system the host runs ({error}): nodes need Linux with glibc") from error
 
 
 def node_address(facts: HostFacts, *, has_peer: bool) -> str:

@@ -207,11 +207,15 @@ class Installer:
         """Return a script that downloads the archive from `url`, installs it, and joins one node to a swarm."""
         archives = await asyncio.to_thread(find_archives, self._named_archives, Path(self._scratch.name))
         if len(archives) != 1 or archives[0].path.is_relative_to(self._scratch.name):
-            raise precondition(f"the script checks its download: name a copy of {url} with --archive")
+            raise precondition(
+                f"the script needs the archive's checksum: download {url} and pass that file with --archive"
+            )
         (archive,) = archives
         oldest = _oldest_manager_version(await cluster.nodes.list())
         if version_key(archive.manifest.version) < version_key(oldest):
-            raise precondition(f"{archive.path} is older than the managers, which run {oldest}: use that release")
+            raise precondition(
+                f"{archive.path} is older than the managers, which run {oldest}: use an archive of release {oldest}"
+            )
         token, address = await cluster.cluster.create_join_token(role, ttl_s=SCRIPT_TOKEN_TTL_S, uses=1)
         manager = parse_address(address, "the manager's address")
         ufw = (firewall.UFW,) if (await cluster.cluster.get()).cluster.spec.firewall else ()
@@ -224,10 +228,12 @@ class Installer:
         if problem := checks.unknown_membership(facts):
             raise precondition(problem)
         if facts.is_installed and not facts.has_archive:
-            raise precondition("swarmpy was not installed from an archive there: remove it as it was installed")
+            raise precondition(
+                "swarmpy was not installed from an archive on this host: uninstall it with the tool that installed it"
+            )
         if facts.node_role == enum_name(NodeRole.MANAGER) and facts.node_id:
             raise precondition(
-                "it is a manager: run `swarmpy node demote` for it first. If it is the only one, "
+                "this host is a manager: run `swarmpy node demote` for it first. If it is the only manager, "
                 "`swarmpy swarm leave --force` erases the swarm"
             )
         if facts.node_id and (problem := next(checks.login_problems(facts), "")):

@@ -180,7 +180,10 @@ class RegistryAuthenticator:
     ) -> CachedAuthorization:
         if credentials is not None and (given := credentials.registry_token):
             if not given.isprintable() or not given.isascii():
-                raise RegistryError(Code.INVALID_ARGUMENT, f"the token for {endpoint.registry} is not printable ASCII")
+                raise RegistryError(
+                    Code.INVALID_ARGUMENT,
+                    f"the token for {endpoint.registry} is not printable ASCII: correct the registry token",
+                )
             return CachedAuthorization(f"Bearer {given}", authenticated=True)
         realm = urljoin(endpoint.base + "/", challenge.parameters["realm"])
         service = challenge.parameters.get("service", "")

@@ -48,7 +48,7 @@ async def fetch_volumes(registry: RegistryClient, name: Reference) -> Registered
         found, raw = await registry.manifest(name.with_digest(entry.digest))
         document = decode(raw, found.media_type, where)
     if isinstance(document, Index):
-        raise SwarmError(Code.NOT_SUPPORTED, f"{where} has an index within its index, which is not supported")
+        raise SwarmError(Code.NOT_SUPPORTED, f"{where} has a nested image index, which is not supported")
     try:
         settings = lenient_json.decode(await registry.blob_bytes(name, document.config), _Config).config or _Settings()
     except msgspec.MsgspecError as error:

@@ -105,7 +105,8 @@ def read_settings(
         parts = urlsplit(url)
         if parts.scheme == "http" and not allows_plain_http(settings, parts.netloc):
             raise invalid(
-                f"{where}: the mirror {url} uses plain HTTP: list {parts.netloc} under insecure to allow that"
+                f"{where}: the mirror {url} uses plain HTTP: list {parts.netloc} under the `insecure` key to "
+                "allow plain HTTP"
             )
     return settings
 

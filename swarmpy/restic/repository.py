@@ -269,7 +269,7 @@ class Repository:
             raise precondition(f"{location} no longer has backup {point.short_id}: make a new backup")
         stored = {name for snapshot in tagged(snapshots, Tag.BUNDLE) for name in snapshot.bundle_names}
         if missing := backup.bundle_names - stored:
-            raise precondition(f"{location} has lost the images in {min(missing)}: make a new backup")
+            raise precondition(f"{location} has lost the images in bundle {min(missing)}: make a new backup")
         await self._run("check", "--no-lock", f"--read-data-subset={part}/{TRIAL_PARTS}" if part else "--read-data")
 
     async def free_space(self, *, has_retention: bool) -> None:

@@ -171,7 +171,9 @@ def _transport_error(status: grpc.StatusCode, details: str) -> SwarmError:
     if code is Code.DEADLINE_EXCEEDED:
         return SwarmError(code, "no response in time: try again")
     if code is Code.NOT_SUPPORTED:
-        return SwarmError(code, "the peer does not support this call: upgrade both to the same release")
+        return SwarmError(
+            code, "the peer does not support this call: upgrade the client and the server to the same release"
+        )
     return SwarmError(code, f"the call failed in transit ({code.value}): check the log of the node that was called")
 
 

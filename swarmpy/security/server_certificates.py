@@ -100,7 +100,9 @@ def _parse_key(pem: bytes) -> rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey:
         # Skip the RSA key validation: it blocks for up to a second, and this process never signs with the key.
         key = serialization.load_pem_private_key(pem, password=None, unsafe_skip_rsa_key_validation=True)
     except TypeError as error:
-        raise invalid("the private key is encrypted with a passphrase") from error
+        raise invalid(
+            "the private key is encrypted with a passphrase: decrypt it with `openssl pkey -in FILE`"
+        ) from error
     except (ValueError, UnsupportedAlgorithm) as error:
         raise invalid("there is no valid PEM private key") from error
     if isinstance(key, rsa.RSAPrivateKey) and key.key_size >= MIN_RSA_BITS:

@@ -86,7 +86,9 @@ async def pack_images(
         if missing := set(image.config.diff_ids).difference(skip, layers):
             exported = await builder.export(image, missing, Path(tempfile.mkdtemp(dir=directory)), packing)
             if absent := missing - exported.keys():
-                raise SwarmError(Code.CORRUPT, f"{builder.name} did not export layer {min(absent)}: build it again")
+                raise SwarmError(
+                    Code.CORRUPT, f"{builder.name} did not export layer {min(absent)}: build the image again"
+                )
             for diff_id in missing:
                 layers[diff_id] = exported[diff_id]
                 if packing.on_packed is not None:

@@ -66,7 +66,10 @@ class TrackedFiles:
     def _list(self, prefix: str, *options: str) -> list[str]:
         git = shutil.which("git", path=self._environ.get("PATH"))
         if git is None:
-            raise invalid("only the files that Git tracks are sent, but Git is not installed: install it, or add `:ro`")
+            raise invalid(
+                "only the files that Git tracks are sent, but Git is not installed: install Git, or add `:ro` to "
+                "the mount"
+            )
         command = (git, "-C", str(self._directory / prefix), "ls-files", "-z", *options)
         try:
             done = subprocess.run(command, env=self._environ, capture_output=True, timeout=_TIMEOUT_S, check=False)
@@ -74,7 +77,10 @@ class TrackedFiles:
             raise invalid(f"`git ls-files` did not finish within {_TIMEOUT_S:g} s: try again") from error
         if done.returncode:
             cause = done.stderr.decode(errors="replace").strip().partition("\n")[0]
-            raise invalid(f"cannot list the files that Git tracks ({cause}): make `git status` work there")
+            raise invalid(
+                f"cannot list the files that Git tracks ({cause}): check that `git status` works in the mounted "
+                "directory"
+            )
         return [os.fsdecode(name) for name in done.stdout.split(b"\0") if name]
 
 

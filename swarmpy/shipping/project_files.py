@@ -177,7 +177,7 @@ class Project:
             raise invalid(f"{self.display(found.path)} is {kind}, which cannot be sent: {fix}")
         if found.size_bytes > MAX_BYTES:
             size, limit = human_bytes(found.size_bytes), human_bytes(MAX_BYTES)
-            raise invalid(f"the file has {size}, and the limit is {limit}: copy it into the image instead")
+            raise invalid(f"the file is {size}, and the limit is {limit}: copy it into the image instead")
         return found, ""
 
 
@@ -260,7 +260,10 @@ def _is_below(relative: str, directories: Collection[str]) -> bool:
 
 
 def _link_error(link: str, target: str) -> SwarmError:
-    return invalid(f"a symbolic link takes {link} out of the project, to {printable(target)}: remove it, or use a copy")
+    return invalid(
+        f"{link} resolves through a symbolic link to {printable(target)}, outside the project: remove the link, "
+        "or use a copy"
+    )
 
 
 def _limit_error(amount: str, shares: Counter[str], tracked: TrackedFiles | None) -> SwarmError:

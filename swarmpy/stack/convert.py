@@ -154,7 +154,7 @@ def convert(
 
 def check_stack_name(stack: str) -> None:
     if not _STACK_NAME.fullmatch(stack) or len(stack) > 63:
-        raise invalid(f'invalid stack name "{stack}": use letters, digits, - and _, at most 63')
+        raise invalid(f'invalid stack name "{stack}": use letters, digits, - and _, at most 63 characters')
 
 
 def _is_for_swarm(document: YamlNode) -> bool:

@@ -57,8 +57,8 @@ def _keeps_affinity(spec: ServiceSpec, before: ServiceSpec) -> bool:
 def _check_fit(spec: ServiceSpec) -> None:
     for problem in check_backup(spec):
         raise precondition(
-            f"service {spec.name} has backup settings that do not fit the file ({problem.message}). Put new ones in "
-            "`x-swarmpy.backup`, or turn them off there with `{schedule: none}`"
+            f"service {spec.name} has backup settings that conflict with the stack file ({problem.message}). "
+            "Put new settings in `x-swarmpy.backup`, or turn backups off there with `{schedule: none}`"
         )
 
 

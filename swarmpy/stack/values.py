@@ -133,7 +133,7 @@ def generic_resources(node: YamlNode) -> dict[str, int]:
         with attribute_errors_to(item):
             keys = item.mapping["discrete_resource_spec"].mapping if "discrete_resource_spec" in item.mapping else {}
             if not {"kind", "value"} <= keys.keys():
-                raise invalid("each needs a discrete_resource_spec with kind and value")
+                raise invalid("each item needs a discrete_resource_spec with kind and value")
             found[text(keys["kind"])] = integer()(keys["value"])
     return found
 
@@ -244,7 +244,7 @@ def ulimits(node: YamlNode) -> tuple[Ulimit, ...]:
                 child.mapping.get(key) if isinstance(child.value, dict) else child for key in ("soft", "hard")
             )
             if soft is None or hard is None:
-                raise invalid(f"{name} needs both soft and hard")
+                raise invalid(f"{name} needs both soft and hard limits, or a single number")
             found.append(build_ulimit(name, text(soft), text(hard)))
     return merge_ulimits((), found)
 

@@ -137,7 +137,8 @@ class _ActionParser:
     def syntax_error(self, why: str) -> SwarmError:
         return invalid(
             f"{{{{{self._text}}}}} in the template {self._source!r} {why}: use a field (such as {{{{.ID}}}}),"
-            f" if, with or range with their end, or a function with its arguments: {', '.join(self._functions)}"
+            f" an if, with or range block closed by {{{{end}}}}, or a function with its arguments: "
+            f"{', '.join(self._functions)}"
         )
 
     def skip_keyword(self) -> None:

@@ -124,7 +124,10 @@ class DockerState:
 
     async def inspect(self, query: model.ProjectQuery) -> model.ComposeProject:
         if any("userns" in option for option in (await self._engine.get("info")).get("SecurityOptions") or ()):
-            raise precondition("Docker remaps user ids here: copy its volumes with `swarmpy volume import` instead")
+            raise precondition(
+                "cannot adopt the project because Docker on this node remaps user IDs (userns-remap): copy the "
+                "project's volumes with `swarmpy volume import` instead"
+            )
         containers = [await self._container(container_id) for container_id in sorted(self.container_ids(query.project))]
         mounts = [mount for container in containers for mount in container.mounts]
         names = {*query.volumes, *(mount.volume for mount in mounts)}

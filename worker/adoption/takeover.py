@@ -159,7 +159,7 @@ class ProjectTakeover:
         directory = await asyncio.to_thread(self._catalog.local.directory)
         needed, free = total + largest + RESERVED_BYTES, shutil.disk_usage(directory).free
         if copies and needed > free:
-            message = f"the copies need {human_bytes(needed)} in {directory}, which has {human_bytes(free)} free"
+            message = f"copying the data needs {human_bytes(needed)} in {directory}, which has {human_bytes(free)} free"
             raise SwarmError(Code.RESOURCE_EXHAUSTED, f"{message}: free some space")
         return total
 

@@ -46,7 +46,7 @@ async def raise_when_full(directory: Path, point: BackupPoint, clock: Clock) -> 
         await clock.sleep(_SPACE_CHECK_INTERVAL_S)
         free = (await asyncio.to_thread(shutil.disk_usage, directory)).free
     raise precondition(
-        f"the disk is too full: the backup has {human_bytes(point.size_bytes)}, and the node had "
+        f"the disk is too full: the backup is {human_bytes(point.size_bytes)}, and the node had "
         f"{human_bytes(at_start)} free, of which {human_bytes(MIN_FREE_BYTES)} must stay free: free some space, or "
         "restore to another node with --node"
     )

@@ -129,7 +129,9 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
     async def _apis(self) -> tuple[ContainerApi, VolumeApi]:
         if self._containers is None:
-            raise precondition("the node cannot run containers, so it has no volumes: see `swarmpy info` there")
+            raise precondition(
+                "the node cannot run containers, so it has no volumes: run `swarmpy info` on that node to see why"
+            )
         from swarmpy.worker.volume.api import VolumeApi
 
         await self._containers.pauses_recovered.wait()

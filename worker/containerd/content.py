@@ -80,7 +80,8 @@ class ContentStoreClient:
         if hasher.hexdigest() != expected:
             raise SwarmError(
                 Code.CORRUPT,
-                f"{digest} is damaged on this node's disk: use another node, or remove the image and get it again",
+                f"image blob {digest} is damaged on this node's disk: use another node, or remove the image "
+                "and get it again",
             )
 
     async def read_all(self, digest: str, max_bytes: int = _MAX_SMALL_BLOB_BYTES) -> bytes:

@@ -183,7 +183,8 @@ class _ControlConnection(asyncio.Protocol):
             return
         if not self._configured:
             raise SwarmError(
-                Code.FAILED_PRECONDITION, "a worker's first message must be Configure; this one sent another"
+                Code.FAILED_PRECONDITION,
+                "a worker's first message must be Configure; this worker sent a different message first",
             )
         match message:
             case Endpoints(payload=payload):

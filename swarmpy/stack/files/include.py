@@ -55,7 +55,7 @@ def parse_includes(document: YamlNode, directory: Path) -> Iterator[IncludeEntry
 def _parse_entry(item: YamlNode, directory: Path) -> IncludeEntry:
     keys = item.mapping if isinstance(item.value, dict) else {"path": item}
     if unknown := sorted(keys.keys() - {"path", "project_directory", "env_file"}):
-        raise invalid(f"{unknown[0]} is not a key of include")
+        raise invalid(f"{unknown[0]} is not a key of include: use path, project_directory or env_file")
     files = _paths(keys.get("path"), directory)
     if not files:
         raise invalid("a file path is required")

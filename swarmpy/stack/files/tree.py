@@ -333,7 +333,7 @@ class _TreeBuilder:
         self._budget.charge(values=1, characters=len(node.value) if isinstance(node.value, str) else 0, where=location)
         _check_depth(len(self._open), location)
         if id(node) in self._open:
-            raise invalid(f"{location}: an alias refers to a value that contains it")
+            raise invalid(f"{location}: an alias refers to a value that contains it: remove the circular reference")
         self._open.add(id(node))
         try:
             tag = node.tag.replace(_STANDARD_TAG_PREFIX, "!!")

@@ -77,7 +77,7 @@ def test_updates_change_only_what_they_name(lines, expected):
     ("line", "words"),
     [
         ("--route-add a.test", r"use HOST\[/PATH\]:PORT"),
-        ("--route-add https://a.test:80", "has no scheme"),
+        ("--route-add https://a.test:80", "must not include a scheme"),
         ("--route-add ☃.test:80", "not a valid international host name"),
         ("--route-add a:80,tsl=off", 'unknown route option "tsl"'),
         ("--route-add a:80,basic-auth", "needs a value"),

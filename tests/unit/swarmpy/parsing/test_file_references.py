@@ -24,7 +24,7 @@ def test_short_and_long_forms(text: str, wanted: FileReference) -> None:
 @pytest.mark.parametrize(
     ("text", "sentence"),
     [
-        ("target=/etc/a", "it has no source: add source=NAME"),
+        ("target=/etc/a", "the secret or config has no source: add source=NAME"),
         ("a,target=/etc/a", 'invalid field "a": use source=, target=, uid=, gid=, mode= or env='),
         ("source=a,mode=440", 'the mode "440" is not octal: use a leading 0, as in 0440'),
         ("source=a,mode=01777", 'the mode "01777" is out of range: use 0 to 0777'),

@@ -35,7 +35,7 @@ def test_explicit_runtime_is_kept() -> None:
         ("some", 'invalid number of GPUs "some": use all or a whole number'),
         ("size=2", "size is not one of count, device, capabilities and driver"),
         ("driver=amd", "the device driver amd"),
-        ("1000000000000000", "1000000000000000 GPUs: a container can have at most 1024"),
+        ("1000000000000000", "cannot request 1000000000000000 GPUs: a container can have at most 1024"),
     ],
 )
 def test_invalid_gpus_value_is_rejected(text: str, sentence: str) -> None:

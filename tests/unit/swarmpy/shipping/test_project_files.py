@@ -87,7 +87,9 @@ def test_links_within_the_project_stay_links(root):
 def test_a_link_out_of_the_project_is_refused(root, source):
     write_files(root.parent, {"private/key": "", "shop/site/": ""})
     (root / "site/out").symlink_to("../../private")
-    with pytest.raises(SwarmError, match=r"a symbolic link takes \./site/out\S* out of the project, to .*private"):
+    with pytest.raises(
+        SwarmError, match=r"\./site/out\S* resolves through a symbolic link to .*private.*, outside the project"
+    ):
         read(root, source, read_only=True)
     assert contents(read(root, "../private", read_only=True)) == {"key": b""}
 
@@ -96,7 +98,7 @@ def test_a_tracked_directory_that_became_a_link_is_not_followed(root):
     commit_all(write_files(root, {"conf/key": ""}))
     (root / "conf").rename(root.parent / "conf")
     (root / "conf").symlink_to("../conf")
-    with pytest.raises(SwarmError, match="out of the project"):
+    with pytest.raises(SwarmError, match="outside the project"):
         read(root, ".")
 
 

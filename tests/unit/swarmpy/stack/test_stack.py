@@ -166,7 +166,7 @@ def test_every_key_maps_to_its_field(tmp_path: Path) -> None:
     ("body", "sentence"),
     [
         ("    gpus: some\n", 'c.yaml:5: services.a.gpus: invalid number of GPUs "some": use all or a whole number'),
-        ("    gpus: 9000\n", "c.yaml:5: services.a.gpus: 9000 GPUs: a container can have at most 1024"),
+        ("    gpus: 9000\n", "c.yaml:5: services.a.gpus: cannot request 9000 GPUs: a container can have at most 1024"),
         ("    gpus: [{driver: amd}]\n", "services.a.gpus[0]: the device driver amd"),
         ("    imge: x\n", "c.yaml:5: services.a.imge is not a key of a Compose file; did you mean image?"),
         ("    image: x\n", "c.yaml:5: services.a.image: a process service has no image: remove it"),

@@ -31,7 +31,7 @@ async def test_a_restore_stops_before_the_disk_is_full(data, monkeypatch):
         await asyncio.Event().wait()
 
     set_free_space(monkeypatch, MIN_FREE_BYTES - 1)
-    with pytest.raises(SwarmError, match=r"the backup has 5GiB.* --node"):
+    with pytest.raises(SwarmError, match=r"the backup is 5GiB.* --node"):
         await restore_files(SimpleNamespace(restore_directory=restore_directory), POINT, data, FakeClock())
     assert not list(data.iterdir())
 
