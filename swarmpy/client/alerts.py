@@ -155,6 +155,6 @@ class Alerts:
     async def _require_level(self, level: int, what: str, timeout_s: float | None) -> None:
         """Raise FAILED_PRECONDITION if the leader might be of an earlier release, which would ignore new fields."""
         if self._cluster is None:
-            raise precondition(f"storing {what} needs a whole client: use `client.alerts`")
+            raise precondition(f"storing {what} needs access to the cluster's settings: use `client.alerts`")
         if (await self._cluster.get(timeout_s=timeout_s)).cluster.feature_level < level:
             raise precondition(f"a manager of this cluster cannot store {what} yet: upgrade all managers first")

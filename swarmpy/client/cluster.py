@@ -68,10 +68,14 @@ class ClusterCalls:
         request.spec.edge.proxy_protocol.SetInParent()  # without the field, it keeps the current PROXY settings
         is_new = spec.edge.proxy_protocol != cluster.spec.edge.proxy_protocol
         if is_new and cluster.feature_level < features.PROXY_PROTOCOL:  # an older manager would drop the setting
-            raise precondition("a manager of this cluster does not know the PROXY protocol: upgrade all managers first")
+            raise precondition(
+                "a manager of this cluster does not support the PROXY protocol: upgrade all managers first"
+            )
         if spec.edge.acme_dns.provider and spec.edge.acme_dns != cluster.spec.edge.acme_dns:
             if cluster.feature_level < features.ACME_DNS:  # an older manager would drop the setting
-                raise precondition("a manager of this cluster does not know DNS providers: upgrade all managers first")
+                raise precondition(
+                    "a manager of this cluster does not support DNS providers: upgrade all managers first"
+                )
             timeout_s = timeout_s or _DNS_TEST_TIMEOUT_S
         response = await self._call(self._stub.UpdateCluster, request, timeout_s)
         return from_proto(response.cluster, Cluster)

@@ -65,7 +65,9 @@ def parse_context(name: str, url: str, description: str = "", token_file: str = 
         SwarmError: INVALID_ARGUMENT if the name or the URL is malformed.
     """
     if not re.fullmatch(_NAME, name):
-        raise invalid(f"invalid context name {name!r}: use up to 64 letters, digits and _.+-, starting with no symbol")
+        raise invalid(
+            f"invalid context name {name!r}: use up to 64 letters, digits and _.+-, and start with a letter or digit"
+        )
     if len(url) > MAX_URL_LENGTH:
         raise invalid(f"the URL of a context may have at most {MAX_URL_LENGTH} characters")
     if url.startswith(SCHEME):

@@ -88,7 +88,7 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
                 raise _failing_error(node, failing, pending, services)
             return sorted(pending)
         if unchanged_s >= STALL_TIMEOUT_S:
-            raise SwarmError(Code.DEADLINE_EXCEEDED, f"node {node.name} is set to drain, but that still {waiting}")
+            raise SwarmError(Code.DEADLINE_EXCEEDED, f"node {node.name} is set to drain, but the drain still {waiting}")
         await clock.sleep(POLL_INTERVAL_S)
 
 

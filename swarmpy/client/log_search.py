@@ -36,8 +36,8 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
                 async for response in responses:
                     if not progressed and not response.has_context and (has_context or request.stderr_only):
                         raise precondition(
-                            "the leader runs a release that cannot show the lines around a match, or search standard "
-                            "error alone: upgrade all managers"
+                            "the leader runs a release that cannot show the lines around a match or search only "
+                            "standard error: upgrade all managers"
                         )
                     progressed = True
                     lines = tuple(skip_duplicates(_to_lines(response.page), cursors))

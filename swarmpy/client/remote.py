@@ -102,7 +102,7 @@ class ContextConnection:
                 if failures or str(host) not in self._store.node_ids(self.context.name):
                     await self.update_hosts()
                 return
-            failures[host] = SwarmError(Code.UNAVAILABLE, "its manager has no quorum")
+            failures[host] = SwarmError(Code.UNAVAILABLE, f"the manager on {host} has no quorum")
             last_resort = last_resort or host
         if last_resort is None:
             raise self._combine(failures)
@@ -179,14 +179,17 @@ class ContextConnection:
             return True  # with no other host to choose, skip the cluster check, which loads gRPC on the host
         cluster = await self._request(host, CLUSTER_REQUEST, ClusterStatus)
         if not cluster.cluster_id:
-            raise SwarmError(Code.UNAVAILABLE, "its manager does not respond: check `journalctl -u swarmpyd` there")
+            raise SwarmError(
+                Code.UNAVAILABLE,
+                f"the manager on {host} does not respond: run `journalctl -u swarmpyd` on that host to see why",
+            )
         if not self._cluster_id:
             self._record_cluster_id(cluster.cluster_id)
         if cluster.cluster_id != self._cluster_id:
             await self._log_out(host)
             raise precondition(
-                f"it belongs to cluster {cluster.cluster_id}, but this context is for cluster {self._cluster_id}: "
-                "remove the context, and create it again with the hosts of one cluster"
+                f"the host belongs to cluster {cluster.cluster_id}, but this context is for cluster "
+                f"{self._cluster_id}: remove the context, and create it again with the hosts of one cluster"
             )
         return cluster.has_quorum
 

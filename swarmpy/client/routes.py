@@ -70,7 +70,7 @@ def _renewal_progress(listing: RouteListing, host: str, number: int) -> tuple[Ce
     statuses = (*(certificate for route in listing.routes for certificate in route.certificates), *listing.wildcards)
     status = next((status for status in statuses if status.host == host), None)
     if status is None:
-        raise not_found(f"the route of {host} was removed or lost its TLS during the renewal")
+        raise not_found(f"the route of {host} was removed or stopped using TLS during the renewal")
     if status.renewals_completed < number:
         if status.retry_at:  # our renewal request cleared the back-off, so this failure is a new one
             raise precondition(

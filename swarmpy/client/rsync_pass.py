@@ -53,7 +53,7 @@ class RsyncPass:
         begin.changed_since, begin.checked_since = _FAR_FUTURE, checked_since
         _, last = await self._run(begin, transfer.node_id)
         if not (result := pb.RsyncMessage.FromString(last)).HasField("check"):
-            raise precondition(f"node {transfer.node_name} has not checked its copy of {volume}: upgrade it")
+            raise precondition(f"node {transfer.node_name} has not checked its copy of {volume}: upgrade that node")
         return from_proto(result.check, CopyCheck)
 
     async def _run(self, begin: pb.RsyncBegin, receiver_node_id: str) -> tuple[bytes, bytes]:

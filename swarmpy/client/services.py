@@ -235,7 +235,9 @@ class Services:
         def scaled(spec: ServiceSpec) -> ServiceSpec:
             if spec.mode.kind.is_global:
                 mode = enum_name(spec.mode.kind)
-                raise precondition(f"service {spec.name} is {mode}: scale is for replicated services and jobs")
+                raise precondition(
+                    f"service {spec.name} is {mode}: only replicated services and replicated jobs can be scaled"
+                )
             wanted = msgspec.structs.replace(spec, mode=with_replicas(spec.mode, replicas))
             check_manual_scaling(spec, wanted)
             return wanted

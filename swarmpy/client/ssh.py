@@ -194,7 +194,8 @@ class SshConnection:
             raise await asyncio.to_thread(self._exit_error, master) from error
         except (msgspec.DecodeError, UnicodeDecodeError) as error:
             raise precondition(
-                "unexpected output over SSH: make sure that the shell's startup files there print nothing for commands"
+                "unexpected output over SSH: make sure that the shell's startup files on the remote host print "
+                "nothing in non-interactive sessions"
             ) from error
         self._was_connected = True
         return response

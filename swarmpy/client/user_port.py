@@ -121,9 +121,9 @@ class UserPortTransport(UserTransport):
             return candidate
         failures[host] = SwarmError(
             Code.UNAUTHENTICATED,
-            "its root certificate is not the one that the token names, so the token was not sent: it is for another "
-            "cluster, or the root was rotated; check the host, or ask an admin for a new token (`swarmpy token create` "
-            "on a manager)",
+            "the host's root certificate is not the one that the token names, so the token was not sent: the token is "
+            "for another cluster, or the root was rotated; check the host, or ask an admin for a new token (`swarmpy "
+            "token create` on a manager)",
         )
         return None
 
@@ -141,8 +141,8 @@ class UserPortTransport(UserTransport):
             if state is grpc.ChannelConnectivity.TRANSIENT_FAILURE:
                 failures[candidate.host] = SwarmError(
                     Code.UNAVAILABLE,
-                    "no verified connection: it has just stopped, it is not a manager of this cluster, or a clock is "
-                    "wrong",
+                    "no verified connection: the host has just stopped or is not a manager of this cluster, or the "
+                    "clock is wrong on the host or on this machine",
                 )
                 return False
             await channel.wait_for_state_change(state)
@@ -169,13 +169,15 @@ async def _fetch_hello(host: Address) -> _Candidate:
     except (ssl.SSLError, msgspec.DecodeError, asyncio.LimitOverrunError) as error:
         raise invalid(wrong_port) from error
     except (socket.gaierror, UnicodeError) as error:
-        raise SwarmError(Code.UNAVAILABLE, "its name cannot be resolved", retryable=False) from error
+        raise SwarmError(Code.UNAVAILABLE, "the host name cannot be resolved", retryable=False) from error
     except TimeoutError as error:
         raise SwarmError(Code.UNAVAILABLE, f"no response within {CONNECT_TIMEOUT_S:g} s") from error
     except (OSError, EOFError) as error:
         reason = os.strerror(error.errno).lower() if isinstance(error, OSError) and error.errno else "no connection"
         raise SwarmError(
-            Code.UNAVAILABLE, f"{reason}: check that it is a running manager, and `swarmpy swarm update --user-port`"
+            Code.UNAVAILABLE,
+            f"{reason}: check that the host is a running manager, and that this port was set with "
+            "`swarmpy swarm update --user-port`",
         ) from error
 
 

@@ -87,6 +87,6 @@ class _AbsentNodeStub:
 
 def _reject(*args: Any, **options: Any) -> NoReturn:
     raise precondition(
-        "this acts on a single node, but the user port serves only the cluster: use the `service` and `stack` "
-        "commands; an admin can add --node NODE if the command has that option, or run it on the node"
+        "this command acts on a single node, but the user port serves only the cluster: use the `service` and "
+        "`stack` commands; an admin can add --node NODE if the command has that option, or run it on the node"
     )

@@ -314,7 +314,10 @@ def _parse_reserve(memory: Mapping[str, object]) -> int | None:
     total_bytes = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     if memory["reserve"] not in (0, "0") and not _MIN_RESERVE_BYTES <= reserve_bytes < total_bytes:
         allowed = f"at least {human_bytes(_MIN_RESERVE_BYTES)} and less than this machine's {human_bytes(total_bytes)}"
-        raise invalid(f'[memory] reserve is {human_bytes(reserve_bytes)}: make it {allowed}, such as "256m", or "0"')
+        raise invalid(
+            f'[memory] reserve is {human_bytes(reserve_bytes)}: make it {allowed}, such as "256m", '
+            'or "0" to turn evictions off'
+        )
     return reserve_bytes
 
 
@@ -346,7 +349,7 @@ def _parse_image_gc(images: Mapping[str, object]) -> ImageGc:
     high = _get_percent(images, "gc-high-percent", default.high_percent)
     low = _get_percent(images, "gc-low-percent", max(0, high - (default.high_percent - default.low_percent)))
     if low > high:
-        raise invalid(f"[images] gc-low-percent = {low} is above gc-high-percent = {high}: lower it")
+        raise invalid(f"[images] gc-low-percent = {low} is above gc-high-percent = {high}: lower gc-low-percent")
     return ImageGc("gc" not in images or _get_bool("images", images, "gc"), high, low)
 
 

@@ -134,7 +134,7 @@ def _environment_line(entry: str) -> str:
 def environment_flags(spec: ServiceSpec, form: Mapping[str, str]) -> Iterator[FlagValue]:
     """Yield the flags that turn the spec's variables into those of the form's `.env` text."""
     if "variables" not in form:
-        raise invalid("the form has no variables: load the page again")
+        raise invalid("the form was sent without its environment variables field: reload the page")
     old = {entry.partition("=")[0]: entry for entry in spec.task.container.env}
     new = _parse_environment(form["variables"].replace("\r\n", "\n"), old.values())
     yield from (FlagValue("env-rm", name) for name in old if name not in new)
@@ -169,7 +169,7 @@ def _parse_entry(match: re.Match[str] | None, earlier: Mapping[str, str], budget
     if not match["name"]:
         return ""
     if not match["given"]:
-        raise invalid('it has no "=": write NAME=value, or delete the line to remove the variable')
+        raise invalid('the line has no "=": write NAME=value, or delete the line to remove the variable')
     missing: list[str] = []
     value = parse_value(match, earlier, missing.append, budget)
     if missing:

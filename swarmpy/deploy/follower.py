@@ -177,7 +177,7 @@ class DeployFollower:
             action = next((progress.awaits.name.lower() for progress in results if progress.awaits), "promote")
             raise precondition(
                 f"the deploy {self._run.waits_for}: run `swarmpy service {action} {self._run.awaited[0]}`, and the "
-                "managers continue it"
+                "managers continue the deploy"
             )
         # Report convergence only now, since a service whose tasks have all started may still fail the deploy.
         report_converged(self._listener, (self._results[name] for name in changed if name in self._results))

@@ -112,7 +112,10 @@ def read_output(
         try:
             output = _wait_for_output(process, time.monotonic() + timeout_s)
         except subprocess.TimeoutExpired:
-            raise precondition(f"did not finish within {timeout_s:g} s: unlock its vault, or log in first") from None
+            raise precondition(
+                f"did not finish within {timeout_s:g} s: if it is waiting for a password, unlock its vault, or log "
+                "in first"
+            ) from None
         finally:
             if process.poll() is None:
                 with contextlib.suppress(ProcessLookupError):  # macOS reports this for a group that has just exited

@@ -49,7 +49,7 @@ async def check_may_upload(client: Client, stack: str) -> None:
     if not stack:
         raise SwarmError(Code.PERMISSION_DENIED, "you may upload images only for your own stacks: add --stack STACK")
     raise SwarmError(
-        Code.PERMISSION_DENIED, f"you may not deploy stack {stack}: ask an admin for the role deployer on it"
+        Code.PERMISSION_DENIED, f"you may not deploy stack {stack}: ask an admin for the deployer role on that stack"
     )
 
 

@@ -130,7 +130,8 @@ class StepRunner:
         except TimeoutError:
             raise precondition(
                 f"service {removed.name} was removed, but has not stopped, so the service that takes over its data was "
-                "not created: check its node in `swarmpy node ls`, and deploy again once it no longer runs there"
+                "not created: check its node in `swarmpy node ls`, and deploy again once the removed service no "
+                "longer runs there"
             ) from None
 
     async def _execute(self, step: DeployStep, *, take_routes: bool) -> Service:

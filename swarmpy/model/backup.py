@@ -69,7 +69,10 @@ def select_point(
     if ref:
         raise not_found(f"there is no backup {ref} of {label}: see `swarmpy backup ls VOLUME`")
     oldest = datetime.fromtimestamp(points[0].created_at, UTC)
-    raise not_found(f"there is no backup of {label} that is so old: the oldest is from {oldest:%Y-%m-%dT%H:%M:%SZ}")
+    raise not_found(
+        f"there is no backup of {label} from the requested time or earlier: "
+        f"the oldest is from {oldest:%Y-%m-%dT%H:%M:%SZ}"
+    )
 
 
 def saved_together(chosen: Sequence[BackupPoint], points: Sequence[Sequence[BackupPoint]]) -> Sequence[BackupPoint]:

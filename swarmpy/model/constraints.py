@@ -93,7 +93,7 @@ def parse(text: str) -> Constraint:
     if sign in _NUMERIC_OPERATORS:
         if not key.startswith(LABEL_PREFIXES) or _parse_number(value) is None:
             raise invalid(
-                f"invalid constraint {text!r}: {sign} compares a label with a number, such as node.labels.cpu>=8"
+                f"invalid constraint {text!r}: {sign} only compares a label with a number, such as node.labels.cpu>=8"
             )
         return Constraint(key, sign, value)
     networks = tuple(_parse_network(text, network) for network in value.split("|")) if key == "node.ip" else ()

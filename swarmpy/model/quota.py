@@ -65,7 +65,7 @@ def parse_quota(values: Iterable[str], quota: Quota = NO_QUOTA) -> Quota:
             raise invalid(f"unknown quota {text[:40]!r}: write it like replicas=20,cpus=4,memory=8g,images=20g")
         amount = 0 if value == UNLIMITED else resource.parse(value)
         if not amount and value != UNLIMITED:
-            raise invalid(f"invalid quota {text!r}: it must be above 0; to remove it, write {key}={UNLIMITED}")
+            raise invalid(f"invalid quota {text!r}: the limit must be above 0; to remove it, write {key}={UNLIMITED}")
         quota = replace(quota, **{resource.field: amount})
     return quota
 

@@ -98,7 +98,7 @@ def parse_profile(text: str) -> Profile:
         raise invalid("not a seccomp profile: it has both architectures and archMap; keep one of them")
     for number, rule in enumerate(profile.syscalls or ()):
         if bool(rule.names) == bool(rule.name):
-            raise invalid(f"not a seccomp profile: syscalls[{number}] needs names")
+            raise invalid(f"not a seccomp profile: syscalls[{number}] needs names or name, but not both")
         for condition in (rule.includes, rule.excludes):
             if condition is not None and condition.min_kernel:
                 parse_kernel_version(condition.min_kernel)

@@ -42,7 +42,7 @@ def variable_reference(source: str, variable: str) -> FileReference:
     """
     reference = FileReference(source, target=f"env:{variable}/")
     if not variable_name(reference):
-        raise invalid(f"{variable!r} cannot be set from a secret: use a variable name without spaces, = and /")
+        raise invalid(f"{variable!r} cannot be set from a secret: use a variable name without spaces, '=' or '/'")
     return reference
 
 
@@ -79,4 +79,7 @@ def variable_value(reference: FileReference, data: bytes) -> str:
         problem = "is not valid UTF-8"
     else:
         return value
-    raise invalid(f"secret {reference.source} {problem}, so it cannot be the variable {name}: mount it as a file")
+    raise invalid(
+        f"secret {reference.source} {problem}, so it cannot be the value of the environment variable {name}: "
+        "mount it as a file"
+    )

@@ -66,6 +66,6 @@ def check_address(text: str, network: Network) -> None:
     if address not in subnet or address in (subnet.network_address, subnet.broadcast_address):
         raise invalid(f"{address} is not a host address in the subnet {subnet} of the network {network.name}")
     if text == network.gateway:
-        raise invalid(f"{address} is the gateway of the network {network.name}: choose another one")
+        raise invalid(f"{address} is the gateway of the network {network.name}: choose another address")
     if text in network.spec.aux_addresses.values():
-        raise invalid(f"{address} is reserved on the network {network.name}: choose another one")
+        raise invalid(f"{address} is reserved on the network {network.name}: choose another address")

@@ -190,7 +190,8 @@ async def test_a_deploy_continues_after_a_promotion(world):
     await app.start(service("web", 2, **canary), service("z", 2, healthy=["web"]))
     await world.cluster.wait(60)
     waited = await run_command(world.cluster, "stack", "wait", APP)
-    assert waited.status == 1 and "run `swarmpy service promote app_web`, and the managers continue it" in waited.output
+    assert waited.status == 1
+    assert "run `swarmpy service promote app_web`, and the managers continue the deploy" in waited.output
     await world.cluster.call(ADMIN, "ControlUpdate", ref="app_web", action=RolloutAction.PROMOTE)
     assert (await app.finish()).result is SUCCEEDED and app.numbers == {"web": 2, "z": 2}
 

@@ -22,7 +22,7 @@ def restart_haproxy(session: Session) -> None:
     session.require_local("`swarmpy system restart-haproxy`", "run it on the node")
     description = session.run(lambda client: client.node.info()).description
     if faults := faults_for(description.program_faults, (ProgramUse.ROUTES,)):
-        raise precondition(f"{describe_faults(faults)}, so it would not start again: {describe_repair(faults)}")
+        raise precondition(f"{describe_faults(faults)}, so HAProxy would not start again: {describe_repair(faults)}")
     with SupervisorClient(socket_path(state_dir(session.state_dir, session.environ))) as supervisor:
         supervisor.restart("haproxy")
     session.echo("HAProxy is restarting")

@@ -90,7 +90,7 @@ async def edit(
     flags = list(to_flags(service.editable_spec, form))
     spec, command = apply_flags(service.spec, flags), update_command(service.name, flags)
     if not (changes := diff_specs(service.spec, spec, networks={})):
-        raise invalid("nothing has changed")
+        raise invalid("nothing has changed: edit at least one field")
     digest = hashlib.sha256(command.encode()).hexdigest()
     if form.get("reviewed") == digest:
         written = await client.services.update(service, spec)

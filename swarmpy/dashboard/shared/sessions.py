@@ -112,7 +112,10 @@ class SessionStore:
         if len(own) >= MAX_SESSIONS_PER_USER:
             own[0].ended.set()
         elif len(current) >= MAX_SESSIONS:
-            raise SwarmError(Code.RESOURCE_EXHAUSTED, f"the dashboard has {MAX_SESSIONS} sessions: try again later")
+            raise SwarmError(
+                Code.RESOURCE_EXHAUSTED,
+                f"the dashboard has reached its limit of {MAX_SESSIONS} sessions: try again later",
+            )
 
     async def _until_expired(self, entry: _Entry) -> None:
         started_s = now_s = self._clock.monotonic()

@@ -75,8 +75,9 @@ class ImageProvider:
                         raise
                     # containerd's image store may have only the unpacked files of a layer, which it cannot export.
                     raise precondition(
-                        f"Docker cannot export the image that {short} runs, so nothing was changed: try again when its "
-                        f"registry serves it, or add --build if it has a `build` ({error.message})"
+                        f"Docker cannot export the image that {short} runs, so nothing was changed: try again when the "
+                        "image can be pulled from its registry, or add --build if the service has a `build` section "
+                        f"({error.message})"
                     ) from error
             if short in builds and not references:
                 env = (entry for old in project.containers if old.service == short for entry in old.env)

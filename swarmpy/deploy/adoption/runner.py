@@ -249,7 +249,9 @@ class AdoptionRunner:
                 if not (copied_at := progress.copied_at):
                     self._show(progress.step)
         if not copied_at:
-            raise SwarmError(Code.UNAVAILABLE, f"node {self._node.name} has not finished the copy")
+            raise SwarmError(
+                Code.UNAVAILABLE, f"node {self._node.name} has not finished the copy of the Compose project's data"
+            )
         self._may_be_copied = True
         self._record = await client.adoptions.store(replace(self._record, copied_at=copied_at))
         self._listener.set_row(_ROW, "Compose", "stopped and copied", is_done=True)

@@ -42,7 +42,8 @@ def choose_start(
         return FirstStep.COPY
     if missing := sorted(set(stored.volumes) - survey.present):
         raise precondition(
-            f"the adopted volume {missing[0]} is gone, but the others remain: restore it, or {_start_over(stored)}"
+            f"the adopted volume {missing[0]} is gone, but the other adopted volumes remain: restore the missing "
+            f"volume, or {_start_over(stored)}"
         )
     return FirstStep.DEPLOY
 
@@ -95,7 +96,9 @@ def choose_project(
             states = [
                 f"{node.name} ({'running' if surveyed[node.id][name].is_running else 'stopped'})" for node in having
             ]
-            raise precondition(f"the Compose project {name} is on {join_words(states)}: choose with --from-node NODE")
+            raise precondition(
+                f"the Compose project {name} is on {join_words(states)}: choose one node with --from-node NODE"
+            )
         if having:
             return name, having[0]
     others = sorted({name for projects in surveyed.values() for name in projects})
@@ -103,4 +106,6 @@ def choose_project(
     if not others:
         fix = "its server must be a node of this release, with Docker running as root"
     where = f"node {nodes[node_id].name} has no" if node_id else "no node has a"
-    raise not_found(f"{where} Compose project {names[0]}: {fix}; if it is down, run `docker compose create` there")
+    raise not_found(
+        f"{where} Compose project {names[0]}: {fix}; if the project is down, run `docker compose create` on its server"
+    )

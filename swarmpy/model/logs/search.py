@@ -130,7 +130,7 @@ def check_search(query: LogQuery) -> None:
         if not 0 <= count <= MAX_CONTEXT_LINES:
             raise invalid(f"cannot show {count} lines of context: use 0 to {MAX_CONTEXT_LINES}")
     if query.context and not grep:
-        raise invalid("context is shown around the matches of a pattern: give a search pattern")
+        raise invalid("context lines are shown only around the matches of a pattern: give a search pattern")
 
 
 def paginate(entries: Iterable[tuple[FoundLine, LoggedTask]]) -> Iterator[LogPage]:

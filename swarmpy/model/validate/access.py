@@ -28,7 +28,9 @@ def check_name(noun: str, name: str) -> None:
             "digit"
         )
     if noun == "user" and name.casefold() == LOCAL_USER:
-        raise invalid(f"the name {LOCAL_USER} is reserved for the managers' own socket: choose another")
+        raise invalid(
+            f"the name {LOCAL_USER} is reserved for commands that run locally on a manager: choose another name"
+        )
 
 
 def normalize_grants(grants: Sequence[Grant]) -> tuple[Grant, ...]:

@@ -25,7 +25,7 @@ _RESERVED_HEADERS: Final = frozenset({"connection", "content-length", "host", "i
 def check_receiver_scope(kind: ReceiverKind, stacks: Sequence[str], severities: Sequence[str]) -> None:
     """Raise INVALID_ARGUMENT unless a receiver of this kind can be limited to these stacks and severities."""
     if kind is ReceiverKind.HEARTBEAT and (stacks or severities):
-        raise invalid("a heartbeat gets no alerts, so it cannot be limited to stacks or severities")
+        raise invalid("a heartbeat receiver gets no alerts, so it cannot be limited to stacks or severities")
     check_stack_patterns("receiver", stacks)
     for severity in severities:
         if severity not in tuple(Severity):

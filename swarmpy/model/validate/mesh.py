@@ -72,7 +72,7 @@ def with_free_range(mesh: MeshSpec, taken: Mapping[str, str]) -> MeshSpec:
     if free := next((candidate for candidate, what in overlaps.items() if not what), ""):
         return replace(mesh, address_range=free)
     causes = "; ".join(f"{candidate} overlaps {what}" for candidate, what in overlaps.items())
-    raise precondition(f"the mesh range {causes}: choose another one with --mesh-range")
+    raise precondition(f"the mesh range {causes}: choose another range with --mesh-range")
 
 
 def with_initial_mesh_range(spec: ClusterSpec, local: tuple[str, ...]) -> ClusterSpec:

@@ -63,20 +63,23 @@ def normalize_issuer(spec: IssuerSpec, stored_rules: Sequence[SsoRule] = ()) -> 
     if spec.name_claim:
         _check_text("the name claim", spec.name_claim)
     if not all(map(_SCOPE.fullmatch, spec.scopes)):
-        raise invalid("a scope is one word of at most 200 ASCII characters: repeat --scope for several")
+        raise invalid("each scope must be one word of at most 200 ASCII characters: repeat --scope for several")
     if not 60 <= spec.session_ttl_s <= MAX_SESSION_TTL_S:
         raise invalid("the lifetime of sessions must be between 1m and 24h")
     if len(spec.rules) > MAX_RULES:
-        raise invalid(f"an issuer can have {MAX_RULES} rules: revoke some first")
+        raise invalid(f"an issuer can have at most {MAX_RULES} rules: revoke some first")
     if len(msgspec.msgpack.encode(spec)) > MAX_SPEC_BYTES:
-        raise invalid(f"the issuer's CA file and rules are larger than {MAX_SPEC_BYTES} bytes: include only its own CA")
+        raise invalid(
+            f"the issuer's CA file and rules are larger than {MAX_SPEC_BYTES} bytes: keep only the issuer's own CA "
+            "in the file"
+        )
     rules = dict.fromkeys(rule if rule in stored_rules else _normalize_rule(rule, spec.kind) for rule in spec.rules)
     return msgspec.structs.replace(spec, rules=tuple(rules))
 
 
 def _normalize_rule(rule: SsoRule, kind: IssuerKind) -> SsoRule:
     if len(rule.claims) > MAX_CONDITIONS:
-        raise invalid(f"a rule can have {MAX_CONDITIONS} claim conditions")
+        raise invalid(f"a rule can have at most {MAX_CONDITIONS} claim conditions")
     for condition in rule.claims:
         _check_condition(condition)
     if kind is IssuerKind.CI:
@@ -85,8 +88,8 @@ def _normalize_rule(rule: SsoRule, kind: IssuerKind) -> SsoRule:
         if not any(map(_names_an_owner, rule.claims)):
             raise invalid(
                 "a CI rule needs a condition that names your repository or organization, such as --claim "
-                "repository=acme/shop, or else the job's sub: otherwise it could admit the jobs of all the issuer's "
-                "customers"
+                "repository=acme/shop, or a condition on the job's `sub` claim: otherwise the rule could admit the "
+                "jobs of all the issuer's customers"
             )
     elif rule.group:
         _check_text("the group", rule.group)

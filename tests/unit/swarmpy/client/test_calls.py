@@ -207,7 +207,7 @@ async def test_scale_retries_after_a_concurrent_update(client: Client, cluster: 
 async def test_only_replicated_services_scale(client: Client, cluster: FakeCluster) -> None:
     spec = msgspec.structs.replace(make_spec("agent"), mode=ServiceMode(kind=ModeKind.GLOBAL))
     cluster.put(Service(id="agent", spec=spec))
-    with pytest.raises(SwarmError, match="service agent is global: scale is for replicated services"):
+    with pytest.raises(SwarmError, match="service agent is global: only replicated services and replicated jobs"):
         await client.services.scale("agent", 2)
 
 

@@ -72,7 +72,7 @@ async def test_a_node_that_is_down_is_not_waited_for() -> None:
 
 
 async def test_a_drain_that_makes_no_progress_fails() -> None:
-    with pytest.raises(SwarmError, match=r"set to drain, but that still waits for db\.1 to be ready"):
+    with pytest.raises(SwarmError, match=r"set to drain, but the drain still waits for db\.1 to be ready"):
         await Cluster([OLD], [STOPPED, STARTING]).drain()
 
 

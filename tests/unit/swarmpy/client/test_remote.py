@@ -107,7 +107,7 @@ async def test_managers_without_a_quorum_are_skipped() -> None:
     hosts = FakeHosts(a=HUNG, b=CUT_OFF, c=MANAGER)
     await hosts.connection.check_control()
     assert hosts.open == {"c"}
-    assert hosts.warnings[1] == "using c instead of b: its manager has no quorum"
+    assert hosts.warnings[1] == "using c instead of b: the manager on b has no quorum"
 
 
 async def test_manager_without_a_quorum_is_the_last_resort() -> None:
@@ -125,7 +125,7 @@ async def test_later_commands_never_fail_over_to_another_cluster(tmp_path) -> No
 
     later = FakeHosts(environ, a=DOWN, b=OTHER_CLUSTER).connection
     for check in (later.check_control, later.check_node):
-        with pytest.raises(SwarmError, match="b: it belongs to cluster c2, but this context is for cluster c1"):
+        with pytest.raises(SwarmError, match="b: the host belongs to cluster c2, but this context is for cluster c1"):
             await check()
 
     store.remove("prod")

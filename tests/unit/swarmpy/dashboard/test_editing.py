@@ -46,7 +46,7 @@ def test_unusual_names_survive_the_editor():
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("A=1\nB", 'line 2: it has no "="'),
+        ("A=1\nB", 'line 2: the line has no "="'),
         ("=1", "line 1: write NAME=value"),
         ('A=1\n\nB="open', "line 3: write NAME=value, with the value either fully quoted"),
         ("A=pa$word", "no earlier line sets word: put single quotes"),
@@ -110,7 +110,7 @@ async def test_only_the_previewed_change_is_applied():
         ("edit-settings", {"update-order": "random"}, "random"),
         ("edit-settings", {"env-file": "ignored"}, "nothing has changed"),
         ("edit-settings", {"limit-cpu": "9"}, "not allowed: too much"),
-        ("edit-environment", {}, "has no variables"),
+        ("edit-environment", {}, "without its environment variables field"),
         ("edit-environment", {"variables": "A=" + "x" * 2**19}, "larger than 512 KiB"),
         ("create-token", {"ttl": "soon"}, "invalid duration"),
         ("create-token", {"ttl": "1d"}, "choose either a user"),

@@ -239,7 +239,7 @@ def test_an_adoption_is_not_done_while_its_project_runs_again():
 def test_a_project_on_two_nodes_needs_a_choice():
     nodes = {name: Node(id=name, spec=NodeSpec(name)) for name in "ab"}
     survey = Survey({name: NodeSurvey(projects={"blog": model.ProjectSummary(name == "a")}) for name in "ab"})
-    with pytest.raises(SwarmError, match=r"a \(running\) and b \(stopped\): choose with --from-node"):
+    with pytest.raises(SwarmError, match=r"a \(running\) and b \(stopped\): choose one node with --from-node"):
         choose_project(survey, nodes, ["blog"], "")
     assert choose_project(survey, nodes, ["shop", "blog"], "b") == ("blog", nodes["b"])
 
