@@ -64,8 +64,8 @@ def next_poll_time_s(clock: Clock, at_s: float) -> float:
 def until_tick_s(clock: Clock, interval_s: float) -> float:
     """Return the time until the monotonic clock next reaches a multiple of `interval_s`.
 
-    Polling loops that sleep for this long wake their process together, and waking costs more CPU time than most polls.
-    Do not use it for messages to the leader, which should arrive spread out.
+    Polling loops that sleep for this long all wake at the same moment. That saves CPU time, because waking the process
+    costs more than most polls. Do not use this function to time messages to the leader, which should arrive spread out.
     """
     delay_s = interval_s - clock.monotonic() % interval_s
     return delay_s if delay_s > _EARLY_WAKE_S else delay_s + interval_s

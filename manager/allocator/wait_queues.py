@@ -25,7 +25,10 @@ class AddressWaiterKind(enum.Enum):
 
 
 class AddressRequest(NamedTuple):
-    """A row's request for addresses. `is_replacement` means that a task's slot has had a node before."""
+    """A request for IP addresses by the service, task or standalone container whose id is `row_id`.
+
+    `is_replacement` is set for a task if an earlier task of the same replica slot was assigned to a node.
+    """
 
     row_id: str
     kind: AddressWaiterKind

@@ -92,21 +92,23 @@ class Transfers:
         try:
             return _plan(await self._call(self._stub.ImportVolume, request)).transfer
         except SwarmError as error:
-            if error.code is Code.FAILED_PRECONDITION:  # after any other error, the transfer may have been stored
+            # Clean up only if the managers have refused the import. After any other error, they may have accepted it.
+            if error.code is Code.FAILED_PRECONDITION:
                 with contextlib.suppress(SwarmError):  # the first error is the one to report
                     await target.volumes.remove(planned.staging_name(name))
             raise
 
     async def adopt(self, names: Sequence[str], *, node: str) -> tuple[str, ...]:
-        """Use existing volumes on `node` as the data of the replicas that mount those names. Return those replicas.
+        """Make the existing volumes `names` on `node` the data of the replicas that mount volumes with those names.
 
-        Nothing is copied or deleted. The call fails if one of the replicas is running on its current data.
+        Return those replicas. Nothing is copied or deleted. The call fails if one of the replicas is still running with
+        its current data.
         """
         request = pb.AdoptVolumesRequest(request_id=self._call.request_id(), names=names, node=node)
         return tuple((await self._call(self._stub.AdoptVolumes, request)).replicas)
 
     async def cancel(self, name: str) -> VolumeTransfer:
-        """Cancel the transfer of a volume. If the tasks have the new data already, they keep it."""
+        """Cancel the transfer of a volume. Tasks that already use the transferred data keep using that data."""
         request = pb.CancelTransferRequest(request_id=self._call.request_id(), name=name)
         return _plan(await self._call(self._stub.CancelTransfer, request)).transfer
 

@@ -66,7 +66,10 @@ class NodeReleases:
         return ""
 
     async def _needs_upload(self, archive: UpgradeArchive) -> bool:
-        """Return False for a node that has the release already, or is not upgraded by the managers."""
+        """Return whether the node needs the archive.
+
+        It does not if it already has the release, or if the managers do not upgrade this node.
+        """
         try:
             await self.stage(archive)
         except SwarmError as error:
@@ -159,7 +162,7 @@ class Upgrades:
         return from_proto(response.upgrade, Upgrade)
 
     async def control(self, action: UpgradeAction, *, timeout_s: float | None = None) -> Upgrade:
-        """Resume, roll back or finalize the current upgrade. The first two also retry the skipped nodes."""
+        """Resume, roll back or finalize the current upgrade. Resuming and rolling back also retry skipped nodes."""
         request = pb.ControlUpgradeRequest(request_id=self._call.request_id(), action=action)
         return from_proto((await self._call(self._stub.ControlUpgrade, request, timeout_s)).upgrade, Upgrade)
 

@@ -1,4 +1,4 @@
-"""Contexts that reach a cluster through its user port, and the source of their token."""
+"""Contexts that connect to the managers' TLS port for users, and the lookup of a context's token."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def parse_hosts(text: str, where: str) -> tuple[Address, ...]:
     """Parse a list of managers, with or without `tcp://`.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT. It does not quote a text that could be a misplaced token.
+        SwarmError: INVALID_ARGUMENT. The message never quotes input that could be a token given by mistake.
     """
     parts = [part.strip().removeprefix(SCHEME) for part in text.split(",")]
     if len(parts) > MAX_HOSTS:

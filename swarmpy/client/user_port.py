@@ -1,4 +1,7 @@
-"""The transport to the managers' user port: verifies them by the root CA's digest, sends a token, and fails over."""
+"""The transport to the managers' TLS port for users.
+
+It verifies a manager by the root CA's digest, authenticates with a token, and fails over to other managers.
+"""
 
 from __future__ import annotations
 
@@ -80,7 +83,7 @@ class UserPortTransport(UserTransport):
 
     async def fail_over(self) -> None:
         if self._chosen is not None:
-            self._hosts.sort(key=self._chosen.host.__eq__)  # try it last
+            self._hosts.sort(key=self._chosen.host.__eq__)  # move the host that timed out to the end of the list
         self._must_choose = True
 
     async def close(self) -> None:
@@ -110,7 +113,10 @@ class UserPortTransport(UserTransport):
         raise _combine({host: failures[host] for host in self._hosts})
 
     async def _greet(self, host: Address, delay_s: float, failures: dict[Address, SwarmError]) -> _Candidate | None:
-        """Fetch a host's root certificate. Return None, and add to `failures`, unless it is the pinned one."""
+        """Fetch a host's root certificate after `delay_s`.
+
+        If that fails or the certificate lacks the expected digest, record the error in `failures` and return None.
+        """
         await asyncio.sleep(delay_s)
         try:
             candidate = await _fetch_hello(host)
@@ -182,7 +188,7 @@ async def _fetch_hello(host: Address) -> _Candidate:
 
 
 def _combine(failures: Mapping[Address, SwarmError]) -> SwarmError:
-    """Combine the hosts' errors into one. Take its code from a host that responded, if there is one."""
+    """Combine the hosts' errors into a single error, preferring the error code of a host that responded."""
     main = min(failures.values(), key=lambda error: error.code is Code.UNAVAILABLE)
     lines = [f"{host}: {error.message}" for host, error in failures.items()]
     text = f"cannot connect to {lines[0]}" if len(lines) == 1 else "\n  ".join(("cannot connect to any host:", *lines))

@@ -38,7 +38,7 @@ class UserTransport(abc.ABC):
         return
 
     async def fail_over(self) -> None:
-        """Have the next call choose a manager again, because the last one timed out."""
+        """Make the next call choose a manager again, because the current manager timed out."""
         return
 
     async def close(self) -> None:

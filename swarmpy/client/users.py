@@ -29,7 +29,7 @@ class CreatedToken:
 
 @dataclass(frozen=True, slots=True)
 class CreatedBundle:
-    """A new client certificate for Docker's client, its key, and the root that verifies the managers, all in PEM."""
+    """A new client certificate for the Docker CLI, with its private key and the cluster's root certificate, in PEM."""
 
     token: Token
     root_pem: bytes
@@ -54,7 +54,7 @@ class Users:
         return from_proto(response.identity, CallerIdentity)
 
     async def create(self, name: str, grants: Sequence[Grant] = (), *, timeout_s: float | None = None) -> User:
-        """Create a user. It needs a token to connect."""
+        """Create a user. The user cannot connect until a token is created for it."""
         request = pb.CreateUserRequest(request_id=self._call.request_id(), name=name, grants=_to_proto(grants))
         return from_proto((await self._call(self._stub.CreateUser, request, timeout_s)).user, User)
 
@@ -153,7 +153,7 @@ class UserTokens:
         return from_proto((await self._call(self._stub.UpdateToken, request, timeout_s)).token, Token)
 
     async def revoke(self, ref: str, *, timeout_s: float | None = None) -> None:
-        """Revoke a token by name or id, which also ends its open streams. Every user may revoke its own."""
+        """Revoke a token by name or id, and end the streams opened with it. Users may revoke their own tokens."""
         request = pb.RevokeTokenRequest(request_id=self._call.request_id(), ref=ref)
         await self._call(self._stub.RevokeToken, request, timeout_s)
 

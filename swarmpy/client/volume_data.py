@@ -1,4 +1,7 @@
-"""A volume transfer's calls to nodes. They are for `Transfers` and the leader, and are not a stable API."""
+"""The calls to nodes that carry out a volume transfer.
+
+Only `Transfers` and the leader use these calls; they are not a stable API.
+"""
 
 from __future__ import annotations
 

@@ -35,8 +35,8 @@ class Volumes:
         """Create a volume, with a generated name if none is given. An existing volume is returned unchanged.
 
         Args:
-            options: the driver's options. For `local`: `type`, `device` and `o` of a file system to mount while it is
-                in use.
+            options: the driver's options. For the `local` driver, `type`, `device` and `o` describe a file system that
+                is mounted while the volume is in use.
             driver: a volume plugin; empty for the built-in driver.
         """
         request = pb.CreateVolumeRequest(

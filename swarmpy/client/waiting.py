@@ -1,4 +1,4 @@
-"""Waiting for a service to converge, whatever the managers' release, and for tasks to be removed."""
+"""Waiting for a service to converge and for tasks to be removed. This works with managers of any release."""
 
 from __future__ import annotations
 

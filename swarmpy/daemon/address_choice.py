@@ -46,7 +46,7 @@ def choose_addresses(old: Mapping[str, object], settings: Settings) -> tuple[str
 
 
 def address_fields(old: Mapping[str, object], settings: Settings, addr: str, data_addr: str) -> dict[str, object]:
-    """Return the fields of `node.json` that record these addresses, and what is needed to replace them."""
+    """Return the `node.json` fields that record these addresses, and the details needed to replace a lost one."""
     interfaces = _interfaces()
     return {
         "addr": addr,
@@ -68,7 +68,7 @@ def log_changes(old: Mapping[str, object], new: Mapping[str, object]) -> None:
 
 
 def find_replacement(lost: str, interface: str, interfaces: Mapping[str, str], default: str) -> str:
-    """Return the address that takes the place of a lost one; empty if none may.
+    """Return the address that replaces the address `lost`, or an empty string if no address is suitable.
 
     Args:
         interface: the interface that had the lost address; empty if that is unknown.

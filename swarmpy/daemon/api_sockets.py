@@ -34,7 +34,7 @@ _LINE_BYTES = 65536
 
 
 class ApiSocket:
-    """One listening socket. `settings` holds its settings for the server: `path`, `profile`, `label`, `folder`."""
+    """A listening Engine API socket. `settings` holds its `path`, `profile`, `label` and `folder` for the server."""
 
     def __init__(self, sock: socket.socket, row: Mapping[str, object]) -> None:
         self.sock = sock
@@ -94,7 +94,7 @@ class ApiSockets:
             self.watch()
 
     def send_socket(self, request: Request) -> None:
-        """Reply with a copy of the numbered socket and its settings, or with `not_found` if there is none."""
+        """Reply with a copy of the socket at the requested index and its settings, or else with `not_found`."""
         number = request.get_int("number", minimum=0, maximum=1000)
         if number >= len(self._sockets):
             raise RequestError("not_found", f"there is no socket {number} of the Docker API")

@@ -26,7 +26,7 @@ def _remove_tree(directory: str) -> bool:
     """Remove a cgroup and its descendants, bottom-up; return whether that succeeded."""
     try:
         for path, _, _ in os.walk(directory, topdown=False):
-            with contextlib.suppress(FileNotFoundError):  # its creator may be removing it too
+            with contextlib.suppress(FileNotFoundError):  # the process that created the cgroup may be removing it too
                 os.rmdir(path)
     except OSError:
         return False

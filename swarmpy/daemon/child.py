@@ -25,7 +25,9 @@ if TYPE_CHECKING:
     from swarmpy.linux.spawn import Spawner
 
 EX_CONFIG = 78  # exit status of a child for which an immediate restart is pointless
-FAILED_RETRY_DELAY_S = 30.0  # retry such a child later: at boot, its address may not be configured yet
+# The delay before restarting a child that exited with EX_CONFIG. A retry can succeed: at boot, the node's address may
+# not be configured yet.
+FAILED_RETRY_DELAY_S = 30.0
 STOP_GRACE_S = 10.0
 BACKOFF_INITIAL_S = 0.1
 BACKOFF_MAX_S = 5.0
@@ -147,7 +149,7 @@ class ChildProcess:
     def reattach(self, *, any_command: bool) -> bool:
         """Reattach to the process that a previous supervisor started; return whether it was still there.
 
-        Unless `any_command` is set, it is restarted if its command line has changed.
+        The process is restarted if its command line has changed, unless `any_command` is set.
         """
         try:
             with open(self._run_path(f"{self.name}.pid"), encoding="utf-8") as file:

@@ -134,7 +134,7 @@ class SupervisorClient:
                     raise _unreachable_error(self._path, None)
                 self._protocol.receive(chunk, controls)
         except OSError as error:
-            # A late response would be mistaken for that of the next call.
+            # Close the connection, or a late response would be mistaken for the response to the next call.
             self.close()
             raise _unreachable_error(self._path, error) from error
         return response
@@ -242,9 +242,9 @@ class AsyncSupervisorClient:
         return await self.call("status")
 
     async def wait_for_exit(self, pid: int) -> None:
-        """Wait for as long as the supervisor is the process `pid`. This may return early, but never late.
+        """Wait until the supervisor process `pid` has exited. This may return early, but never late.
 
-        It uses a connection of its own, so that other calls can proceed.
+        The wait uses a separate connection, so that other calls can proceed.
         """
         client = AsyncSupervisorClient(self._path, timeout_s=self._timeout_s)
         with contextlib.closing(client), contextlib.suppress(SwarmError):
@@ -289,7 +289,8 @@ class AsyncSupervisorClient:
         except OSError as error:
             raise _unreachable_error(self._path, error) from error
         finally:
-            # After a timeout or cancellation, a late response would be mistaken for that of the next call.
+            # Close the connection after a timeout or cancellation. Otherwise, a late response would be mistaken for the
+            # response to the next call.
             if not is_in_sync:
                 self.close()
         return response

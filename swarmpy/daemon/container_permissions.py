@@ -11,7 +11,10 @@ import os
 from swarmpy.daemon.state import write_atomically
 
 RECORD = "allowed.json"
-"""The file in `run/` that passes this to the worker: `{"privileged": false, "devices": ["/dev/fuse"]}`."""
+"""The file in `run/` that passes the container permissions to the worker.
+
+For example: `{"privileged": false, "devices": ["/dev/fuse"]}`.
+"""
 
 
 def write_record(devices: str, path: str, *, privileged: bool) -> None:

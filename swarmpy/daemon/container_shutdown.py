@@ -66,7 +66,7 @@ class ContainerShutdown:
 
     def _needs_cleanup(self) -> bool:
         if self._runtime.socket and not self._runtime.argv:
-            return True  # a shared containerd: we cannot see from here whether it runs our containers
+            return True  # this process cannot tell whether a shared containerd runs this node's containers
         markers = (_NETWORK_MARKER, FORWARDED_PORTS_FILE, MESH_DIRECTORY)
         return any(os.path.exists(self._run_path(name)) for name in markers) or any(
             _has_content(self._run_path(name)) for name in (TASKS, _NETNS_DIRECTORY)

@@ -88,7 +88,8 @@ def prepare(
     if runtime.argv:
         content = render_config(directory, run_path, settings.storage_driver, settings.storage_options)
         # The checksum is in the file name, so a changed configuration changes argv and restarts a running containerd.
-        path = run_path(f"containerd-{binascii.crc32(content.encode()):08x}.toml")  # hashlib costs 4 MB
+        # CRC-32 is used because importing hashlib would cost 4 MB of memory.
+        path = run_path(f"containerd-{binascii.crc32(content.encode()):08x}.toml")
         try:
             os.makedirs(os.path.join(directory, "containerd"), mode=0o711, exist_ok=True)
             write_atomically(path, content.encode(), sync=False)
@@ -171,7 +172,7 @@ def render_config(directory: str, run_path: Callable[[str], str], driver: str, o
         driver: the requested storage driver, or empty to auto-detect.
         options: the driver's options as a JSON object.
     """
-    # Without a pool, devmapper only logs errors.
+    # Disable the devmapper snapshotter unless it is the requested driver. Without a thin pool, it only logs errors.
     disabled = [*_DISABLED_PLUGINS, *(() if driver == "devmapper" else ("io.containerd.snapshotter.v1.devmapper",))]
     lines = [
         "version = 2",

@@ -48,12 +48,12 @@ class DiskReserve:
     def release(self, share: float) -> None:
         """If the disk is full, delete the fraction `share` of the reserve's files.
 
-        The rest stay for a later attempt.
+        The remaining files stay, so that a later call can free more space.
         """
         if os.path.isdir(self._directory) and self.is_disk_full():
             names = sorted(os.listdir(self._directory), reverse=True)
             for name in names[: int(len(names) * share)]:
-                with contextlib.suppress(FileNotFoundError):  # another thread is releasing too
+                with contextlib.suppress(FileNotFoundError):  # another thread may be deleting the same files
                     os.unlink(os.path.join(self._directory, name))
 
     def _path(self, number: int) -> str:
@@ -103,7 +103,10 @@ def unmount_run_directory(state_dir: str) -> None:
 
 
 def _describe_mount(path: str) -> tuple[str, str, set[str]]:
-    """Return the type, the source and the propagation tags of the mount that has `path`; empty if it is not listed."""
+    """Return the type, source and propagation tags of the mount that contains `path`.
+
+    All three are empty if the mount table does not list that mount.
+    """
     fd = os.open(path, os.O_PATH | os.O_CLOEXEC)
     try:
         mount_id = proc.read(os.getpid(), f"fdinfo/{fd}").decode().partition("mnt_id:")[2].split()[:1]

@@ -99,6 +99,6 @@ def take_over(path: str) -> dict[str, int]:
             name, fds = receive(connection, _MAX_NAME_BYTES)
             if not name:
                 break
-            if fds:  # empty if we are out of file descriptors
+            if fds:  # the list is empty if this process has reached its limit on open files
                 taken[name.decode()] = fds[0]
     return taken

@@ -1,4 +1,7 @@
-"""The HAProxy that serves routes. The worker writes its configuration, and swarmpyd runs it while that file exists."""
+"""The HAProxy process that serves HTTP routes.
+
+The worker writes HAProxy's configuration file, and swarmpyd runs HAProxy while that file exists.
+"""
 
 # pathlib would cost this process memory that it needs for nothing else.
 
@@ -24,8 +27,11 @@ NOISE_MARKERS = (
 HAProxy prints these lines when it starts, when a task changes, and when a waiting client disconnects.
 """
 ENVIRONMENT = {"MALLOC_TRIM_THRESHOLD_": str(32 * 1024 * 1024)}
-"""HAProxy 2.6 frees its large buffers at once. By default, glibc then returns them to the kernel, and faulting them in
-again for the next request doubles its CPU time."""
+"""Environment variables that keep glibc from returning HAProxy's freed memory to the kernel.
+
+HAProxy 2.6 frees its large buffers immediately. With glibc's defaults, each request would fault those pages in again,
+which doubles HAProxy's CPU time.
+"""
 
 
 def command_line(config_path: str) -> list[str]:

@@ -22,11 +22,11 @@ from swarmpy.daemon.state import sync_directory
 
 WATCHDOG_MODULE = "swarmpy.daemon.watchdog"
 FAILURE_RECORD = "trial.error"
-"""The file in the state directory's `run/` that says why the last trial failed."""
+"""The file in the state directory's `run/` that says why the last trial run of a new release failed."""
 
 
 class Installation:
-    """The installation in the directory `top`. `running` is the name of this process's release."""
+    """The swarmpy releases installed in the directory `top`. `running` is the name of this process's release."""
 
     def __init__(self, top: str, running: str) -> None:
         self.top = top
@@ -74,7 +74,7 @@ class Installation:
 
 
 def find_installation(executable: str) -> Installation | None:
-    """Return the installation that a Python interpreter belongs to, or None if it is not that of an archive."""
+    """Return the installation that a Python interpreter belongs to; None if it is not from a release archive."""
     release = executable.rpartition("/python/bin/")[0]
     top, _, name = release.rpartition("/releases/")
     if not top or "/" in name or not os.path.islink(os.path.join(top, "current")):

@@ -201,7 +201,7 @@ def _parse_toml(text: str) -> dict[str, Any]:
     if len(text) > MAX_CHARACTERS:
         raise invalid(f"has more than {MAX_CHARACTERS} characters: make it smaller")
     too_deep = invalid(f"has keys or values that are nested more than {MAX_DEPTH} levels deep")
-    if _LONG_DOTTED_KEY.search(text):  # tomllib takes quadratic time for these
+    if _LONG_DOTTED_KEY.search(text):  # parsing a long dotted key takes tomllib quadratic time
         raise too_deep
     try:
         found = tomllib.loads(text)
@@ -403,8 +403,9 @@ def _parse_data_path_port(found: object) -> int:
 
 
 _RESOURCE_NAME: Final = re.compile(r"[^,\s]+")
-"""A valid resource name. It has no commas, because a task gets its names comma-separated in one
-environment variable.
+"""A valid name of a generic resource.
+
+Commas are not allowed, because a task receives its resources' names as a comma-separated environment variable.
 """
 
 

@@ -26,10 +26,10 @@ def notify(state: str) -> bool:
 
 
 class ReadinessNotifier:
-    """Notifies systemd, once, that the node is ready when the worker starts serving commands.
+    """Notifies systemd that the node is ready, the first time that the worker starts serving commands.
 
-    If the worker exits before that, readiness is reported anyway with the reason as the status, so that neither the
-    rest of the node nor the machine's boot is blocked.
+    If the worker exits before that, readiness is reported anyway, with the reason for the exit as the service's status.
+    This way, neither the rest of the node nor the machine's boot is blocked.
     """
 
     def __init__(self, send: Callable[[str], object] = notify) -> None:

@@ -1,4 +1,4 @@
-"""The exit statuses of tasks that were reaped here because their task host had been killed."""
+"""The exit statuses of tasks that swarmpyd reaped because their parent process, the task host, had been killed."""
 
 # pathlib would cost this process memory that it needs for nothing else.
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 DIRECTORY = "payloads"
-"""Name of the directory in the state directory."""
+"""The subdirectory of the state directory in which the worker stores the contents of secrets and configs."""
 _MNT_DETACH = 2
 
 

@@ -16,7 +16,10 @@ DRIVERS = (AUTO, BALANCER, NFTABLES)
 RECORD = "publish-driver"
 """The file in `run/` that passes the driver to the worker."""
 FORWARDED_PORTS_FILE = "ports-led"
-"""The file in `run/` that lists the ports forwarded by nftables. If it exists, our tables are installed."""
+"""The file in `run/` that lists the ports forwarded by nftables.
+
+If the file exists, swarmpy's nftables tables are installed.
+"""
 
 
 def write_record(driver: str, path: str) -> None:

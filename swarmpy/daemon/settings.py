@@ -40,11 +40,11 @@ class Settings:
         addr, data_addr: empty keeps the previous addresses, or uses the machine's primary address.
         containerd: a socket path or "off"; empty auto-detects.
         storage_driver, storage_options: a driver name (empty auto-detects) and its options as a JSON object.
-        publish_driver: one of `publish_drivers.DRIVERS`; empty means the first.
+        publish_driver: one of `publish_drivers.DRIVERS`; empty means the first driver in that list.
         api_sockets: the Engine API sockets in the format of `ApiSockets.open`; empty for none.
         allow_privileged, allow_devices: see `container_permissions`; devices are a JSON array of paths.
         group: the ID of the group with CLI access (see `access`); empty for none.
-        arguments: swarmpyd's own arguments as a JSON array, with which it starts another release.
+        arguments: swarmpyd's own arguments as a JSON array. It passes them on when it execs another release.
     """
 
     __slots__ = (

@@ -72,7 +72,7 @@ class BoundSocketRegistry:
         return any(inode not in ours for inode in _socket_inodes(transport, port))
 
     def unbind(self, request: Request) -> None:
-        """Close our copy; a port is free once the client's copies are closed too."""
+        """Close the supervisor's copy of a socket. The port is free once the client has closed its copies too."""
         request.respond_ok(held=self._close(_parse_key(request)))
 
     def receive(self, request: Request) -> None:

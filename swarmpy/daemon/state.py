@@ -122,7 +122,8 @@ def _lock(path: str) -> int:
                 in_use = f"the state directory {path} is in use by another swarmpyd, pid {holder or 'unknown'}"
                 raise StartupError(in_use) from error
         time.sleep(_LOCK_POLL_INTERVAL_S)
-    # Never truncate: on a full disk the freed space could be taken before we write again.
+    # Overwrite the PID without truncating the lock file. On a full disk, another process could take the freed space
+    # before the write.
     os.pwrite(fd, b"%-11d\n" % os.getpid(), 0)
     return fd
 

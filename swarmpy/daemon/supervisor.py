@@ -141,7 +141,8 @@ class Supervisor:
     """The core of `swarmpyd`: child processes and the control socket. Call `start`, run the loop, then `close`.
 
     Attributes:
-        is_restarting: it is stopping for an upgrade or its rollback, so another swarmpyd starts at once.
+        is_restarting: whether the supervisor is stopping for an upgrade or a rollback. If so, another swarmpyd starts
+            immediately.
         successor: the path of that swarmpyd, if this process is to exec it.
     """
 
@@ -168,7 +169,8 @@ class Supervisor:
         self._task_shutdown: TaskShutdown | None = None
         self._readiness = ReadinessNotifier()
         self._sockets = BoundSocketRegistry(loop)
-        self._descriptors = DescriptorStore()  # sockets in other network namespaces, where this process cannot bind
+        # Holds sockets from other network namespaces, which this process cannot bind itself.
+        self._descriptors = DescriptorStore()
         self._orphans = OrphanedTaskExitLog(state.run("exits"))
         self._server = LineServer(loop, state.run(SOCKET), self._handle)
         self._runtime = runtime
@@ -228,9 +230,9 @@ class Supervisor:
             elif not reattached:
                 child.ensure_running()
             elif name == DATAPLANE and follows_stop:
-                child.restart()  # it served while swarmpyd was down, and may be from another release
+                child.restart()  # the data plane kept running while swarmpyd was down, and may be from another release
             elif name == WORKER and is_listening(self._state.run(NODE_SOCKET)):
-                self._readiness.on_worker_ready()  # it reported readiness to the previous supervisor
+                self._readiness.on_worker_ready()  # the worker reported readiness to the previous supervisor
 
         for child in self._haproxies:
             child.reattach(any_command=False)
@@ -256,7 +258,7 @@ class Supervisor:
             child.ensure_running()
 
     def _sync_wireguard(self) -> None:
-        """Start or stop wireguard-go, as the worker has asked. One that is running is never restarted."""
+        """Start or stop wireguard-go, as the worker has requested. A running wireguard-go is never restarted."""
         if not os.path.exists(self._state.run(wireguard_go.DEVICE_FILE)):
             self._wireguard.stop()
         elif not self._wireguard.alive and (argv := self._command_line(WIREGUARD)):
@@ -401,7 +403,8 @@ class Supervisor:
         try:
             self._installation.begin_trial(release)
             stdin = [(os.POSIX_SPAWN_DUP2, pidfd, 0)]
-            # Not `setsid`: the archive's Python is built for a glibc that lacks it.
+            # Use `setpgroup` instead of `setsid`. The Python in release archives is built for an old glibc, whose
+            # posix_spawn does not support `setsid`.
             os.posix_spawn(command[0], command, child_environment(os.environ), file_actions=stdin, setpgroup=0)
         except OSError as error:
             raise RequestError("failed", f"cannot start a trial of release {release}: {error}") from error
@@ -425,7 +428,7 @@ class Supervisor:
         self.apply_addresses()
 
     def apply_addresses(self) -> None:
-        """Restart the processes that use other addresses than those in `node.json`."""
+        """Restart each child process whose addresses differ from the addresses in `node.json`."""
         for name in _USE_ADDRESSES:
             self._children[name].set_command(self._command_line(name))
 
@@ -498,9 +501,9 @@ class Supervisor:
             if tasks:
                 child.stop()
             else:
-                child.disable_restart()  # it keeps serving, and the next supervisor reattaches to it
+                child.disable_restart()  # this HAProxy keeps serving, and the next supervisor reattaches to it
         if not tasks and len(self._sockets) + len(self._descriptors):
-            self._left_running.add(DATAPLANE)  # the tasks need its DNS server
+            self._left_running.add(DATAPLANE)  # running tasks need the data plane's DNS server
         for name, child in self._children.items():
             # If the tasks keep running, the manager is stopped later: the worker may need it to announce the restart.
             if name not in self._left_running and (tasks or name != MANAGER):

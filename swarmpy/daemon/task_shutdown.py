@@ -75,13 +75,14 @@ class TaskShutdown:
                 self._loop.call_later(_POLL_INTERVAL_S, self._poll)
             return
         if self._notified_pid and self._taskhost.pid != self._notified_pid:
-            # A task host that an earlier supervisor started gives us no exit status. But it removes its socket only if
-            # it has finished its work.
+            # The exit status is unknown if an earlier supervisor started the task host. In that case, check the task
+            # host's socket file, which it removes only after it has finished its work.
             status = self._taskhost.last_status
             if status == 0 or (status is None and not os.path.exists(self._path)):
                 self._taskhost.stop()
                 self._task_host_finished = True
-            self._notified_pid = 0  # if it died before finishing, its replacement gets the request again
+            # If the task host died before finishing, send the shutdown request again to its replacement.
+            self._notified_pid = 0
         elif self._loop.monotonic() > self._deadline_s and not self._task_host_finished:
             log_line("swarmpyd: the task host did not stop its tasks in time; some may still be running")
             self._task_host_finished = True

@@ -53,7 +53,10 @@ def process_failure(processes: object) -> str:
 
 
 def _is_shutting_down(status: dict[str, Any]) -> bool:
-    """Return whether an admin is stopping the node. Killing swarmpyd would abandon its tasks, and restart the node."""
+    """Return whether an admin is stopping the node.
+
+    The watchdog must not kill swarmpyd then: the tasks would be left running, and systemd would restart the node.
+    """
     return status.get("stopping") is True and status.get("restarting") is False
 
 
@@ -64,7 +67,10 @@ class Watchdog:
         self._installation, self._state_dir, self._release, self._pidfd = installation, state_dir, release, pidfd
 
     def run(self, timeout_s: float) -> None:
-        """Return when the trial is confirmed, or has failed and swarmpyd has exited or is shutting down."""
+        """Wait until the new release is confirmed or has failed.
+
+        After a failure, roll the release back, and wait until swarmpyd has exited or is shutting down.
+        """
         failure = self._wait_for_failure(timeout_s)
         if not failure or not self._installation.abort_trial():
             return
@@ -97,7 +103,10 @@ class Watchdog:
         return bool(select.select([self._pidfd], [], [], timeout_s)[0])
 
     def _call(self, op: str) -> dict[str, Any]:
-        """Return the supervisor's response, which is empty if it is not listening yet, hangs, or is unintelligible."""
+        """Send a request to the supervisor and return the response.
+
+        The result is empty if the supervisor is not listening yet, hangs, or sends an invalid response.
+        """
         try:
             with SupervisorClient(socket_path(self._state_dir), timeout_s=_CALL_TIMEOUT_S) as client:
                 return client.call(op)

@@ -13,9 +13,9 @@ It is used with both the kernel's WireGuard and wireguard-go.
 DEVICE_FILE = f"{MESH_DIRECTORY}/userspace-device"
 """The file in `run/` that names the device for wireguard-go."""
 ENVIRONMENT = {"WG_PROCESS_FOREGROUND": "1", "LOG_LEVEL": "silent"}
-"""At any other log level, wireguard-go logs a line for each packet that it cannot send."""
+"""wireguard-go's environment. Logging is off, because it would otherwise log each packet that it cannot send."""
 NICENESS = -10
-"""Busy tasks must not delay wireguard-go, or other nodes would find this one unreachable."""
+"""wireguard-go's nice value. If busy tasks delayed wireguard-go, other nodes would find this node unreachable."""
 
 
 def command_line(device_file: str) -> list[str]:

@@ -11,12 +11,15 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 MAX_SEQUENCES: Final = 128
-"""A line with more escape sequences is shown without styles, which bounds the work and the page's elements."""
+"""The maximum number of escape sequences in a styled log line.
+
+A line with more is shown without styles, which limits the parsing time and the number of HTML elements.
+"""
 
 _ESCAPE_SEQUENCE: Final = re.compile(
     r"\x1b(?:\[([0-9;]{0,64})m|\[[0-?]{0,64}[ -/]{0,4}[@-~]|\][^\x07\x1b]{0,2048}(?:\x07|\x1b\\)|[ -/]?[0-~])"
 )
-"""The capture group has the parameters of a style (SGR) sequence.
+"""Matches a terminal escape sequence. The capture group holds the parameters of a style (SGR) sequence.
 
 Other sequences move the cursor or set a title, and are dropped.
 """
@@ -52,7 +55,8 @@ class _Style:
 
 def parse_spans(line: str) -> list[Span]:
     """Return a line's text without control characters, split where its style changes. A style ends with its line."""
-    line = line.strip("\r").replace("\r", " ")  # the states of a progress bar must not run together
+    # A progress bar separates its updates with carriage returns. Use spaces, so that the updates stay apart.
+    line = line.strip("\r").replace("\r", " ")
     spans, style, parts = [], _Style(), _ESCAPE_SEQUENCE.split(line)  # text and parameters alternate
     if len(parts) // 2 > MAX_SEQUENCES:
         parts = ["".join(parts[::2])]
@@ -98,7 +102,7 @@ def _extended_color(codes: Iterator[int]) -> int | None:
     match mode, *islice(codes, 1 if mode == 5 else 3):
         case 5, index if index < 16:
             return index % 8
-        case 5, index if index < 232:  # a cube of 6 levels
+        case 5, index if index < 232:  # a 6x6x6 RGB color cube
             return _nearest_color((index - 16) // 36 / 5, (index - 16) // 6 % 6 / 5, (index - 16) % 6 / 5)
         case 5, index:  # 24 grays
             return _BLACK if index < 244 else _WHITE

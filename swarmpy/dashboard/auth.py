@@ -48,7 +48,7 @@ _DEFAULT_HEADERS: Final = {
 
 
 def _digest(token: str) -> bytes:
-    """Hash a token, so that the time of a comparison reveals nothing about the stored ones."""
+    """Hash a token, so that the duration of a comparison reveals nothing about the stored tokens."""
     return hashlib.sha256(token.encode(errors="replace")).digest()
 
 
@@ -69,7 +69,7 @@ class LoginSessionStore:
         return token
 
     def redeem(self, token: str) -> str | None:
-        """Exchange the login token for a session id. Return None if it is wrong, used or expired."""
+        """Exchange the login token for a session id. Return None if the token is wrong, already used or expired."""
         if _digest(token) != self._token or self._clock.now() > self._expires_at:
             return None
         self._token = None
@@ -81,7 +81,7 @@ class LoginSessionStore:
         return _digest(request.cookies.get(cookie_name(request), "")) in self._sessions
 
     def key_for(self, session: str) -> str:
-        """Return a session's key, which cannot be computed from its cookie."""
+        """Return the key that a session's actions and WebSockets must present. The cookie does not reveal the key."""
         return hmac.new(self._secret, _digest(session), "sha256").hexdigest()
 
     def has_key(self, request: web.Request) -> bool:

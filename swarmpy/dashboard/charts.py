@@ -20,7 +20,7 @@ MIN_SPAN_S: Final = 60.0
 
 @dataclass(frozen=True)
 class Metric:
-    """A field of `Usage`. The y axis reaches at least `floor`, so that noise is not magnified."""
+    """A field of `Usage` to chart. The y axis reaches at least `floor`, so that noise is not magnified."""
 
     field: str
     title: str

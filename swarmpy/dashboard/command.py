@@ -103,7 +103,7 @@ def _on_enter(session: Session, callback: Callable[[], None]) -> Iterator[None]:
     loop = asyncio.get_running_loop()
 
     def read_line() -> None:
-        # Reading from the background would suspend the process.
+        # A background process that reads from the terminal would be suspended (SIGTTIN).
         if _is_foreground() and os.read(_STDIN, 4096):
             callback()
         else:

@@ -29,7 +29,7 @@ from swarmpy.dashboard.time_zones import use_browser_zone
 
 MAX_REQUEST_BYTES: Final = 64 * 1024
 MAX_ACTION_BYTES: Final = 512 * 1024
-"""The limit for the form of a signed-in user, which may have all environment variables of a service."""
+"""The size limit for a form that a signed-in user submits. A form may hold all of a service's environment variables."""
 MAX_SOCKETS_PER_SESSION: Final = 64
 PING_INTERVAL_S: Final = 30.0
 SHUTDOWN_TIMEOUT_S: Final = 1.0
@@ -111,7 +111,7 @@ class PageHandlers:
         self._sockets: set[web.WebSocketResponse] = set()
 
     def add_to(self, app: web.Application) -> None:
-        """Add the routes. They must come last, because one of them matches every path."""
+        """Add the page routes to `app`. Call this after adding other routes, since one page route matches any path."""
         app.on_shutdown.append(self._close_sockets)
         app.router.add_get("/live", self._live)
         app.router.add_get("/terminal/{task}", self._terminal_frame)

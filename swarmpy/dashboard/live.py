@@ -14,7 +14,10 @@ from swarmpy.dashboard.rendering import Renderer
 from swarmpy.dashboard.state import ClusterState
 
 TICK_S: Final = 2.0
-"""The longest pause between messages. It advances ages, refreshes queries, and proves to the page that we are alive."""
+"""The longest pause between messages to a tab.
+
+These periodic messages update the ages shown, refresh queries, and tell the page that the server is alive.
+"""
 MIN_PAUSE_S: Final = 0.1
 COST_FACTOR: Final = 3.0
 """The pause after rendering a tab, as a multiple of the rendering time.
@@ -24,9 +27,10 @@ The pause keeps a busy cluster from saturating the dashboard process.
 
 
 class LivePage:
-    """Serves one tab. The tab sends its URL, again whenever a filter changes, and receives HTML and log lines.
+    """Serves one browser tab over a WebSocket.
 
-    Nothing is queued: each message has the latest state, so a slow tab skips states instead of using memory.
+    The tab sends its URL when it connects and whenever a filter changes. It receives HTML and log lines. Nothing is
+    queued: each message has the latest state, so a slow tab skips states instead of using memory.
     """
 
     def __init__(self, socket: web.WebSocketResponse, state: ClusterState, renderer: Renderer) -> None:

@@ -32,9 +32,10 @@ _METACHARACTER: Final = re.compile(r"[\\.+*?()|\[\]{}^$]")
 
 
 class LogRequest(NamedTuple):
-    """A search in the logs of a service or a task (`ref`), or else of a stack. Times are as for `--since`.
+    """A search in the logs of the service or task `ref` or, if that is empty, in the logs of `stack`.
 
-    With `at`, the page shows the lines around that time, instead of the last ones. It marks the matches of `highlight`.
+    Times have the format of the `--since` option. With `at`, the page shows the lines around that time instead of the
+    latest lines. The page marks the text that matches `highlight`.
     """
 
     ref: str

@@ -40,7 +40,11 @@ class ClusterMirror:
         self._counts: dict[str, TaskCounts] = {}
 
     def apply(self, changes: Iterable[Change], revision: int) -> None:
-        """Apply changes. Older versions are ignored, because a watch replays what happened during the listing."""
+        """Apply changes from a watch.
+
+        A change that is older than the stored object is ignored. Such changes arrive because the watch replays what
+        happened while the objects were first being listed.
+        """
         for change in changes:
             row = change.object
             if isinstance(row, Service) and is_helper(row.name):  # hide helper services, as listings do

@@ -59,7 +59,8 @@ class QueryCache:
         """Return the latest result for `key`, and start `fetch` if that is too old.
 
         Args:
-            revision: the store revision, for a result that depends on it; a new one shortens the result's lifetime.
+            revision: the current store revision, if the result depends on the store. A cached result expires sooner
+                once the revision has changed.
         """
         now_s = self._clock.monotonic()
         self._entries = {
@@ -77,7 +78,7 @@ class QueryCache:
         return query
 
     def clear(self) -> None:
-        """Forget all results. Those of queries that are still running are never returned."""
+        """Discard all cached results, including the results of queries that are still running."""
         self._entries = {}
         while not self._due.empty():
             self._due.get_nowait()

@@ -18,10 +18,10 @@ from swarmpy.dashboard.state import ClusterState
 TEMPLATE_DIR: Final = Path(__file__).with_name("templates")
 STATIC_DIR: Final = Path(__file__).with_name("static")
 XTERM_FILE: Final = STATIC_DIR / "vendor" / "xterm.mjs"
-"""Present only if npm was available when the package was built; see scripts/bundle_xterm.py."""
+"""The xterm.js bundle. It exists only if npm was available when the package was built; see scripts/bundle_xterm.py."""
 
 FIRST_TEMPLATES: Final = ("document.html", "app.html", "ui.html", "parts.html", "overview.html")
-"""Compiled at startup, since compiling them takes longer than serving the first page."""
+"""The templates that are compiled at startup, because compiling them takes longer than serving the first page."""
 FIRST_VIEW_WAIT_S: Final = 0.3
 """How long a new page waits for queries. Later results arrive over the WebSocket."""
 

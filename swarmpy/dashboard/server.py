@@ -85,7 +85,7 @@ async def serve(
         environ: the environment variables that locate the user's registry logins.
 
     Raises:
-        SwarmError: the port is unavailable, the cluster cannot be read, or the client's token has ended.
+        SwarmError: the port is unavailable, the cluster cannot be read, or the client's token is no longer valid.
     """
     state, logins = ClusterState(client, clock), auth.LoginSessionStore(clock)
     with listen(port) as listener, unwrap_exception_group():

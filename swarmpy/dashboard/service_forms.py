@@ -32,7 +32,7 @@ class FlagValue(NamedTuple):
 
 
 class Setting(NamedTuple):
-    """A field of the settings form, named after its flag. An empty field stands for `when_empty`."""
+    """A field of the settings form, named after its `service update` flag. A blank field means `when_empty`."""
 
     flag: str
     label: str

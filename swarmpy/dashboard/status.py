@@ -143,8 +143,8 @@ def _failure_badge(tasks: Collection[Task], now: float) -> Badge | None:
     failures = recent_failures(tasks, now)
     if failures.keeps_running_out_of_memory:
         return Badge(BadgeColor.WARN, "Out of memory")
-    # `keeps_crashing` counts only crashes that are far apart, so it misses a fast crash loop. Such a task may also look
-    # ready between its crashes, if it has no health check.
+    # `keeps_crashing` counts only crashes that are far apart, so check for a fast crash loop separately. Without a
+    # health check, a task in such a loop may look ready between its crashes.
     is_looping = len(failures.crashes) >= PATTERN_COUNT and now - failures.crashes[-1] < SEPARATE_AFTER_S
     return Badge(BadgeColor.WARN, "Crashing") if failures.keeps_crashing or is_looping else None
 

@@ -44,7 +44,7 @@ async def run_terminal(socket: web.WebSocketResponse, client: Client, task_id: s
             reason = error.message
         await socket.send_str(reason)
     except ConnectionError:
-        return  # the browser is gone, and leaving the session has ended the shell
+        return  # the browser has disconnected; closing the exec session has already ended the shell
 
 
 class _TerminalRelay:

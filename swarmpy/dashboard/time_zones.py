@@ -1,4 +1,4 @@
-"""The time zone in which a request's page shows times: the browser's, which `static/zone.js` puts in a cookie."""
+"""The time zone in which pages show times. It is the browser's zone, which `static/zone.js` stores in a cookie."""
 
 from __future__ import annotations
 

@@ -163,7 +163,7 @@ async def _check(
     except SwarmError as error:
         if error.code is not Code.NOT_SUPPORTED:
             raise
-        return SpecCheck()  # the managers run 0.2.0
+        return SpecCheck()  # the managers run release 0.2.0, which cannot check specs
 
 
 def _missing_external(
@@ -202,7 +202,7 @@ async def _plan_data(
     data: Sequence[StackConfigOrSecret],
     known: Mapping[tuple[str, str], Any],
 ) -> tuple[Payloads, list[StackConfigOrSecret]]:
-    """Return the versions that the secrets and configs would have, and those that would be created or changed."""
+    """Return the version that each secret and config would have, and the items that a deploy would create or change."""
     own = {key: row for key, row in known.items() if row.spec.labels.get(STACK_LABEL) == stack}
     payloads = {(item.kind.noun, item.name): ConfigOrSecretVersion("", is_template=False) for item in data}
     present = [item for item in data if (item.kind.noun, item.name) in (known if item.spec is None else own)]

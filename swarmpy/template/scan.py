@@ -14,7 +14,9 @@ def placeholder_spans(text: str) -> Iterator[tuple[int, int]]:
     while (start := text.find("{{", position)) >= 0 and (end := text.find("}}", start + 2)) >= 0:
         position = end + 2
         above, newline, _ = text[start:end].rstrip().rpartition("\n")
-        if newline:  # only a `{{` on the last line, or just before it, can open the placeholder
+        # A placeholder cannot span lines, except for whitespace next to its braces. So look for a later `{{`: either on
+        # the last line of the enclosed text, or followed only by whitespace before that line.
+        if newline:
             start = text.find("{{", start + len(above.rstrip()) - 2, end)
         if start >= 0:
             yield start, position

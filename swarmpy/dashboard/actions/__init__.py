@@ -1,4 +1,4 @@
-"""The changes that a user can make from the dashboard. The manager decides whether the user may."""
+"""The changes that a user can make from the dashboard. The manager checks the user's permissions for each change."""
 
 from __future__ import annotations
 

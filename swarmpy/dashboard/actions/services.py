@@ -47,7 +47,7 @@ async def restart(client: Client, service_id: str, form: Form) -> list[str]:
 
 
 async def change_image(environ: Mapping[str, str] | None, client: Client, service_id: str, form: Form) -> list[str]:
-    """Change the image and pin its digest with the resolver of `service update`, which uses the user's logins."""
+    """Change a service's image, and pin its digest as `service update` does, with the user's registry logins."""
     image = form.get("image", "").strip()
     if not image:
         raise invalid("enter an image, such as nginx:1.27")
@@ -70,7 +70,7 @@ def _with_image(image: str, spec: ServiceSpec) -> ServiceSpec:
 
 
 async def _unchanged_service(client: Client, service_id: str, form: Form) -> Service:
-    """Return the service, unless its spec has changed since the user saw what the action would do."""
+    """Return the service. Raise an error if its spec has changed since the user was shown the form."""
     revision = _number(form, "revision", MAX_REVISION)
     service = (await client.services.get(service_id)).service
     if service.spec_revision != revision:
@@ -85,7 +85,10 @@ def _changed_since_opened(what: str) -> SwarmError:
 async def edit(
     to_flags: Callable[[ServiceSpec, Form], Iterable[FlagValue]], client: Client, service_id: str, form: Form
 ) -> list[str] | Panel:
-    """Preview the form's change, or apply it if the form's digest shows that the user has previewed this change."""
+    """Preview or apply the change that a form makes to a service.
+
+    The change is applied only if the digest in the form shows that the user has previewed this same change.
+    """
     service = await _unchanged_service(client, service_id, form)
     flags = list(to_flags(service.editable_spec, form))
     spec, command = apply_flags(service.spec, flags), update_command(service.name, flags)

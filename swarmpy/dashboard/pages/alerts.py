@@ -1,4 +1,4 @@
-"""The page of current and recent alerts, of mutes, and of the receivers, which only admins see."""
+"""The page that lists current and recent alerts, mutes and receivers. Only admins see the receivers."""
 
 from __future__ import annotations
 

@@ -64,7 +64,7 @@ class PaginatedList(Generic[T]):
 
 
 class PageContext:
-    """One rendering of a URL: its parameters, and read access to the cluster's state."""
+    """The input of a page function: the URL's parameters, and read access to the cluster's state."""
 
     def __init__(self, state: ClusterState, url: URL, *, is_live: bool = False) -> None:
         self._state = state

@@ -77,7 +77,11 @@ class EventRow(NamedTuple):
 
 
 def select_events(events: Iterable[NodeEvent]) -> VisibleEventHistory:
-    """Select the events to show. The `update` events of internal writes are dropped, because they are redundant."""
+    """Select the events to show.
+
+    A node's `update` event is shown only if its availability changed, and a service's only if the event has details.
+    Other such events come from the managers' own writes, and are redundant.
+    """
     selected, gaps, availability = [], [], dict[str, str]()
     for event in events:
         if event.kind == GAP_KIND:

@@ -17,7 +17,7 @@ NODES_PER_PAGE: Final = 24
 
 
 class NodeLoad(NamedTuple):
-    """The tasks that occupy a node, problems first, and the resources that their services reserve."""
+    """A node with its tasks and the resources reserved for them. Tasks with problems come first."""
 
     node: Node
     tasks: list[Task]
@@ -62,7 +62,7 @@ def node_list(view: PageContext) -> Page:
 
 
 def _task_usage(view: PageContext, tasks: Sequence[Task]) -> dict[str, Usage]:
-    """Return the usage of tasks by id. The leader reports it by service."""
+    """Return resource usage by task id. This takes one request to the leader for each of the tasks' services."""
     service_ids = frozenset(task.service_id for task in tasks if task.service_id in view.mirror.services)
 
     async def fetch(client: Client) -> dict[str, Usage]:
@@ -76,7 +76,7 @@ def node_detail(view: PageContext, ref: str) -> Page:
     history = view.query(("node history", node.id), lambda client: client.stats.history(node=node.id))
     load = node_load(view, node)
     tasks = view.paginate(load.tasks)
-    # A machine that has rejoined is listed twice under one name.
+    # A machine that has rejoined the swarm appears as two nodes with the same name, which only the id tells apart.
     is_unique = sum(other.name == node.name for other in view.mirror.nodes.values()) == 1
     values = {
         "node": node,

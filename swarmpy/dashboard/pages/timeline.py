@@ -1,4 +1,4 @@
-"""A service's timeline: its versions, crashes, scaling and alerts in one list, each with the logs of its moment."""
+"""A service's timeline: its versions, crashes, scaling and alerts. Each entry links to the logs from that time."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def _describe_outcome(version: HistoryEntry, rollout: EventRow | None) -> str:
 
 
 def _event_entry(row: EventRow) -> TimelineEntry | None:
-    """Return the entry for an event, unless it is routine or a version's entry says the same."""
+    """Return an event's timeline entry; None if the event is routine, or a service version's entry covers it."""
     event, topic = row.event, _topic(row)
     if topic == "update" and "replicas.new" in event.attributes:
         title = f"Scaled from {event.attributes.get('replicas.old', '?')} to {event.attributes['replicas.new']}"

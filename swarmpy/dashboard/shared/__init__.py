@@ -1,1 +1,1 @@
-"""The dashboard for a team: a service on a route, in which each user acts with a token of their own."""
+"""The shared dashboard, which runs as a swarm service behind an HTTPS route. Each user acts with their own token."""

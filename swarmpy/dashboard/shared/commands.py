@@ -1,4 +1,4 @@
-"""`swarmpy dashboard publish`, and `dashboard serve`, which its service runs."""
+"""The commands `dashboard publish`, which creates the dashboard's service, and `dashboard serve`, which it runs."""
 
 from __future__ import annotations
 

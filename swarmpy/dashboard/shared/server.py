@@ -44,7 +44,10 @@ _LOCAL_PATH: Final = re.compile(r"/(?![/\\]|log(in|out))[!-~]{0,500}")
 
 
 class SharedDashboard:
-    """Maps browsers to sessions. It has no credential: `anonymous` can only make the calls of a login."""
+    """The shared dashboard's sign-in handlers, which map browsers to sessions.
+
+    The dashboard has no credential of its own. The client `anonymous` can only make the calls needed to sign in.
+    """
 
     def __init__(self, origin: URL, anonymous: Client, sessions: SessionStore, clock: Clock) -> None:
         self._origin, self._anonymous, self._sessions = origin, anonymous, sessions
@@ -79,7 +82,7 @@ class SharedDashboard:
 
     def _session_of(self, request: web.Request) -> BrowserSession:
         session = self._find_session(request)
-        if session is None:  # it ended while the request was being read
+        if session is None:  # the session ended while the request was being read
             raise web.HTTPUnauthorized
         return session
 
@@ -139,7 +142,10 @@ class SharedDashboard:
         return response
 
     def _count_login(self, request: web.Request) -> None:
-        """Rate-limit logins by visitor address. The gateway cannot do that: it sees only the dashboard's address."""
+        """Rate-limit logins by the visitor's address.
+
+        The managers' port for users cannot do that, because it sees only the dashboard's address.
+        """
         if not self._login_limit.allows(_visitor(request)):
             raise SwarmError(Code.RESOURCE_EXHAUSTED, "too many attempts from your address: wait a minute")
 
@@ -161,7 +167,7 @@ def _visitor(request: web.Request) -> str:
 
 
 def _local_path(text: str) -> str:
-    """Return `text` if it is the path of one of our pages, or else the overview's."""
+    """Return `text` if it is the path of a dashboard page, and otherwise the path of the overview page."""
     return text if _LOCAL_PATH.fullmatch(text) else "/"
 
 
@@ -174,7 +180,7 @@ def _redirect(location: str) -> web.Response:
 
 
 def _set_cookie(response: web.Response, name: str, value: str, max_age_s: int | None = None) -> None:
-    # Not Strict: the browser would withhold the cookie when the provider redirects to us.
+    # With SameSite=Strict, the browser would not send the cookie when the single sign-on provider redirects back here.
     response.set_cookie(name, value, max_age=max_age_s, secure=True, httponly=True, samesite="Lax")
 
 

@@ -21,7 +21,7 @@ log = structlog.get_logger()
 
 MAX_SESSIONS: Final = 100
 MAX_SESSIONS_PER_USER: Final = 5
-"""A further login ends the user's oldest session."""
+"""The maximum number of sessions per user. A login beyond this limit ends the user's oldest session."""
 MAX_IDLE_S: Final = 3600.0
 MAX_AGE_S: Final = 24 * 3600.0
 CHECK_INTERVAL_S: Final = 60.0
@@ -42,7 +42,7 @@ class SessionStore:
 
     Args:
         connect: returns a client that acts with a token.
-        group: runs a task for each session, until it ends.
+        group: runs one asyncio task for the lifetime of each session.
     """
 
     def __init__(self, connect: Callable[[str], Client], clock: Clock, group: asyncio.TaskGroup) -> None:

@@ -1,4 +1,4 @@
-"""The test of whether a failed adoption's new tasks may have accepted work, which an undo would lose. Pure."""
+"""Decides whether a failed adoption's new tasks may have accepted work, which undoing the adoption would lose. Pure."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ def may_have_served(spec: ServiceSpec, seen: Iterable[Task], last: Iterable[Task
     """Return whether a service may have accepted work from outside its stack.
 
     Args:
-        seen: every state that its tasks have been in.
-        last: its tasks as they are now.
+        seen: a snapshot of the service's tasks in every state that they have been in.
+        last: the service's tasks as they are now.
     """
     ports = [port for port in spec.endpoint.ports if port.publish or port.published]
     has_host_port = any(port.mode is PublishMode.HOST for port in ports)

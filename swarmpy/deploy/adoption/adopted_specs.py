@@ -50,7 +50,7 @@ async def fetch_adoption(client: Client, cluster: Cluster, stack: str) -> Adopti
 
 
 def path_key(source: str, directory: Path) -> str:
-    """Return a path as the stack file in `directory` would name it, which is the same in every checkout."""
+    """Return `source` relative to `directory`, as a stack file would write it. This is the same in any checkout."""
     relative = os.path.relpath(source, directory)
     return relative if relative.split("/")[0] in (".", "..") else f"./{relative}"
 
@@ -122,9 +122,9 @@ def with_container_names(stack: ConvertedStack, adoption: Adoption, existing: Se
 
 
 def on_node(stack: ConvertedStack, node_id: str, where: Callable[[ServiceSpec], bool] = bool) -> ConvertedStack:
-    """Return the stack with a label that asks the scheduler to start its services on a node.
+    """Return the stack with a label on its services that asks the scheduler to start them on the node `node_id`.
 
-    `where` selects services.
+    Only the services for which `where` returns true get the label.
     """
     specs = (service.spec for service in stack.services)
     return with_labels(stack, {spec.name: {START_NODES_LABEL: node_id} for spec in specs if where(spec)})
@@ -139,7 +139,7 @@ def _needs_common_node(spec: ServiceSpec) -> bool:
 
 
 def with_images(stack: ConvertedStack, images: Mapping[str, AdoptedImage]) -> ConvertedStack:
-    """Return the stack with these images, by service. Those services need no build."""
+    """Return the stack with each service in `images` set to its adopted image, so that the service needs no build."""
 
     def kept(service: StackService, image: AdoptedImage) -> StackService:
         labels = service.spec.labels | ({DATABASE_LABEL: image.database} if image.database else {})
@@ -160,7 +160,10 @@ def _without_builds(stack: ConvertedStack, services: Collection[str]) -> Convert
 
 
 def pulled_services(images: Mapping[str, AdoptedImage], deployed: Mapping[str, str]) -> set[str]:
-    """Return the services that still run an adopted image which came from a registry. `deployed` has their images."""
+    """Return the services that still run their adopted image, if that image came from a registry.
+
+    `deployed` maps each service to the image that it runs now.
+    """
     pulled = (short for short, image in images.items() if image.tag_digest or not is_swarm_image(image.image))
     return {short for short in pulled if deployed.get(short) == images[short].image}
 
@@ -185,7 +188,8 @@ def keeps_image(image: AdoptedImage, service: StackService, deployed: Service | 
     The tag may already have pointed to a newer image before the adoption, without Compose pulling that image. So only a
     change of the tag after the adoption counts.
     """
-    if deployed is None:  # The stack was removed, and a later image may have run on its data since the adoption.
+    # The stack has been removed. Before that, a newer image than the adopted one may have run on the service's data.
+    if deployed is None:
         return not tag_digest and is_swarm_image(image.image)
     if deployed.spec.task.container.image != image.image or (tag_digest and service.pull_policy is PullPolicy.ALWAYS):
         return False
@@ -216,7 +220,7 @@ async def apply_adoption(
         if service.spec.name in deployed
     }
     desired = _without_builds(request.desired, pulled_services(candidates, running))
-    # A service with `build` keeps its last image anyway.
+    # Services with `build` are skipped below, because a deploy keeps their last image anyway.
     built = {short for image in desired.images for short in image.services}
     for service in () if request.takes_new_images else desired.services:
         if service.short not in candidates or service.short in built:

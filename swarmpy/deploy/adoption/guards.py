@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 class NewData(NamedTuple):
     """A host `path` or a `volume` that a new service mounts and the stack has not used yet.
 
-    `field` locates the mount.
+    `field` identifies the mount within the service, for error messages.
     """
 
     service: StackService
@@ -153,7 +153,7 @@ class FirstUseVerdict:
                 self._empty_start(data, node_id, volume)
 
     def check_adopted(self, adoption: Adoption, first: StackService) -> None:
-        """Refuse to start a stack whose adoption has copied nothing yet, or whose project has been started again."""
+        """Add an error if the adoption has copied no data yet, or if the adopted Compose project is running again."""
         if not adoption.copied_at:
             problem = f"the adoption of the Compose project {adoption.project} was interrupted"
         elif self._survey.runs(adoption):

@@ -44,8 +44,8 @@ class ImageProvider:
     ) -> dict[str, model.AdoptedImage]:
         """Pull each service's image by digest, or else upload Docker's copy. Return the images by service.
 
-        Compose pulls the `image` of a service with a `build` if it can. So such a service counts as built only if no
-        registry has the image that it runs.
+        If a service has both `image` and `build`, Compose first tries to pull the image. So the service's running image
+        counts as locally built only if no registry has it.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if neither Docker nor a registry has the image that a container runs.
@@ -105,7 +105,7 @@ class ImageProvider:
         return ""
 
     async def _upload(self, image_id: str, name: str) -> str:
-        """Store Docker's image as a swarm image, and return its id."""
+        """Export an image from Docker and upload it to the swarm. Return the uploaded image's id."""
         shipment = await start_shipment(self._client, self._request.name)
         with temporary_directory(self._listener.console) as directory:
             async with contextlib.aclosing(

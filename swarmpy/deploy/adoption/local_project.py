@@ -1,4 +1,4 @@
-"""The files of a stack on this machine, which an adoption compares with the node's."""
+"""A stack's files on this machine. An adoption compares them with the Compose project's files on the node."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def _read_fingerprints(project: Project, source: Path) -> dict[str, int] | None:
 
 
 def read_settings(request: DeployRequest) -> dict[str, str]:
-    """Return the texts of the project's files that the stack mounts, and of its configs, by name. This blocks."""
+    """Return the text of each project file that the stack mounts and of each config, by name. This call blocks."""
     project = Project(request.images.directory, request.working_directory, Path.home(), request.environ)
     configs = (declared for declared in request.data if declared.spec is not None and declared.kind.noun == "config")
     contents = {f"config {config.name}": config.spec.data for config in configs}

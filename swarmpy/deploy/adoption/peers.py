@@ -58,7 +58,7 @@ class NetworkPeers:
         return f"{join_words(names)} on Docker's network {join_words(self._direct_networks)}"
 
     def missing_networks(self, services: Sequence[StackService]) -> Iterator[str]:
-        """Yield an error for each shared network that a container is on, but its service in the file is not."""
+        """Yield an error if a container is on a shared network that the Compose file does not list for its service."""
         listed = {service.short: {network.target for network in service.spec.task.networks} for service in services}
         joined = {member.name: set(member.networks) for member in self._own if not member.is_on_host}
         for container in self._project.containers:

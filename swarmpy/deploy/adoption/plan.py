@@ -56,9 +56,9 @@ def plan_adoption(
     stored: model.Adoption | None,
     level: int = features.LEVEL,
 ) -> AdoptionPlan:
-    """Match a stack with a project's containers, by service and mount point.
+    """Plan an adoption by matching a stack with a Compose project's containers, by service and mount point.
 
-    `stored` is from an earlier attempt, and `level` is the swarm's feature level.
+    `stored` is the record of an earlier adoption attempt, if any. `level` is the swarm's feature level.
     """
     return _Planner(local, project, node, stored, level).plan()
 
@@ -146,8 +146,9 @@ class _Planner:
         if image := next(filter(None, map(self._project.images.get, names)), None):
             self._plan.images[service.short] = image
         elif containers:
-            # With containerd's image store, a pull or a build deletes the record of the image that had the tag before.
-            # An image's id is its digest there, so its registry may still have it.
+            # Docker no longer lists the container's image. With containerd's image store, that happens when a pull or a
+            # build moves the tag. In that store an image's id is its digest, so the registry may still have the image
+            # under that digest.
             digests = (f"{named.partition('@')[0]}@{image_ids[0]}",) if named else ()
             self._plan.images[service.short] = model.DockerImage("", digests)
         if not named or not containers:
@@ -282,7 +283,10 @@ class _Planner:
             self._add(model.DataCopy(new.source, device, new.labels), f"{device}, which volume {docker_name} binds,")
 
     def _plan_other_volumes(self) -> None:
-        """Find by name the volumes that no container mounts, as after `down` or in a disabled profile."""
+        """Plan the Docker volumes that no container mounts, which must be found by name.
+
+        Such volumes remain after `docker compose down`, or belong to a service in a disabled profile.
+        """
         stack, project = self._local.stack, self._project
         for new in (mount for service in self._local.services for mount in service.spec.task.container.mounts):
             if new.type is MountType.VOLUME and new.source and new.source not in self._plan.copies:
