@@ -70,7 +70,7 @@ class NotLeaderError(SwarmError):
     """The manager that was called is not the leader.
 
     `leader` is the leader's `host:port`, or empty if unknown. `managers` lists the addresses of all known managers, so
-    that callers can update stale ones.
+    that callers can replace stale addresses.
     """
 
     def __init__(self, message: str, leader: str = "", managers: Sequence[str] = ()) -> None:
@@ -137,7 +137,7 @@ def locked() -> SwarmError:
 
 
 def unreached(address: str) -> SwarmError:
-    """Return the error for a manager that has joined at `address` but that no other manager has connected to."""
+    """Return the error for a manager that has joined, but that no other manager has reached at `address`."""
     return SwarmError(
         Code.UNAVAILABLE,
         f"no other manager can reach this one at {address}: allow connections to that address, or run `swarmpy swarm "

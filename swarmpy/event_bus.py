@@ -47,7 +47,7 @@ class EventBus:
             for event in past:
                 yield event
             while True:
-                async with asyncio.timeout_at(end_s):  # covers only the wait, not the consumer
+                async with asyncio.timeout_at(end_s):  # the timeout must not cover the `yield`
                     event = await queue.get()
                 if until and event.at > until:
                     return

@@ -14,18 +14,18 @@ from typing import Final
 from swarmpy.reasons import Reason
 
 HELD_BY_OTHER_TASK: Final = "another task here still has it"
-"""Must end the status of a task that waits for a host-mode port or a GPU."""
+"""The status message of a task that waits for a host-mode port or a GPU must end with this text."""
 NODE_REMOVED: Final = "this node was removed from the cluster: run `swarmpy swarm leave --force`, and join again"
-"""Must be the whole message."""
+"""Old releases compare the whole error message with this text, so nothing may be added to it."""
 UNHEALTHY_PREFIX: Final = "unhealthy: "
 """Precedes the health check's output in a task's status."""
 
-# These may appear anywhere in an error message.
+# Old releases search for these phrases anywhere in an error message.
 FILE_NOT_FOUND: Final = "Could not find the file"
 LAST_MANAGER: Final = "is the last manager: promote"
 OVERLAPS: Final = "overlaps"
 
-# These may appear anywhere in a task's `pending_reason`.
+# Old releases search for these phrases anywhere in a task's `pending_reason`.
 INSUFFICIENT_RESOURCES: Final = "insufficient resources"
 HOST_PORT_IN_USE: Final = "host-mode port already in use"
 MAX_REPLICAS: Final = "max replicas per node reached"

@@ -26,7 +26,7 @@ REQUEST_DEADLINE_S: Final = 5.0
 MAX_CONNECTIONS: Final = 64
 LAG_INTERVAL_S: Final = 1.0
 LISTEN_BACKLOG: Final = 8
-"""The listen backlog. asyncio accepts this many connections per loop iteration, before we can count them."""
+"""Kept small, because asyncio accepts this many connections at once, before our connection limit can apply."""
 _IP_FREEBIND: Final = 15
 _NOT_FOUND: Final = b"HTTP/1.1 404 Not Found\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 

@@ -1,7 +1,7 @@
 """HTTP connection hijacking: a raw bidirectional stream, as `attach` and `exec` use it.
 
-aiohttp would parse further input as the next request. So the transport gets our own protocol, which takes the input
-and delegates everything else to aiohttp's.
+aiohttp would parse further input as the next request. So the transport gets our own asyncio protocol, which takes the
+input and delegates everything else to aiohttp's protocol.
 """
 
 from __future__ import annotations
@@ -124,9 +124,10 @@ class HijackedConnection:
         await self._protocol.lost.wait()
 
     async def detect_close(self) -> None:
-        """End `wait_disconnected` once the client has closed the connection, even if input remains unread.
+        """Make `wait_disconnected` return once the client has closed the connection, even if input remains unread.
 
-        Otherwise only a failed write reveals that, because to a reader it looks the same as a half-close.
+        This polls the socket, because a read cannot tell a close from a half-close. Without polling, only a failed
+        write would reveal the close.
         """
         while not self._transport.is_closing() and not is_disconnected(self._transport):  # noqa: ASYNC110  # no event
             await asyncio.sleep(CLOSE_CHECK_INTERVAL_S)

@@ -14,7 +14,10 @@ from swarmpy.engine_api.redaction import EMPTY_VIEW, SHARED_VIEWS, VIEWS, View
 
 
 class RouteAccessLevel(enum.Enum):
-    """The access level of a route: INSPECT reads metadata, READ also files, logs and secrets, CHANGE modifies state."""
+    """The access level of a route.
+
+    INSPECT routes read metadata. READ routes also read files, logs and secrets. CHANGE routes modify state.
+    """
 
     INSPECT = enum.auto()
     READ = enum.auto()

@@ -20,7 +20,7 @@ log = structlog.get_logger()
 
 
 async def stream_progress(work: Callable[[ProgressQueue], Awaitable[Iterable[Document]]]) -> AsyncGenerator[bytes]:
-    """Run `work` and yield the messages that it queues, followed by those it returns or by an error message.
+    """Run `work` and yield the messages that it queues. Then yield the messages that it returns, or its error.
 
     An error before the first message is raised instead, so that it becomes an HTTP error.
     """

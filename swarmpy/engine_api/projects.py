@@ -1,6 +1,6 @@
 """The rules of the `project` profile: access only to objects with the project's label, and none to the host.
 
-The checks use `swarmpy.model.allowlist`, so a new option is rejected until it is classified.
+The checks use `swarmpy.model.allowlist`, so a newly added container option is rejected until it is listed there.
 """
 
 from __future__ import annotations
@@ -71,13 +71,13 @@ PROJECT_FIELDS: Final[AllowList] = {
         "aliases address links mac_address driver_options", checked="target", needs=node_access.attachment_needs
     ),
 }
-"""The deployers' allow-list, extended to standalone containers."""
+"""The allow-list for users with the deployer role, extended to standalone containers."""
 _ALLOWED_SECURITY_OPTIONS: Final = ("no-new-privileges", "no-new-privileges:true", "no-new-privileges=true")
 
 
 @dataclass(frozen=True, slots=True)
 class ProjectSocketScope:
-    """The scope of a project socket.
+    """The scope of an API socket that is restricted to one project: the objects that have the project's label.
 
     `label` is `KEY=VALUE`. Containers may mount the direct children of `directory`, and the project's own API `socket`.
     """

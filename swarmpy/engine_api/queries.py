@@ -16,7 +16,7 @@ _FALSE: Final = frozenset({"", "0", "no", "false", "none"})
 _BOOLEANS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 MAX_FILTERS_CHARACTERS: Final = 512 * 1024
 MAX_FILTER_VALUES: Final = 10_000
-"""Docker's CLI lists every service of a swarm in one filter."""
+"""The limit is high because Docker's CLI lists every service of a swarm in one filter."""
 Filters = Mapping[str, tuple[str, ...]]
 
 

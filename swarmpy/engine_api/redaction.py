@@ -1,7 +1,7 @@
 """The allow-list of what restricted sockets show, by route.
 
 A field that is not listed is omitted, so a new field stays hidden until it is added here. Where a value may hold a
-password or a program's output, the field keeps its type and the value is masked. The views of a service's spec are
+password or a program's output, the field keeps its type and the value is masked. The rules for a service's spec are
 derived from `swarmpy/model/spec_fields.py`.
 """
 
@@ -198,7 +198,8 @@ _NETWORK: Final = _fields(
 )
 _OBJECT: Final = "ID Version CreatedAt UpdatedAt"
 SERVICE_SPEC_VIEW: Final = _spec_view(ServiceSpec)
-# The messages of updates and runs, and the errors of tasks, quote the last output of a program or its health check.
+# The status messages of updates and job runs, and the errors of tasks, are sensitive: they quote the last output of a
+# program or of its health check.
 _SERVICE: Final = _fields(
     f"{_OBJECT} SpecVersion Endpoint ServiceStatus",
     Spec=SERVICE_SPEC_VIEW,
@@ -246,7 +247,10 @@ SHARED_VIEWS: Final[Mapping[str, View]] = {
     "/images/{name:.+}/json": _IMAGE,
     "/images/{name:.+}/history": _fields("Id Created Tags Size", CreatedBy=_program_only, Comment=_masked),
 }
-"""Views of node-wide data. These also apply to a project socket, which sees its own objects in full."""
+"""Redaction functions for node-wide data, by route.
+
+They also apply to a socket that is restricted to one project, although such a socket sees its own objects in full.
+"""
 
 VIEWS: Final[Mapping[str, View]] = {
     **SHARED_VIEWS,

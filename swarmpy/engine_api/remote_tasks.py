@@ -19,7 +19,10 @@ from swarmpy.ids import ID_LENGTH, base36
 from swarmpy.model.container import Container
 
 LOOKUP_TIMEOUT_S: Final = 2.0
-"""Clients often ask for containers that do not exist, and must get their 404 even if the managers have no quorum."""
+"""The timeout for asking the managers where a container runs.
+
+Clients often ask for containers that do not exist, and must get their 404 even if the managers have no quorum.
+"""
 
 _SHORT_CONTAINER_ID: Final = re.compile(r"[0-9a-f]{12,63}")
 _TASK_ID: Final = re.compile(r"[0-9a-z]{12,25}")
@@ -62,7 +65,10 @@ async def locate_container(call: ApiCall, *, size: bool = False, by_task_id: boo
 
 
 def task_id_prefixes(container_id_prefix: str) -> tuple[str, ...]:
-    """Return prefixes that cover the IDs of all tasks whose container ID starts with these 12 or more hex digits."""
+    """Convert a container ID prefix of 12 or more hex digits to task ID prefixes.
+
+    Every task whose container ID has the given prefix has an ID that starts with one of the results.
+    """
     digits = container_id_prefix[:HALF_ID_LENGTH]
     bounds = (int(digits.ljust(HALF_ID_LENGTH, filler), 16) for filler in "0f")
     return tuple({base36(bound, ID_LENGTH)[:_ID_PREFIX_LENGTH] for bound in bounds})

@@ -1,8 +1,8 @@
 """Adjustments to the service updates of Docker's clients, which always send the whole spec back.
 
-They know only `Spec.Mode.Replicated.Replicas` and wait until that many tasks run, so an autoscaled service must show
-the autoscaler's current count in that field. Under the `services` profile, an update may change only the image,
-replicas and `ForceUpdate`.
+These clients know only `Spec.Mode.Replicated.Replicas` and wait until that many tasks run, so an autoscaled service
+must show the autoscaler's current count in that field. On a socket with the `services` access profile, an update may
+change only the image, replicas and `ForceUpdate`.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ def _with_replicas(spec: ServiceSpec, replicas: int) -> ServiceSpec:
 
 
 def restricted_update(body: JsonObject, before: ServiceSpec) -> ServiceSpec | None:
-    """Return the updated spec, or None if the request changes anything that the profile does not allow.
+    """Return the updated spec, or None if the request changes more than the image, replicas and `ForceUpdate`.
 
     Clients send back what they were shown, so masked values and fields that Docker's API types omit count as unchanged.
     """
@@ -72,7 +72,7 @@ def with_allowed_changes(before: ServiceSpec, requested: ServiceSpec) -> Service
 
 
 def _is_unchanged(requested: Any, real: Any, shown: Any) -> bool:
-    """Return whether every part of a document is either what is stored or what the socket shows for it."""
+    """Return whether each part of `requested` equals the stored value (`real`) or its redacted form (`shown`)."""
     if isinstance(requested, dict) and isinstance(real, dict) and isinstance(shown, dict):
         return requested.keys() == real.keys() and all(
             _is_unchanged(requested[k], real[k], shown.get(k, real[k])) for k in real

@@ -32,10 +32,11 @@ class Connection:
 
     Attributes:
         source: the client's IP address.
-        name: the abstract socket address from which it is relayed, by which the gRPC and HTTP servers look it up.
+        name: the abstract UNIX socket address from which the connection is relayed to the gRPC or HTTP server. The
+            server uses this peer address to look the connection up.
         certificate: the digest of the verified client certificate's key, if there is one.
         credential: the digest of the first valid credential that was used on it.
-        delayed_calls: how many of its calls are waiting to be rejected by the rate limit.
+        delayed_calls: how many of its calls exceeded the rate limit, and are being delayed before their rejection.
     """
 
     source: str
@@ -52,7 +53,7 @@ class ConnectionTable:
 
     def __init__(self) -> None:
         self._by_name: dict[str, Connection] = {}
-        # By credential, oldest first. The empty key holds the unauthenticated ones.
+        # The connections by credential, oldest first. The empty key holds the unauthenticated connections.
         self._groups: dict[str, list[Connection]] = {}
 
     @contextmanager
@@ -122,7 +123,7 @@ class HandshakeQueue:
 
     async def wait(self, source: str) -> None:
         """Return when a connection from this address may start its handshake."""
-        # Locks are fair, and only one connection of each address waits for the shared one.
+        # This gives round-robin order: asyncio's locks are FIFO, and only one connection per address waits for `_lock`.
         async with self._source_locks.setdefault(source, asyncio.Lock()), self._lock:
             while not self._limit.allows(""):
                 await self._clock.sleep(1 / HANDSHAKES_PER_S)

@@ -37,7 +37,7 @@ CLUSTER_ROUTES: Final = (
 
 
 def is_served(route: Route) -> bool:
-    """Return whether users may call a route. The others act on the node itself, where no roles or audit apply."""
+    """Return whether users may call a route. Unlisted routes act on the node itself, without roles or audit."""
     return any(
         route.path.startswith(pattern[:-1]) if pattern.endswith("*") else route.path == pattern
         for pattern in CLUSTER_ROUTES
@@ -94,5 +94,5 @@ class DockerApi:
         self._engines[digest] = engine
         if len(self._engines) > MAX_CERTIFICATES:
             self._engines.popitem(last=False)
-        # Cached documents would outlive a change of the user's grants.
+        # Use new caches for each request: cached responses would outlive a change of the user's permissions.
         return dataclasses.replace(engine, client=client, documents=ServiceDocumentCache(), task_specs=TaskSpecCache())

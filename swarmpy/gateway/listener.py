@@ -1,4 +1,4 @@
-"""The user port's listener: terminates TLS, and relays each connection to the server for its protocol."""
+"""The listener on a manager's port for users. It terminates TLS and relays connections to the gRPC or HTTP server."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class UserPortListener:
     """Accepts the connections of users.
 
     Args:
-        backends: the UNIX socket of the server for `HTTP` and for `GRPC`.
+        backends: maps each protocol (`HTTP`, `GRPC`) to the UNIX socket of its server.
         context, hello: return the current TLS context and greeting.
     """
 
@@ -129,11 +129,11 @@ async def _relay_input(stream: TlsStream, backend: socket.socket, connection: Co
 async def _relay_output(backend: socket.socket, stream: TlsStream) -> None:
     while data := await asyncio.get_running_loop().sock_recv(backend, READ_BYTES):
         await stream.write(data)
-        await asyncio.sleep(0)  # neither call yields while the sockets are ready
+        await asyncio.sleep(0)  # let other tasks run: reads and writes do not yield while the sockets are ready
 
 
 async def _wait_for_end(connection: Connection) -> None:
-    """Return when the connection is to be closed, which includes its failure to authenticate in time."""
+    """Return when the connection is marked for closing, or when it has not authenticated in time."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(LOGIN_TIMEOUT_S):
             await connection.closing.wait()

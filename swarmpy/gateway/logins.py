@@ -1,7 +1,7 @@
 """Rate limiting of failed logins and anonymous calls, before they reach the manager.
 
-The gateway knows the digests of the valid credentials, so it never limits those, whatever else comes from the same
-address. It grants nothing: the manager authenticates every call that is forwarded.
+The gateway knows the digests of the valid credentials, so it never limits calls that use them, whatever else comes
+from the same address. The gateway grants nothing: the manager authenticates every call that is forwarded.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ log = structlog.get_logger()
 
 REJECTION_DELAY_S: Final = 1.0
 MAX_DELAYED_CALLS: Final = 16
-"""A connection with more calls waiting for their rejection is closed."""
+"""Calls over the rate limit are delayed and then rejected. A connection with more delayed calls than this is closed."""
 
 
 class _Limit:
@@ -52,7 +52,7 @@ class LoginLimiter:
         self._expiry_by_digest.update(update.credentials)
         for digest in update.revoked:
             self._expiry_by_digest.pop(digest, None)
-        # Close a connection only at the second update in which its credential is invalid. That gives the manager time
+        # Close a connection only once its credential is invalid in two updates in a row. That gives the manager time
         # to end the open calls with an error that says why.
         invalid = self._connections.credentials_where(lambda digest: not self.is_valid(digest))
         for digest in invalid & self._invalid_before:

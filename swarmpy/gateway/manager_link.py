@@ -32,7 +32,7 @@ class ManagerLink:
         self._settings = settings
 
     async def log_in(self, connection: Connection, credential: str, digest: str) -> CredentialTransport:
-        """Return the transport for a credential, which the manager checks here unless the gateway knows it.
+        """Return a transport that uses a credential. If the gateway does not know it, have the manager check it first.
 
         Raises:
             SwarmError: UNAUTHENTICATED, or RESOURCE_EXHAUSTED after too many failures.

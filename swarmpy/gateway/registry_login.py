@@ -1,8 +1,9 @@
 """`docker login` on the user port.
 
 Docker's client stores credentials once the engine has accepted them, so the manager's machine has to ask the registry.
-That must not let users probe what the manager can reach: only deployers cause a request, plain HTTP goes only to
-registries that an admin listed as insecure, and every outcome but a registry's verdict gets the same response.
+That must not let users probe what the manager can reach: only users with the deployer role cause a request, and plain
+HTTP goes only to registries that an admin listed as insecure. Unless the registry accepts or rejects the credentials,
+the response is always the same.
 """
 
 from __future__ import annotations

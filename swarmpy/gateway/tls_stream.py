@@ -34,7 +34,7 @@ class TlsStream:
             except ssl.SSLWantReadError:
                 continue
             except ssl.SSLError:
-                await self._flush()  # the alert that gives the client the reason
+                await self._flush()  # send the TLS alert that tells the client why the handshake failed
                 raise
             await self._flush()
             return
@@ -52,7 +52,7 @@ class TlsStream:
     async def read(self) -> bytes:
         """Return the next data, or empty bytes once the client has sent close_notify."""
         while True:
-            # Each call of the TLS object returns one record of at most 16 kB. Relaying them singly would be slow.
+            # Each TLS read returns one record of at most 16 kB. Join the records, since relaying each one is slow.
             records = []
             try:
                 while record := self._tls.read(READ_BYTES):

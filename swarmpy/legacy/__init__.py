@@ -4,6 +4,9 @@
     below 11        store no verdict for some or all services  judges those (`convergence.py`, `waiting.py`)
     below 10        do not carry out deploys                   also makes a deploy's changes (`deploy.py`)
 
-It cannot be removed, since a swarm must be able to deploy before its upgrade is finalized. Its classes extend those of
-the client and `deploy`. `service_wait_type` and `run_deploy` choose them, and nothing loads them for a current swarm.
+A verdict is the managers' judgment of whether a new version of a service is good.
+
+This package cannot be removed, since a swarm must be able to deploy before its upgrade is finalized. Its classes extend
+those of the `client` and `deploy` packages. `service_wait_type` and `run_deploy` choose them, and nothing loads them
+for a current swarm.
 """

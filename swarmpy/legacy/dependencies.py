@@ -26,11 +26,11 @@ if TYPE_CHECKING:
 class DependencyWaiter:
     """Holds a service back until its dependencies have run their before-update commands and met its conditions.
 
-    With safe defaults, an update also waits for the dependencies that the deploy starts or restarts. A good version
-    that cannot reach its database would otherwise exit, and be rolled back.
+    If a service has `has_safe_defaults` set, its update also waits for the dependencies that the deploy starts or
+    restarts. A good version that cannot reach its database would otherwise exit, and be rolled back.
 
     Args:
-        rollouts: has each service that the deploy has submitted or kept so far.
+        rollouts: tracks each service that the deploy has submitted or left unchanged so far.
         before_wait: called before each wait.
     """
 
@@ -72,7 +72,7 @@ class DependencyWaiter:
         a service that ran ahead of a migration could damage data.
 
         Args:
-            submitted: the services as the deploy has left them so far.
+            submitted: the current state of the services that the deploy has handled so far, by name.
 
         Raises:
             SwarmError: a dependency has failed or waits for the user, or another changed service has failed.

@@ -82,7 +82,7 @@ class ClientDeploy(DeployRunner):
         return DeployOutcome(self._runner.changed, self._rollouts.reachable, results)
 
     async def _with_report(self, error: SwarmError, rotated: Sequence[str]) -> SwarmError:
-        """Return an error with what the deploy has changed, and how to undo it."""
+        """Return `error` extended by a report of what the deploy has changed and how to undo those changes."""
         name = self._request.name
         later, undone = None, list[str]()
         if not error.retryable:

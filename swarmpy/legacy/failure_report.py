@@ -52,7 +52,7 @@ def failure_report(
         undo.append(f"run `swarmpy stack rollback {stack}`")
     if groups["Created"]:
         undo.append(f"run `swarmpy service rm {' '.join(groups['Created'])}`")
-    if groups["Removed"] or data:  # a rollback creates nothing, and leaves secrets and configs as they are
+    if groups["Removed"] or data:  # a rollback restores no removed service, secret or config
         undo = ["deploy the earlier files with --prune"]
     if undo and is_latest:
         lines.append(f"To undo it, {' and '.join(undo)}.")

@@ -1,4 +1,4 @@
-"""A deploy's place among the other deploys of its stack. The one whose command started last wins."""
+"""Ordering of concurrent deploys of one stack. The deploy whose command started last wins."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The waits of a deploy that the client carries out, which also waits for one service before it submits the next."""
+"""Waiting for rollouts in a deploy that the client carries out, where one service may have to wait for another."""
 
 from __future__ import annotations
 
@@ -17,17 +17,20 @@ if TYPE_CHECKING:
     from swarmpy.model.service import Service
 
 WATCH_OTHERS_AFTER_S: Final = 2.0
-"""How long a wait for one service lasts before it also watches the others. Most end sooner, and watches are costly."""
+"""After waiting this long for one service, also watch the deploy's other services for failures.
+
+Most waits end sooner, and watches are costly.
+"""
 
 
 class DeployRollouts(RolloutGroup):
-    """The services that a deploy has submitted or kept so far."""
+    """Tracks the rollouts of the services that a deploy has submitted or left unchanged so far."""
 
     _dependency = ""  # the service that `wait_until` waits for
     _is_met: Condition | None = None
 
     def add_service(self, service: Service, *, is_changed: bool, min_monitor_s: float = 0.0) -> None:
-        """Add a service as the managers returned it. An unchanged one skips the monitor period."""
+        """Start tracking a service, as the managers returned it. An unchanged service skips the monitor period."""
         monitor_s = max(service.update_policy.monitor_s, min_monitor_s) if is_changed else 0.0
         wait = MonitoredWait(self._client, service, now=self._listener.console.now(), monitor_s=monitor_s)
         self.add(RolloutWatcher(self._listener, self._client, wait, is_changed=is_changed))

@@ -34,8 +34,9 @@ class StepRunner:
     """Submits a deploy's steps in order.
 
     Args:
-        rollouts: gets each service that is changed or kept.
-        sent: gets each step once the managers have accepted it, for the caller to report after an interruption.
+        rollouts: the tracker to which each changed or unchanged service is added.
+        sent: a list to which each step is appended once the managers have accepted it. The caller reports these steps
+            after an interruption.
     """
 
     def __init__(
@@ -70,7 +71,7 @@ class StepRunner:
         """Submit the steps. Ports and routes are freed only once the service that needs them may be submitted.
 
         Args:
-            services: all that the stack should have.
+            services: all services that the stack should have.
         """
         self._deploy_id = deploy_digest(services)
         self._sources = {service.spec.name: service.source for service in services}
@@ -88,7 +89,7 @@ class StepRunner:
             self.flush_warnings()
 
     def flush_warnings(self) -> None:
-        """Report the managers' warnings, one line for identical ones. They may explain a wait that follows."""
+        """Report the managers' warnings, merging identical warnings. They may explain why the deploy waits next."""
         warnings, self._warnings = self._warnings, {}
         for warning, names in warnings.items():
             self._listener.warn(f"Warning: {join_words(names)}: {warning}")
@@ -174,7 +175,7 @@ class StepRunner:
 
 
 def _min_monitor_s(step: DeployStep) -> float:
-    """Return how long a step's tasks must stay up, if that is longer than the monitor period."""
+    """Return how long the tasks of a newly created service must stay up; 0 for any other step."""
     return first_monitor_s(step.spec) if step.action is DeployAction.CREATE and step.spec is not None else 0.0
 
 

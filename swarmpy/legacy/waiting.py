@@ -1,4 +1,4 @@
-"""A wait that also succeeds without a verdict, once the tasks have stayed up for the monitor period."""
+"""Waiting for a rollout that the managers do not judge: it succeeds once the tasks stay up for the monitor period."""
 
 from __future__ import annotations
 
@@ -38,7 +38,8 @@ class MonitoredWait(ServiceWait):
     ) -> None:
         policy = service.rollback_policy if rollback else service.update_policy
         self._client, self._monitor_s = client, policy.monitor_s if monitor_s is None else monitor_s
-        # Managers below feature level 10 complete a new service's rollout right after its hook, without monitoring it.
+        # Managers below feature level 10 complete a new service's rollout right after its before-update command,
+        # without monitoring the tasks.
         min_uptime_s = self._monitor_s if service.created_at == service.updated_at else 0.0
         self.state = Convergence(service, rollback=rollback, now=now, min_uptime_s=min_uptime_s)
 
@@ -58,11 +59,11 @@ async def wait_until_stable(
     until: Condition,
     patience_s: float = PROGRESS_TIMEOUT_S,
 ) -> Progress:
-    """Wait as `wait_for_verdict` does, or until the service has matched its spec for long enough.
+    """Wait until the managers have judged the rollout, or until the service has matched its spec for long enough.
 
-    That is `monitor_s` in a row, and at least `state.min_uptime_s`. After a nonzero `monitor_s`, the managers get
-    `COMPLETION_TIMEOUT_S` to end the update. Otherwise the caller's next read could still find it in progress, and its
-    next update would be recorded as interrupting this one.
+    Long enough is `monitor_s` without interruption, and at least `state.min_uptime_s`. After a nonzero `monitor_s`, the
+    managers get `COMPLETION_TIMEOUT_S` to end the update. Without that extra time, the caller could still find the
+    update in progress, and the caller's next update would be recorded as interrupting it.
     """
     stable_at_s: float | None = None
 

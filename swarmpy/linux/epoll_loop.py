@@ -41,7 +41,7 @@ class Loop:
     """Runs callbacks in one thread until `stop()`. Callbacks must not block.
 
     Each iteration waits, then handles signals and ready descriptors, due timers, `call_soon` callbacks, and finally
-    `call_each_iteration` callbacks. The latter can therefore batch an iteration's work, such as into one fsync.
+    `call_each_iteration` callbacks. These run last, so they can batch an iteration's work, such as into one fsync.
     """
 
     def __init__(self, monotonic: Callable[[], float] = time.monotonic) -> None:

@@ -257,7 +257,7 @@ class LineServer:
         except BlockingIOError:
             return
         except OSError as error:
-            # Out of descriptors or memory: the client waits in the queue until some come free.
+            # Out of descriptors or memory. The client waits in the listen backlog until the shortage is over.
             log_line(f"cannot accept on {self._path}: {error.strerror}")
             self._loop.modify(self._sock.fileno(), 0)
             self._loop.call_later(0.1, lambda: self._loop.modify(self._sock.fileno(), READ))
@@ -291,7 +291,7 @@ def log_line(message: str, level: str = "warning") -> None:
     """Log one line to standard error. The level is included only if standard error goes to systemd's journal."""
     if is_stderr_journal():
         message = with_priority(message, level)
-    with contextlib.suppress(OSError, AttributeError):  # it may have been closed before we started
+    with contextlib.suppress(OSError, AttributeError):  # stderr may have been closed before we started
         sys.stderr.write(message + "\n")
         sys.stderr.flush()
 

@@ -10,7 +10,7 @@ import contextlib
 from swarmpy.linux import proc
 
 PROTECTED = -500
-"""The `oom_score_adj` of node processes: the kernel subtracts half the machine's memory from their usage.
+"""The `oom_score_adj` of node processes: the OOM killer discounts their usage by half the machine's memory.
 
 With -1000 they could never be killed, so a memory leak in the node itself would kill every task instead.
 """

@@ -128,7 +128,7 @@ class ForkedChild:
         try:
             self._sock.send(b"g", socket.MSG_NOSIGNAL)
         except OSError:
-            return  # it has failed already; `outcome` says why
+            return  # the child has failed already; `outcome` says why
 
     def outcome(self) -> SpawnFailure | bool:
         """Return True if the program is running, a `SpawnFailure` if it did not start, or False if that is
@@ -279,7 +279,7 @@ def _apply_settings(program: ProgramSpec, step: list[str], null: int, nofile: tu
 
         enter_network(program.netns, program.binds)
     if program.cwd is not None:
-        # Before dropping privileges: the program's user may lack access to the parent directories.
+        # Change directory before dropping privileges: the program's user may lack access to the parent directories.
         step[:] = "cwd", program.cwd
         os.chdir(program.cwd)
     step[:] = "user", f"{program.uid}:{program.gid}"

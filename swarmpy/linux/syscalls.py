@@ -1,7 +1,7 @@
 """Linux system calls that some builds of Python lack.
 
 Python has a function only if the C library that it was built against declared it. conda-forge builds against an old
-one, so its Python has none of these although the kernel does. They are then called through ctypes.
+C library, so its Python lacks these calls although the kernel has them. This module then makes them through ctypes.
 """
 
 from __future__ import annotations

@@ -8,7 +8,10 @@ from collections.abc import Mapping
 from typing import Final
 
 SYSTEMCTL_TIMEOUT_S: Final = 20.0
-"""Timeout for `systemctl`. It is long because the machine is busy, and giving up would get tasks killed."""
+"""Timeout for `systemctl`.
+
+It is long because a machine is busy while it shuts down, and an undetected shutdown would get its tasks killed.
+"""
 
 
 def is_machine_shutting_down(environ: Mapping[str, str], timeout_s: float = SYSTEMCTL_TIMEOUT_S) -> bool:

@@ -33,7 +33,7 @@ MAX_MISSED_IN_PARTITION: Final = 15
 
 
 class TaskFate(enum.Enum):
-    """What the state of its node means for a task. See the module's table for the waits.
+    """What happens to a task, given the state of its node. The module's table explains the AWAITS_* values.
 
     UNAFFECTED: the task has no node, or its node is not down.
     REPLACEABLE: nothing waits for the task, but it may still run, and it continues if its node returns in time.
@@ -50,7 +50,7 @@ class TaskFate(enum.Enum):
 
 
 class FateDecision(NamedTuple):
-    """A task's fate, and the Unix time at which that changes if nothing else happens."""
+    """What happens to a task whose node may be down, and the Unix time `until` which that holds if nothing changes."""
 
     fate: TaskFate
     until: float = math.inf
@@ -93,7 +93,10 @@ def may_run_tasks(node: Node | None) -> bool:
 
 
 def awaits_confirmation(spec: ServiceSpec | None, task: Task, node: Node | None) -> bool:
-    """Return whether a task's fate is AWAITS_CONFIRMATION. `spec` is None if the task's service was removed."""
+    """Return whether an `at_most_one` task may still run on a down node, so that it must not be replaced yet.
+
+    `spec` is None if the task's service was removed.
+    """
     is_only_copy = task.at_most_one if spec is None else spec.at_most_one
     return is_only_copy and node is not None and node.state is NodeState.DOWN and _may_run(task, node)
 

@@ -7,7 +7,7 @@ from typing import Final
 from swarmpy.model.base import Model
 
 LOCAL_USER: Final = "local"
-"""The name of whoever uses a manager's socket without a credential. No user may have it."""
+"""The reserved user name of a caller who uses a manager's local socket without a credential."""
 EXPIRY_NOTICE_S: Final = 14 * 86400.0
 
 
@@ -30,7 +30,7 @@ _RANKS: Final = {role: rank for rank, role in enumerate(Role)}
 class Quota(Model, frozen=True):
     """The most that one stack may use; 0 is unlimited. 10**9 nano-CPUs are one core. See `swarmpy.model.quota`.
 
-    `image_bytes` limits the stack's swarm images. For that field, 0 selects a default limit.
+    `image_bytes` limits the images that the stack uploads to the swarm. For that field, 0 selects a default limit.
     """
 
     replicas: int = 0
@@ -118,7 +118,7 @@ class Token(Model, frozen=True):
 
     @property
     def expiry_notice_s(self) -> float:
-        """How long before its expiry to warn: two weeks, or a third of its lifetime if that is less; 0 for never."""
+        """How long before the token expires to warn: two weeks, or a third of its lifetime if less; 0 for never."""
         if not self.expires_at or self.kind is TokenKind.SESSION:
             return 0.0
         return min(EXPIRY_NOTICE_S, (self.expires_at - self.created_at) / 3)

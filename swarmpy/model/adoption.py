@@ -8,7 +8,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.service import RegistryAuth
 
 TRANSFER_ID: Final = "compose"
-"""The transfer id with which copies of Docker's data are labeled."""
+"""Volumes that are copied from Docker are labeled with this value as the id of their data transfer."""
 MAX_VOLUMES: Final = 50
 MAX_REPLICA_VOLUMES: Final = 100
 """The maximum number of volume claims of an adoption, which are stored in one transaction."""
@@ -22,8 +22,8 @@ class SurveyQuery(Model, frozen=True):
 
     Attributes:
         projects: the names that the stack may have had under Compose.
-        paths: the directories and files of the nodes that it would write to.
-        volumes: the names that each of its volumes may have in Docker.
+        paths: the host directories and files that the stack would write to.
+        volumes: the names that each of the stack's volumes may have in Docker.
     """
 
     stack: str
@@ -50,9 +50,9 @@ class NodeSurvey(Model, frozen=True):
     """One node's response to a `SurveyQuery`.
 
     Attributes:
-        writers: by path, the containers that write to it.
+        writers: maps each path to the containers that write to it.
         docker_volumes: maps a stack's volume to the corresponding Docker volume, if that volume has files.
-        volumes, copies: the queried volumes that the node has itself. `copies` has those that an adoption made.
+        volumes, copies: the queried volumes that swarmpy has on the node. `copies` lists those copied from Docker.
         has_docker: Docker has responded, so `projects` is complete. Release 0.6.0 does not set it.
         busy: the projects that the node is inspecting, taking over or handing back.
     """
@@ -67,9 +67,10 @@ class NodeSurvey(Model, frozen=True):
 
 
 class Survey(Model, frozen=True):
-    """The nodes' responses and errors, by node id. `claimed` lists the volumes known to hold the data of replicas.
+    """The result of asking all nodes for existing Docker data: their responses and errors, by node id.
 
-    Nodes that are down, or whose release has no survey, are omitted.
+    Nodes that are down, or too old to support the query, are omitted. `claimed` lists the volumes known to hold the
+    data of replicas.
     """
 
     nodes: dict[str, NodeSurvey] = {}
@@ -78,7 +79,7 @@ class Survey(Model, frozen=True):
 
     @property
     def in_use(self) -> frozenset[str]:
-        """The volumes that exist in the swarm, except for copies left by an adoption that no task can have used."""
+        """The volumes that exist in the swarm, except for still unused copies of Docker's data."""
         return self.claimed.union(*(node.volumes for node in self.nodes.values()))
 
     def runs(self, adoption: "Adoption") -> bool:
@@ -95,7 +96,10 @@ class Survey(Model, frozen=True):
 
 
 class ProjectQuery(Model, frozen=True):
-    """A project, and the volumes, images and paths to describe even if none of its containers uses them."""
+    """A request to describe a Compose project.
+
+    The listed volumes, images and paths are described too, even if none of the project's containers uses them.
+    """
 
     project: str
     volumes: tuple[str, ...] = ()
@@ -115,7 +119,8 @@ class ComposeMount(Model, frozen=True):
 class ComposeContainer(Model, frozen=True):
     """A Docker container.
 
-    `image` is the image name that it was created with. `own_data` lists its databases that are outside any mount.
+    `image` is the image name that it was created with. `own_data` lists the container's databases that are stored
+    outside any mount.
     """
 
     id: str
@@ -164,7 +169,8 @@ class PathContents(Model, frozen=True):
     Attributes:
         fingerprints: the numbers by which files are compared with the client's; None if there are too many files.
             In a directory, a file's fingerprint is its size, and a subdirectory with too many files is listed as
-            `NAME/` with -1. A single file's is its CRC-32, since a service may rewrite it with the same length.
+            `NAME/` with -1. A single mounted file's fingerprint is its CRC-32, since a service may rewrite the file
+            with the same length.
     """
 
     is_file: bool = False
@@ -180,7 +186,8 @@ class NetworkMember(Model, frozen=True):
         addresses: the container's IP addresses on those networks, and the networks' gateway addresses.
         ports: the node's ports that it publishes.
         directory, files: its project's directory and Compose files on the node.
-        is_on_host: it is a proxy on the host's network, which reaches its sites without joining their `networks`.
+        is_on_host: the container is a reverse proxy on the host's network. It reaches the containers on `networks`
+            without joining those networks.
     """
 
     name: str
@@ -205,9 +212,9 @@ class ComposeProject(Model, frozen=True):
     """The response to a `ProjectQuery`.
 
     Attributes:
-        images: by id, and by the names in the query.
-        paths: the sources of writable bind mounts, and of any inside them.
-        other_writers: by path, a container outside the project that mounts it for writing.
+        images: the images, keyed by id and also by the names in the query.
+        paths: the contents of the sources of writable bind mounts, and of any bind mounts inside those sources.
+        other_writers: maps a path to a container outside the project that mounts the path for writing.
         members: the project's containers, and all others that are running; None from a node of release 0.6.0.
         networks: Docker's node-local networks, by name. LAN (macvlan) networks are omitted, since their containers can
             still reach each other after an adoption.
@@ -224,7 +231,7 @@ class ComposeProject(Model, frozen=True):
 
 
 class OldContainer(Model, frozen=True):
-    """A container as it was before the adoption.
+    """A Docker container as it was before swarmpy took over its Compose project.
 
     A higher `rank` means more dependencies; such containers stop first.
     """
@@ -239,10 +246,10 @@ class OldContainer(Model, frozen=True):
 
 
 class AdoptedPath(Model, frozen=True):
-    """A bind mount's source or a volume's `device` that has become a volume, or the `subpath` of one.
+    """A host path that Docker mounted, and whose data is now in `volume`, or at `subpath` inside that volume.
 
-    `key` is the path relative to the stack file, if it is inside the project. `node_path` is the host path that Docker
-    used. If `is_copied` is false, the path is inside another directory that is copied.
+    `node_path` is the host path: a bind mount's source or a volume's `device`. `key` is the path relative to the stack
+    file, if it is inside the project. If `is_copied` is false, the path is inside another directory that is copied.
     """
 
     key: str
@@ -266,7 +273,7 @@ class AdoptedImage(Model, frozen=True):
 
 
 class AdoptedReplica(Model, frozen=True):
-    """A replica that writes to copied volumes. `service` is its name in the swarm."""
+    """A replica that writes to volumes that were copied from Docker. `service` is its service's name in the swarm."""
 
     service: str
     slot: int
@@ -276,13 +283,15 @@ class AdoptedReplica(Model, frozen=True):
 
 
 class Adoption(Model, frozen=True):
-    """The stored record of a stack's adoption, which outlives the stack. The API writes it for the adopting client.
+    """The stored record of how a stack took over a Compose project from Docker. The record outlives the stack.
+
+    The API writes it on behalf of the client that performs the adoption.
 
     Attributes:
         id: the stack's name.
-        images: by the service's name in the file.
+        images: each service's image, by the service's name in the Compose file.
         copied_at: when the node had copied all data, by its own clock. Until then it is 0, and no task may use the
-            copies. From then on they may have the newest data, and are never overwritten.
+            copies. From then on the copies may have the newest data, and are never overwritten.
     """
 
     id: str
@@ -305,21 +314,22 @@ class Adoption(Model, frozen=True):
 
 
 class AttemptPhase(enum.IntEnum):
-    """What the leader does about an adoption whose client has gone."""
+    """What the leader does if the client disappears while it is taking over a Compose project from Docker."""
 
     ENDED = 0  # nothing: the Compose project or the stack has run since the attempt
-    STARTED = 1  # it starts the Compose project again
-    KEPT = 2  # it only reports the adoption, since the copies may have the newest data
-    RETURNING = 3  # it is starting the Compose project, and the copies are given up
+    STARTED = 1  # the leader starts the Compose project again
+    KEPT = 2  # the leader only reports the problem, since the copied volumes may have the newest data
+    RETURNING = 3  # the leader is starting the Compose project, and the copied volumes are abandoned
 
 
 class AdoptionAttempt(Model, frozen=True):
     """The managers' record of the latest attempt to adopt the stack `id`.
 
-    It is apart from `Adoption`, since a change of that row makes the next write of a running client fail.
+    It is stored separately from `Adoption`, because changing that record would make the adopting client's next write
+    fail.
 
     Attributes:
-        problem: why the site may be down. It is the cause of an issue.
+        problem: why the application may be down. It is reported as the cause of a cluster issue.
         given_up_at: the store revision at which the leader last abandoned an attempt. Deploys that started before that
             revision are refused.
     """
@@ -346,7 +356,7 @@ class Takeover(Model, frozen=True):
 
 
 class TakeoverProgress(Model, frozen=True):
-    """A progress message of an adoption, with the step that the node has started. Only the last one has `copied_at`."""
+    """A progress message of an adoption, naming the step that has started. Only the last message has `copied_at`."""
 
     step: str = ""
     copied_at: float = 0.0

@@ -28,11 +28,11 @@ class ReceiverKind(enum.StrEnum):
 
 
 class AlertReceiver(Model, frozen=True):
-    """A stored receiver, written by the API.
+    """A destination for alerts, such as a webhook or email addresses. The API writes it.
 
     `sealed_url` and `sealed_headers` (a JSON object) are encrypted with the cluster's `data_key`. `stacks` (patterns,
     as in a grant) and `severities` limit its alerts unless they are empty. `ca_pem` replaces the system's trusted CAs.
-    Only an email receiver has `recipients` and a `sender`. Its URL is that of a `MailServer`, with the login.
+    Only an email receiver has `recipients` and a `sender`. Its URL names the mail server and includes the login.
     """
 
     id: str
@@ -55,7 +55,7 @@ class AlertReceiver(Model, frozen=True):
         return self.recipients or ("",)
 
     def covers(self, stack: str) -> bool:
-        """Return whether it gets the alerts of a stack; an empty name stands for services outside any stack."""
+        """Return whether the receiver gets a stack's alerts; an empty name stands for services outside any stack."""
         return not self.stacks or matches_stack(self.stacks, stack)
 
 
@@ -85,7 +85,7 @@ class Alert(Model, frozen=True):
 
     @property
     def queued_messages(self) -> int:
-        """How many of its messages wait for delivery."""
+        """How many of the alert's two messages (start and end) wait for delivery."""
         return (not self.is_start_sent) + (not self.is_firing)
 
 
@@ -140,7 +140,7 @@ class AlertMute(Model, frozen=True):
 
     @property
     def owning_stack(self) -> str | None:
-        """The stack whose operators may change it ("" outside all stacks), or None if only admins may."""
+        """The stack whose operators may change the mute ("" outside all stacks), or None if only admins may."""
         return self.stack if self.kind in (MuteKind.STACK, MuteKind.SERVICE) else None
 
 
@@ -149,7 +149,7 @@ def mute_id(kind: MuteKind, name: str) -> str:
 
 
 def check_receiver_url(url: str) -> None:
-    """Raise INVALID_ARGUMENT unless `url` is an HTTP or HTTPS URL. The error does not quote it: it is a secret."""
+    """Raise INVALID_ARGUMENT unless `url` is an HTTP or HTTPS URL. The error omits the URL, a secret."""
     if len(url) > MAX_URL_LENGTH:
         raise invalid(f"the URL is too long: the maximum is {MAX_URL_LENGTH} characters")
     if not url.isascii() or not url.isprintable() or " " in url:

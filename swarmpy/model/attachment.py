@@ -29,7 +29,7 @@ class ContainerAttachment(Model, frozen=True):
 
     @property
     def is_allocated(self) -> bool:
-        """Whether it has one address on each of its networks and no others, and every requested address was granted."""
+        """Whether the container has exactly one address per network, and every requested address was granted."""
         return [address.network_id for address in self.addresses] == [
             network.target for network in self.networks
         ] and all(

@@ -27,8 +27,8 @@ class AuditRecord(Model, frozen=True):
     """One call. `id` is its sequence number in decimal; the numbers start at 1 and have no gaps.
 
     `source` is the client's address, or empty on a manager's socket. `result` is `OK` or an error code in lower case.
-    `detail` is the reason for a refusal, the program, path or port of a call to a task, or what was
-    left out of the record.
+    `detail` is one of: why the call was denied; the program, path or port of a call to a task; or what was left out of
+    the record.
     """
 
     id: str = ""

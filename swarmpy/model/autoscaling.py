@@ -38,10 +38,10 @@ class AutoscalingPolicy(Model, frozen=True):
 
 
 class ScalingDecision(Model, frozen=True):
-    """The replica count that the autoscaler chose at Unix time `at`, and its `reason` with the arithmetic.
+    """The replica count that the autoscaler chose at Unix time `at`, and a `reason` that shows the calculation.
 
-    A count of 0 means that the service is idle. That holds only for the spec at `spec_revision`, so that a change to
-    an idle service starts a task and is verified.
+    A count of 0 means that the service is idle. Idleness applies only to the spec at `spec_revision`, so changing an
+    idle service starts a task, which verifies the change.
     """
 
     replicas: int

@@ -27,8 +27,8 @@ class BackupPoint(Model, frozen=True):
         is_stream: it holds a dump or the swarm's state instead of a directory.
         node: the name of the node that made it.
         run: identifies the backup run. It is the same for all volumes that were saved together.
-        shrunk_from_bytes: if it is suddenly empty or tiny, the size of the last backup that was not.
-        hostname: the name that the volume's replica kept, if it is known.
+        shrunk_from_bytes: if this backup is suddenly empty or tiny, the size of the last normal backup.
+        hostname: the persistent hostname of the replica that used the volume, if it is known.
     """
 
     id: str
@@ -56,8 +56,8 @@ def select_point(
     """Return the newest matching backup in `points`, which are sorted oldest first. Raises NOT_FOUND, naming `label`.
 
     Args:
-        at: skip those that began after the second of this Unix time, if it is not 0.
-        ref: skip those whose id does not start with this.
+        at: skip backups that began after the second of this Unix time, if it is not 0.
+        ref: skip backups whose id does not start with this.
         now: the current Unix time. Backups that a wrong clock has dated well after it are used only if no other backup
             matches.
     """
@@ -100,7 +100,7 @@ class SavedBackup(Model, frozen=True):
 
     Attributes:
         retention_error: why expired backups could not be deleted afterwards.
-        image_error: why a backup of the swarm's state lacks some of the swarm images that its services use.
+        image_error: why a backup of the swarm's state lacks some of the uploaded images that its services use.
         is_first: the repository has no other backup.
     """
 
@@ -153,10 +153,10 @@ class BackupWork(enum.StrEnum):
 
 
 class WorkStatus(Model, frozen=True):
-    """The status of one kind of recurring work. Times are Unix timestamps, and 0 stands for none.
+    """The status of a volume's backups or of its trial restores. Times are Unix timestamps, and 0 stands for none.
 
     Attributes:
-        requested: how many requests users and deploys have made. They write only this field and `canceled`.
+        requested: how many runs users and deploys have requested. They write only this field and `canceled`.
         canceled: the value of `requested` after the last cancellation. A cancellation also increments `requested`.
         served: the value that `requested` had at the start of the last run that has ended.
         next_at: when the next run is due.

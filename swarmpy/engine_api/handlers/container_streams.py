@@ -74,7 +74,8 @@ async def _attach(
     """Attach to the container in the request path, over the connection that `connect` opens.
 
     Args:
-        connect: responds to the request, given whether the container has a TTY.
+        connect: sends the HTTP response and returns the open connection. Its argument is whether the container has a
+            TTY.
         raw: whether to send output unframed, as for a TTY.
     """
     ref = await call.path_container()
@@ -164,7 +165,7 @@ async def relay_streams(
 
 
 async def resize(call: ApiCall) -> web.Response:
-    """Resize the container's TTY through its attach session, opening a temporary one if there is none."""
+    """Resize the container's TTY through its attach session, or through a temporary session if it has none."""
     width, height = validate_terminal_size(call.query_int("w"), call.query_int("h"))
     ref = await call.path_container()
     if not (await call.client.containers.get(ref)).state.pid:

@@ -56,7 +56,8 @@ _NO_ID_ALIAS_API_VERSION: Final = (1, 45)
 
 async def inspect(call: ApiCall) -> web.Response:
     ref = call.path_param("id")
-    # `docker exec` inspects its container first. A task's ID gives 404, so that `docker inspect` shows the task.
+    # Look on other nodes too, because `docker exec` inspects its container first. A task's ID must give 404, so that
+    # `docker inspect` goes on to show the task.
     container, task = await locate_container(call, size=call.query_bool("size"), by_task_id=False)
     node = call.client if task is None else call.client.on_node(task.task.node_id)
     if container_ids.refers_to_task(ref, container):
@@ -78,7 +79,7 @@ async def inspect(call: ApiCall) -> web.Response:
 async def _visible_volumes(volumes: Volumes) -> Sequence[LocalVolume]:
     """Return a node's volumes, or none if the caller may not list them.
 
-    The response then omits only their host paths.
+    Without the volumes, the container's inspect response lacks only their host paths.
     """
     with suppress_code(Code.PERMISSION_DENIED):
         return await volumes.list()
@@ -159,7 +160,10 @@ def _not_found_as_bad_request() -> Iterator[None]:
 
 
 async def _parse_create_request(call: ApiCall) -> ContainerCreateRequest:
-    """Parse a create request. On a project socket, also check that it is allowed and add the project's label."""
+    """Parse a create request.
+
+    On a socket that is restricted to one project, also check that the request is allowed, and add the project's label.
+    """
     body, project, is_legacy_api = await call.body(), call.project, call.version < ENDPOINT_MAC_API_VERSION
     unsupported = await asyncio.to_thread(cgroup_support.unsupported_limits)
     if project is None:

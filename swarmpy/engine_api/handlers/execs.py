@@ -26,7 +26,7 @@ from swarmpy.parsing.detach_keys import DEFAULT_DETACH_KEYS, parse_detach_keys
 
 _START_FAILED_EXIT_CODE = 126
 _CLOCK_SKEW_S = 60.0
-"""How far before an exec's start to search the events of its node, whose clock may differ."""
+"""The search for an exec's exit event starts this long before the exec did, because its node's clock may differ."""
 
 
 async def create(call: ApiCall) -> web.Response:
@@ -57,7 +57,7 @@ async def create(call: ApiCall) -> web.Response:
         stdout=body.get_bool("AttachStdout"),
         stderr=body.get_bool("AttachStderr"),
         privileged=privileged,
-        # A container on another node belongs to no project.
+        # Without labels, an exec on another node is hidden from sockets that are restricted to one project.
         container_labels={} if task else container.config.task.container.labels,
         detach_keys=body.get_str("DetachKeys"),
         size=parse_console_size(body),
@@ -148,7 +148,7 @@ def _exit_code(ended: Ended) -> int | None:
 
 
 async def _record_exit(containers: Containers, instance: ExecInstance, started_at: float) -> AsyncGenerator[None]:
-    """Record the exit of a command that no session is attached to. If its node is lost, it counts as failed."""
+    """Record the exit code of an exec that has no attached client. The exec counts as failed if its node is lost."""
     yield
     exit_code = _START_FAILED_EXIT_CODE
     try:

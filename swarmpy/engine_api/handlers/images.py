@@ -77,7 +77,10 @@ def _with_matching_names(image: LocalImage, patterns: Sequence[str]) -> LocalIma
 
 
 async def shared_sizes(call: ApiCall, images: Iterable[LocalImage]) -> tuple[int, dict[str, int]]:
-    """Return total and shared image sizes as `shared_bytes` does, skipping images that were removed meanwhile."""
+    """Return the total size of all layers and, by image ID, the bytes that each image shares with other images.
+
+    Images that were removed after they were listed are skipped.
+    """
     details = []
     for image in images:
         with suppress_code(Code.NOT_FOUND):
@@ -253,7 +256,8 @@ async def push(call: ApiCall) -> web.StreamResponse:
                 except SwarmError as error:
                     if error.code is not Code.UNAUTHENTICATED:
                         raise
-                    # Start the stream first: clients look for this error in it, by its wording.
+                    # Send a message first, so that the error goes into the progress stream and is not an HTTP error.
+                    # Clients search the stream for the error's wording.
                     await messages.put({"status": f"The push refers to repository [{without_tag(name)}]"})
                     reason = "unauthorized: authentication required" if auth else "no basic auth credentials"
                     raise SwarmError(error.code, f"{error.message}: {reason}") from error
@@ -325,7 +329,7 @@ async def load(call: ApiCall) -> web.StreamResponse:
         chunks = call.request.content.iter_chunked(1 << 20)
         names = await call.client.images.load(chunks, source="the archive")
         for name in names if platform else ():
-            await call.client.images.get(name, platform=platform)  # fails if the archive lacks it
+            await call.client.images.get(name, platform=platform)  # fails if the archive lacks the platform
         return [{"stream": f"Loaded image{await _loaded_suffix(call, name)}\n"} for name in names]
 
     return await call.send(stream_progress(work), JSON)

@@ -90,7 +90,7 @@ async def _path_network(call: ApiCall) -> NetworkView:
 
 
 async def resolve_network(call: ApiCall, ref: str) -> NetworkView:
-    """Find a network by ID or name. Networks of other projects are not found."""
+    """Find a network by ID or name. A socket that is restricted to one project cannot find other projects' networks."""
     scope = call.query("scope")
     known = [
         view

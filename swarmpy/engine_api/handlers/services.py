@@ -50,8 +50,9 @@ _RESTRICTED_UPDATE_MESSAGE: Final = "only image, replicas and ForceUpdate of a s
 _CLIENT_PINNING_API_VERSION: Final = (1, 30)
 """From this API version on, clients resolve the digest of a service's image themselves."""
 _ALLOWED_PARAM_VALUES: Final = {"rollback": ("none", "previous"), "registryAuthFrom": ("spec", "previous-spec")}
-"""The valid values of these update parameters. `registryAuthFrom` has no effect: credentials are
-stored per registry.
+"""The valid values of a service update's query parameters.
+
+`registryAuthFrom` has no effect, because credentials are stored per registry.
 """
 
 

@@ -60,8 +60,8 @@ async def init(call: ApiCall) -> web.Response:
 async def _force_new_cluster(call: ApiCall, body: JsonObject, info: NodeInfo) -> str:
     """Force a new cluster with this node as its only manager; return the node's ID.
 
-    If it already is the only manager and healthy, only the settings are updated, because Ansible sends `force: true` on
-    every run.
+    If this node is already the only manager and is healthy, only the settings are updated, because Ansible sends
+    `force: true` on every run.
     """
     addr = body.get_str("AdvertiseAddr")
     if _is_only_manager(info) and (not addr or info.managers[0] in (addr, f"{addr}:2377")):

@@ -58,7 +58,7 @@ async def info(call: ApiCall) -> web.Response:
         except SwarmError as error:
             if error.code not in _MANAGER_UNAVAILABLE_CODES:
                 raise
-            node = await call.client.node.info()  # it may have been demoted meanwhile
+            node = await call.client.node.info()  # the node may have been demoted meanwhile
             problem = error.message if swarm_status(node) == "active/manager" else ""
     document = info_document(node, containers, len(images), cluster, nodes, read_machine_info(), call.engine.now())
     document["Swarm"]["Error"] = document["Swarm"]["Error"] or problem

@@ -101,13 +101,13 @@ def _matches_filters(task: Task, service: Service, filters: queries.Filters) -> 
 
 
 def _is_up_to_date(task: Task, service: Service) -> bool:
-    """Return whether a task runs the service's current version, or a finished update has left it running."""
+    """Return whether a task runs the service's current version, or a finished update kept the task running."""
     is_finished = service.update_status.state in (UpdateState.COMPLETED, UpdateState.ROLLBACK_COMPLETED)
     return task.spec_version == service.spec_version or (is_finished and task.is_wanted and not task.iteration)
 
 
 async def _template(call: ApiCall, task: Task, service: Service) -> dict[str, Any]:
-    """Return the `Spec` and `Labels` of a task. Its spec is that of the service version that it was created from."""
+    """Return the `Spec` and `Labels` of a task. The spec comes from the service version that created the task."""
     spec = service.spec
     if task.spec_version != service.spec_version:
         spec = replace(spec, task=await call.engine.task_specs.get(call.client, task))

@@ -49,9 +49,9 @@ class NeededException(NamedTuple):
 
     Attributes:
         path: the field, such as `task.container.mounts[0]`.
-        what: a noun phrase for messages.
-        kind: with `value`, the exception that allows it; None if there is none.
-        hint: how to do without it.
+        what: a noun phrase that names the refused setting in messages.
+        kind: together with `value`, the exception that allows the setting; None if no exception does.
+        hint: how to do without the setting.
         detail: further values that determine how much access the setting gives, but are too long or too sensitive for
             `what`.
     """

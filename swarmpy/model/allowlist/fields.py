@@ -23,9 +23,9 @@ class Fields:
     """The allow-list entry for one struct. It sorts the fields into three groups, each given as space-separated names.
 
     Args:
-        free: may have any value. Structs in such a field are checked by their own entry.
-        checked: are examined by `needs`, or by `stack_access` if they name other objects.
-        refused: must have their default value, like fields that are not listed at all.
+        free: fields that may have any value. A struct in such a field is checked by its own entry.
+        checked: fields that are examined by `needs`, or by `stack_access` if they name other objects.
+        refused: fields that must have their default value, like fields that are not listed at all.
     """
 
     def __init__(

@@ -77,9 +77,9 @@ def isolation_needs(isolation: Isolation) -> Iterator[NeededException]:
 
 
 def mount_needs(mount: Mount) -> Iterator[NeededException]:
-    """Yield the exceptions that a mount needs.
+    """Yield the allow-list exceptions that a mount needs.
 
-    Even the `local` driver needs one if it has options, because they can mount any directory or device of the node.
+    Even the `local` driver needs an exception if it has options, which can mount any directory or device of the node.
     """
     if mount.driver not in ("", LOCAL) or mount.driver_options:
         what, options = "a volume with a custom driver or driver options", str(sorted(mount.driver_options.items()))
@@ -101,7 +101,7 @@ def log_driver_needs(driver: LogDriver) -> Iterator[NeededException]:
 
 
 def resource_needs(resources: Resources) -> Iterator[NeededException]:
-    """Generic resources, such as GPUs, give a task devices of the node."""
+    """Yield the exception that each generic resource needs, because such resources (GPUs) are devices of the node."""
     for name in sorted(resources.generic):
         yield NeededException("generic", f"the resource {name}", ExceptionKind.RESOURCE, name)
 
@@ -140,7 +140,7 @@ SERVICE_NEEDS: Final[Mapping[type, Callable[[Any], Iterator[NeededException]]]] 
     PortSpec: port_needs,
     RouteSpec: route_needs,
 }
-"""The check of each struct in a service spec that can need something from its node."""
+"""Maps struct types of a service spec to the function that finds the node access that such a struct needs."""
 
 
 def network_needs(network: NetworkSpec) -> Iterator[NeededException]:

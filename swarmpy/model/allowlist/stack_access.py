@@ -1,8 +1,8 @@
 """What a spec needs outside its stack: other objects, names that other stacks use, and the managers.
 
-A stack owns the networks, secrets and configs that have its label. Volumes are not stored in the cluster, so it owns
-those whose names start with `<stack>_`, and everything that it creates must have such a name. The node also checks
-that no other stack has created the volume.
+A stack owns the networks, secrets and configs that have its label. Volumes are not stored in the cluster, so a stack
+owns the volumes whose names start with `<stack>_`. Everything that a stack creates must have such a name. The node also
+checks that no other stack has created the volume.
 """
 
 from __future__ import annotations
@@ -48,7 +48,10 @@ class Neighbors(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class StackAccess:
-    """Checks the specs of one stack, given the caller's exceptions on it. An empty `stack` is outside any stack."""
+    """Checks that specs use nothing outside their stack, unless the caller's allow-list `exceptions` permit it.
+
+    `stack` is empty for specs that belong to no stack.
+    """
 
     stack: str
     exceptions: Exceptions
@@ -66,9 +69,9 @@ class StackAccess:
     def confine(self, spec: ServiceSpec) -> ServiceSpec:
         """Return the spec without two defaults that reach outside the stack, unless exceptions allow them.
 
-        Tasks may run on managers by default. Compose also gives a service its short name as an alias on each network;
-        on a shared one, `db` would get a part of the connections that other stacks make to their own `db`. The
-        stack's volumes get `OWNER_LABEL`.
+        The first default is that tasks may run on managers. The second is that Compose gives a service its short name
+        as an alias on each network. On a shared network, `db` would get some of the connections that other stacks make
+        to their own `db`. This also labels the stack's volumes with their owner (`OWNER_LABEL`).
         """
         task = (spec if self.exceptions.allow(ExceptionKind.MANAGERS) else _on_workers(spec)).task
         networks = tuple(self._without_short_alias(spec, attachment) for attachment in task.networks)
@@ -181,7 +184,7 @@ class StackAccess:
     def _foreign_name(self, kind: ExceptionKind, ref: str) -> str:
         """Return the name of the object `ref` if it is outside the stack, and otherwise "".
 
-        If the object does not exist, its name decides, so that the result does not reveal whether it exists.
+        A missing object is judged by its name alone, so that the result does not reveal whether the object exists.
         """
         found = self.neighbors.find(kind, ref)
         if found is None:
