@@ -93,7 +93,7 @@ async def open_request(
 
 
 class ThreadedDnsResolver:
-    """Gives each lookup its own thread, so that a hung name server blocks nothing else.
+    """A DNS resolver that runs each lookup in its own thread, so that a hung name server blocks nothing else.
 
     It implements aiohttp's `AbstractResolver` without subclassing it, to avoid importing aiohttp.
     """

@@ -26,12 +26,12 @@ class VerdictState(enum.IntEnum):
 class Baseline(Model, frozen=True):
     """What worked before a service's current version, and must keep working. See `manager/policy/baseline.py`.
 
-    A service that a deploy has created in the place of another one has a baseline too.
+    A new service also has a baseline if a deploy created it to replace another service.
 
     Attributes:
         was_running: a task was running steadily, and no earlier one had finished by itself.
         has_listened: a task listened beyond loopback.
-        ports: the TCP ports on which it did, as far as they are known.
+        ports: the TCP ports on which that task listened, as far as they are known.
         http_status: for a new service, its predecessor's response to the smoke test.
         allows_regressions: the user has deployed the version with `--allow-regressions`, so nothing is required.
     """
@@ -44,7 +44,10 @@ class Baseline(Model, frozen=True):
 
 
 def check_regressions_can_be_allowed(feature_level: int) -> None:
-    """Refuse `--allow-regressions` below its feature level. Clients check too, since older managers would ignore it."""
+    """Raise if the swarm's feature level is too low for `--allow-regressions`.
+
+    Clients run this check too, because older managers would ignore the flag.
+    """
     if feature_level < features.BASELINES:
         raise precondition(
             "this swarm's release has no --allow-regressions: run `swarmpy swarm upgrade`, and finalize it"
@@ -71,11 +74,12 @@ class VersionVerdict(Model, frozen=True):
 
     Attributes:
         reason: the `Reason` value of a bad verdict. A good verdict has NO_TASKS if there was nothing to judge.
-        message: the cause of a bad verdict, and the next command.
-        decided_at: the Unix time since which it has had this state.
+        message: the cause of a bad verdict, and the command that the user should run next.
+        decided_at: the Unix time since which the verdict has had this state.
         updated_at: the service's `updated_at` when it was judged. Any later change, such as scaling, is judged again.
         symptoms: for each reason, the oldest symptom that the leader is timing (feature level 11).
-        cause: `message` without the next command, for a deploy's result; empty if the two are equal (feature level 11).
+        cause: `message` without the suggested command, for a deploy's result. It is empty if it would equal `message`
+            (feature level 11).
     """
 
     spec_version: int
@@ -100,10 +104,10 @@ class VersionVerdict(Model, frozen=True):
 
 
 class NodeVerdict(Model, frozen=True):
-    """Whether a node can take a task. `obstacles` has a reason for each scheduler filter that rejects it.
+    """Whether a node can take a task. `obstacles` has a reason for each scheduler filter that rejects the node.
 
-    `is_next` marks the eligible node that would be chosen. The counts are the ranking inputs: the service's tasks on
-    the node, all tasks on it, and recent failures of this service version on it.
+    `is_next` marks the eligible node that would be chosen. The scheduler ranks nodes by the three counts: the service's
+    tasks on the node, all tasks on the node, and this service version's recent failures there.
     """
 
     node_id: str = ""

@@ -12,13 +12,15 @@ REPORT_INTERVAL_S: Final = 1.0
 
 
 class VersionCounts(Model, frozen=True, array_like=True):
-    """What a load balancer has counted for one version since its previous report. Only ever append fields.
+    """The requests to one service version that a load balancer has counted since its previous report.
+
+    The struct is encoded as an array, so add new fields only at the end.
 
     Attributes:
-        requests: the requests that ended. One that is retried on another task counts for both.
-        errors: those among them that got a 5xx status, a gRPC status that blames the server, or no complete response.
+        requests: the requests that ended. A request that is retried on another task counts for both tasks.
+        errors: the ended requests that got a 5xx status, a gRPC server error, or no complete response.
         timed: the requests that were compared with the latency limit. A hanging request is counted before it ends.
-        slow: those among them whose response did not start within the limit.
+        slow: the timed requests whose response did not start within the limit.
         unknown: the gRPC calls among `requests` whose status could not be seen.
     """
 

@@ -32,10 +32,11 @@ class LocalVolume(Model, frozen=True):
     """A volume: a directory that outlives containers.
 
     `task_id` is the task or container that owns an anonymous volume, which is removed with it. `used_by` are the ids of
-    the containers that mount it, running or not. A volume with `options` is a file system that is mounted while they
-    run. For a plugin `driver`, the node knows only what the plugin reports: the name, the mount point and `is_global`,
-    which means that all nodes with the driver see the same volumes. `size_bytes` is None unless it was requested and
-    the data is on the node's disk.
+    the containers that mount the volume, running or not. A volume with `options` is a file system that is mounted only
+    while those containers run. `size_bytes` is None unless it was requested and the data is on the node's disk.
+
+    For a plugin `driver`, the node knows only what the plugin reports: the name, the mount point and `is_global`.
+    `is_global` means that all nodes with the driver see the same volumes.
     """
 
     name: str

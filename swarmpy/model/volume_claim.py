@@ -29,7 +29,8 @@ class DataState(Enum):
 class OtherCopy(Model, frozen=True):
     """A volume on another node with the same name as a claim's missing volume. A user could choose it instead.
 
-    `is_newer`: it is known to have replaced the missing data, as after a move that a restored swarm has forgotten.
+    `is_newer` means that this copy is known to have replaced the missing data. For example, the volume was moved, and
+    the swarm was then restored from a backup that predates the move.
     """
 
     node_id: str
@@ -116,7 +117,7 @@ class VolumeClaim(Model, frozen=True):
 
     @property
     def is_left_behind(self) -> bool:
-        """Whether the data still exists, and nobody has acknowledged that its task now runs without it."""
+        """Whether the replica now runs without this data, which still exists, and no user has acknowledged that."""
         return bool(self.left_at) and not self.is_void and not self.is_missing
 
 

@@ -43,8 +43,9 @@ class VolumeCopy(Model, frozen=True):
     def continues(self, earlier: "VolumeCopy") -> bool:
         """Return whether this copy holds the data of `earlier`, plus everything that was written since.
 
-        A different directory is accepted if it is not empty, so that a node's state can be copied to a larger disk. For
-        a directory that the data has been moved out of, the node reports a `used_at` of 0, which fails the comparison.
+        The directory may have another inode or file system, provided that it is not empty. This lets users copy a
+        node's state to a larger disk. If the data has been moved out of the directory, the node reports a `used_at` of
+        0, so the result is False.
         """
         has_directory = (self.file_system_id, self.inode) == (
             earlier.file_system_id,
@@ -61,9 +62,9 @@ class VolumeReport(Model, frozen=True):
     """The named volumes that have their data on a node.
 
     Attributes:
-        copies: by volume name.
+        copies: the identity of each volume's data, by volume name.
         removed: the `removal_key` of each copy that a user has recently removed by name.
-        has_identities: false for a node of a release before 0.5.0, whose copies all look the same.
+        has_identities: false if the node runs a release before 0.5.0, which cannot tell two copies of a volume apart.
     """
 
     copies: dict[str, VolumeCopy] = msgspec.field(default_factory=dict)

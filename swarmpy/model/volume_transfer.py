@@ -42,21 +42,23 @@ class TransferStep(enum.StrEnum):
 
 
 class VolumeTransfer(Model, frozen=True):
-    """A stored transfer. The API creates it and sets `is_canceled`; the leader's `transfers` loop writes the rest.
+    """The stored state of a volume move, import or restore.
+
+    The API creates the record and sets `is_canceled`. The leader's `transfers` loop writes the other fields.
 
     Attributes:
-        volumes: the names of the volumes, which are all replaced during one stop.
+        volumes: the names of the volumes. The replicas are stopped only once to replace all of them.
         node_id: the node that gets the data.
         old_node_id: the node on which the replicas have their data so far; empty if no replica has used the volumes.
-        message: what the step waits for; at the end, what was left on the nodes.
+        message: what the current step is waiting for or, once the transfer has ended, what it left on the nodes.
         error: why the transfer has failed; empty if it has not.
         is_committed: the replicas use the new data. After that, an error only means that they did not become ready.
         stopped: the slots whose tasks were stopped, as `Task.slot_key`.
-        kept: the volumes on the node that have the data which the transfer has replaced there.
+        kept: the volumes that preserve the old data that the transfer replaced on the receiving node.
         backups: for a restore, the backup that each volume gets.
         deploy_id: set if the transfer is part of a stack rollback that restores data. That rollback decides when the
             new data is swapped in.
-        is_staged: it is part of such a rollback, and its staging volumes are complete.
+        is_staged: the transfer is part of such a rollback, and its staging volumes hold all of the new data.
     """
 
     id: str = ""
@@ -127,7 +129,7 @@ class VolumeTransfer(Model, frozen=True):
 
 
 class TransferPlan(Model, frozen=True):
-    """A transfer that has not been stored, and the replicas that it would stop, such as `db.1`.
+    """A proposed volume transfer, not yet stored, and the replicas that it would stop, such as `db.1`.
 
     `labels` are those with which a service would create the volume. `missing` is set only for a restore, and names the
     volumes whose data their node has lost.
@@ -150,5 +152,5 @@ def replaced_name(volume: str, transfer_id: str) -> str:
 
 
 def staging_labels(labels: Mapping[str, str], transfer_id: str) -> dict[str, str]:
-    """Return the labels of a staging volume, given those that the volume is to have."""
+    """Return the labels of a staging volume, which collects a transfer's new data: `labels` plus the transfer's id."""
     return {**labels, TRANSFER_LABEL: transfer_id}

@@ -30,11 +30,11 @@ def task_weights(stable_count: int, canary_count: int, share: float) -> tuple[in
 
 
 def weighted_cycle(backends: Iterable[tuple[T, float]]) -> list[T]:
-    """Return the order for one round, in which backends repeat according to their weight.
+    """Return one cycle of weighted round-robin: a list in which backends repeat according to their weight.
 
     Args:
-        backends: each backend with its `Backend.canary_weight`. Unless there are both backends with and without a
-            weight, each appears once.
+        backends: each backend with its `Backend.canary_weight`. If all backends have a weight, or none has, each
+            backend appears once.
     """
     pairs = list(backends)
     stable = [backend for backend, share in pairs if not share]

@@ -25,7 +25,8 @@ def parse_mode(text: str) -> BackupMode:
 def parse_keep_s(text: str) -> float:
     """Parse a backup retention period, where `forever` is 0.
 
-    A number without a unit gets its own error: the usual hint to add `s` would make backups expire within seconds.
+    For a number without a unit, the error suggests days. The error for other durations suggests adding `s`, which would
+    make backups expire within seconds.
     """
     if text == "forever":
         return 0.0

@@ -32,7 +32,7 @@ def without_tag(image: str) -> str:
 
 
 def replace_tag(image: str, tag: str) -> str:
-    """Replace a reference's tag or digest with `tag`, which may be either. An empty `tag` changes nothing."""
+    """Replace a reference's tag or digest. `tag` is the new tag or digest; if it is empty, nothing changes."""
     return f"{without_tag(image)}{'@' if ':' in tag else ':'}{tag}" if tag else image
 
 

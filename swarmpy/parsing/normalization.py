@@ -32,6 +32,6 @@ def normalize_log_driver(name: str) -> str:
 
 
 def exclusive_port(spec: ServiceSpec) -> int:
-    """Return a global service's fixed host-mode port, which rules out start-first updates, or 0 if it has none."""
+    """Return a global service's fixed host-mode port, or 0 if it has none. Such a port prevents start-first updates."""
     ports = spec.endpoint.ports if spec.mode.kind is ModeKind.GLOBAL else ()
     return next((port.published for port in ports if port.mode is PublishMode.HOST and port.published), 0)

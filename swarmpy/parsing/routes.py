@@ -141,7 +141,8 @@ def merge_routes(current: Sequence[RouteSpec], added: Sequence[RouteFields]) -> 
     }
     routes = [replace(route, **tls[route.host]) for route in current]
     for fields in added:
-        # Because of `pop`, a route that is given twice is appended the second time, and validation rejects it.
+        # `pop` lets an existing route be updated only once. If `added` repeats a route, the repeat is appended, and
+        # validation then rejects the duplicate.
         if (index := positions.pop((fields["host"], fields["path"]), None)) is not None:
             routes[index] = replace(routes[index], **fields)
         else:

@@ -99,9 +99,9 @@ def parse_facts(lines: Mapping[str, str]) -> HostFacts:
 def node_address(facts: HostFacts, *, has_peer: bool) -> str:
     """Return the address for other nodes to use; empty if the host has none.
 
-    With `has_peer`, it is the source address of the host's route to its peer, which is the manager or the address that
-    the host will advertise. Otherwise it is the IPv4 address that the user has logged in to, or else the source address
-    of the default route.
+    With `has_peer`, the result is the source address of the host's route to a peer. The peer is the manager, or the
+    address that the host will advertise. Without a peer, the result is the IPv4 address that the user has logged in to,
+    or else the source address of the default route.
     """
     is_ipv4_login = "." in facts.login_address and not has_peer
     choices = (facts.login_address if is_ipv4_login else "", facts.route_address, facts.login_address)
@@ -139,7 +139,9 @@ def nat_address(facts: HostFacts, address: str, login_addresses: Sequence[str]) 
 
 
 def address_problems(facts: HostFacts, options: FirstAddresses, login_name: str) -> Iterator[str]:
-    """Check the address options against the host. `facts` must be gathered with the advertised address as the peer.
+    """Check the address options of `swarm init` against the host's own addresses.
+
+    When gathering `facts`, pass the advertised address as the peer, so that the host tries to resolve it.
 
     Behind NAT, the advertised address is not the host's own. It is accepted if the user has logged in to it, or has
     also named a listen address.
@@ -239,7 +241,7 @@ def missing_mesh_packages(facts: HostFacts) -> list[str]:
 
 
 def first_mesh_problems(facts: HostFacts, spec: ClusterSpec) -> Iterator[str]:
-    """Check that a host can create a swarm with the mesh in `spec`, if it has one."""
+    """Check that a host can create a swarm with the WireGuard mesh in `spec`. Does nothing if `spec` has no mesh."""
     if spec.mesh is None:
         return
     yield from _wireguard_problems(facts, spec.mesh.port, "choose another port with --mesh-port")

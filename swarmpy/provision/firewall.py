@@ -19,11 +19,11 @@ _NODE_DEVICES: Final = '"sp*"'
 
 
 def needed_rules(spec: ClusterSpec, *, control_port: int, peers: Iterable[str]) -> list[PortRule]:
-    """Return a host's rules, apart from those for published ports.
+    """Return the firewall rules that a host needs, apart from the rules for published ports.
 
     Args:
         control_port: 0 for a worker.
-        peers: the addresses of the nodes that send to it outside a mesh.
+        peers: the addresses of the nodes that send traffic to this host directly, not through a WireGuard mesh.
     """
     rules = [manager_rule(control_port)] if control_port else []
     rules += [PortRule.for_port("udp", spec.mesh.port)] if spec.mesh else []
@@ -33,10 +33,11 @@ def needed_rules(spec: ClusterSpec, *, control_port: int, peers: Iterable[str]) 
 
 
 def commands(firewalls: str, rules: Sequence[PortRule], *, with_devices: bool = False) -> list[str]:
-    """Return the lines to paste into a root shell on a host with these firewalls.
+    """Return the shell commands that add `rules` to a host's `firewalls`, for the user to run as root.
 
     Args:
-        with_devices: also accept the mesh's device and containers' packets, where the node does not do that itself.
+        with_devices: also accept packets from the mesh interface and from containers, in firewalls where the node does
+            not add such rules itself.
     """
     lines: list[str] = []
     for name in firewalls.split():
@@ -92,7 +93,7 @@ def _nft_match(rule: PortRule) -> str:
 
 
 def management_problems(firewalls: str, *, can_have_ufw: bool) -> Iterator[str]:
-    """Check that a host's node will be able to manage its ufw."""
+    """Check that `--firewall` can work on a host: ufw must be available, and no other firewall may be in charge."""
     others = [name for name in firewalls.split() if name != UFW and not name.startswith("nft:forward:")]
     if others:
         kind, *chain = others[0].split(":", 4)

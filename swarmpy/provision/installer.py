@@ -51,10 +51,10 @@ class ExaminedHost:
     """A host and the results of its checks. The installer updates `facts` when it installs something.
 
     Attributes:
-        address: the address that its node will have.
-        nat_address: the address that it advertises as a manager, if it is behind NAT.
-        has_started: this installer has started its node.
-        warnings: the warnings about its programs that have already been printed.
+        address: the address that the host's node will have.
+        nat_address: the address that the node advertises as a manager, if the host is behind NAT.
+        has_started: this installer has started the host's node.
+        warnings: the warnings about the host's programs that have already been printed.
     """
 
     login: SshHost
@@ -79,8 +79,9 @@ class Installer:
 
     Args:
         archives: the archives that the user named, if any.
-        assemble: returns this release's archive for an architecture, if none is named or at hand.
-        report: receives each step of each host.
+        assemble: returns this release's archive for an architecture. It is called only if the user named no archive and
+            none is found on this machine.
+        report: called with a host and a progress message, at each step.
         prompts: whether ssh may ask on the terminal to accept a host key.
     """
 
@@ -283,7 +284,7 @@ class Installer:
     async def _require_usable(
         self, examined: Mapping[SshHost, ExaminedHost | SwarmError], spec: ClusterSpec, min_version: str = ""
     ) -> list[ExaminedHost]:
-        """Finish the checks, and return the hosts if none has a problem."""
+        """Run the remaining pre-installation checks and return the hosts. Raise if any host has a problem."""
         hosts = [host for host in examined.values() if isinstance(host, ExaminedHost)]
         if new := [host for host in hosts if not host.facts.is_installed]:
             self._archives = await asyncio.to_thread(find_archives, self._named_archives, Path(self._scratch.name))
@@ -316,7 +317,7 @@ class Installer:
         return hosts
 
     async def _check_systems(self, hosts: Sequence[ExaminedHost], managers_version: str) -> None:
-        """Check hosts of one architecture against their archive, after assembling it if necessary."""
+        """Check that the release archive suits these hosts of one architecture. Assemble the archive if needed."""
         try:
             if not self._named_archives and checks.archive_for(hosts[0].facts, self._archives) is None:
                 if version_key(__version__) < version_key(managers_version):

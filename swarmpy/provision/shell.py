@@ -46,7 +46,7 @@ _NO_SUDO: Final = 77
 _NO_PASSWORD: Final = 78
 _CHUNK_BYTES: Final = 64 * 1024
 _STARTED: Final = "swarmpy-started"
-"""The first output of every command. Anything before it comes from the login itself."""
+"""A marker that every remote command prints first. Any output before it comes from the SSH login."""
 # The first line of the input is sudo's password, if any. The script first tests the password by itself, because after a
 # wrong password sudo would read the following input lines as further attempts.
 _AS_ROOT: Final = (
@@ -99,7 +99,7 @@ class HostShell:
         for host, path in self._sockets.items():
             if path.exists():
                 command = [self._program, "-O", "exit", *ssh_arguments(host, path, (), ())[:-1]]
-                with contextlib.suppress(subprocess.TimeoutExpired):  # the login then ends when it has been idle
+                with contextlib.suppress(subprocess.TimeoutExpired):  # ssh closes an idle connection by itself
                     subprocess.run(command, capture_output=True, env=self._environ, timeout=EXIT_TIMEOUT_S, check=False)
         shutil.rmtree(self._directory, ignore_errors=True)
 

@@ -139,7 +139,7 @@ class RegistryClient:
             response = await self.send(endpoint, "GET", path, what, name.path, headers=headers, good=good, once=True)
             path = f"/v2/{name.path}/tags/list?n=1"
             await self.send(endpoint, "GET", path, what, name.path, limit_bytes=MAX_MANIFEST_BYTES, once=True)
-        except RegistryError:  # the caller reports the first error
+        except RegistryError:  # the caller raises its original NOT_FOUND error
             return False
         return is_manifest_unknown(response.body)
 

@@ -47,7 +47,8 @@ class EndpointSelector:
     def record_failure(self, mirror: Endpoint, error: SwarmError) -> None:
         """Record a failed request to a mirror.
 
-        The mirror is no longer used, unless it merely lacks the content. A host that is down would delay every request.
+        Disable the mirror, because a mirror that is down would delay every request. A mirror that merely lacks the
+        content stays in use.
         """
         log.info("mirror_skipped", mirror=mirror.base, reason=error.message)
         if not (isinstance(error, RegistryError) and error.status in MIRROR_MISS_STATUSES):

@@ -76,7 +76,7 @@ def is_manifest_unknown(body: bytes) -> bool:
 
 
 def vanished_error(image: str) -> RegistryError:
-    """Return the error for a digest that its repository definitely lacks."""
+    """Return the error for an image digest that the registry has confirmed to be missing from the repository."""
     message = (
         f"the registry does not have {image} (manifest unknown): it may have deleted the digest when its tag moved"
     )

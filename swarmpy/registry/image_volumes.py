@@ -26,7 +26,9 @@ class _Config(msgspec.Struct, frozen=True):
 
 
 async def fetch_volumes(registry: RegistryClient, name: Reference) -> RegisteredImage:
-    """Return an image's `volumes` and `database`. Of several platforms, the first one for Linux is read.
+    """Return the volumes that an image declares and the database that it runs, as its config shows them.
+
+    For a multi-platform image, the config of the first Linux platform is read.
 
     Raises:
         SwarmError: a request failed, or CORRUPT.

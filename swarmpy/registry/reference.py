@@ -113,13 +113,16 @@ def is_same_reference(reference: str, other: str) -> bool:
 
 
 def is_from_tag(image: str, tag: str) -> bool:
-    """Return whether `image` is `tag`, with or without a digest. `web@sha256:...` is not from `web:latest`."""
+    """Return whether `image`, ignoring its digest, is the same reference as `tag`, such as `web:1`.
+
+    An image with only a digest, such as `web@sha256:...`, has no tag, so it does not match `web:latest`.
+    """
     name = image.partition("@")[0]
     return (name == image or _split_tag(name)[1] is not None) and is_same_reference(name, tag)
 
 
 def tags_in(repository: str, names: Iterable[str]) -> list[str]:
-    """Return those of the short `names` that belong to `repository`, sorted.
+    """Return the image `names` that belong to `repository`, sorted. The names must be in short form, like `web:1`.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if the repository name is invalid.

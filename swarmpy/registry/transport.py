@@ -96,7 +96,7 @@ class RegistryRetryPolicy:
         idle_s: timeout for each further chunk.
         call_s: timeout for a whole response that is not a blob.
         attempts: the maximum number of attempts, at least 1.
-        trying_s: once the requests have taken this long in total, at most two attempts are made.
+        trying_s: if the attempts so far have taken this long in total, `attempts` is capped at two.
         first_pause_s, longest_pause_s: the range of the exponential backoff. Jitter shortens each delay.
         longest_retry_after_s: a longer `Retry-After` ends the retries.
     """
@@ -316,7 +316,7 @@ class Transport:
 
 
 def _keepalive_socket(addr_info: AddrInfoType) -> socket.socket:
-    """Create a socket whose TCP keepalive detects a dead host within 30 s. A live one may take longer to reply."""
+    """Create a socket whose TCP keepalive detects a dead host within 30 s, without timing out a host that is slow."""
     sock = socket.socket(*addr_info[:3])
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for name, value in _KEEPALIVE.items():

@@ -63,8 +63,10 @@ class ErrorOutput:
 
     restic's exit status is not enough: it retries a failed request for 15 minutes, even if nothing listens at the
     address, and it exits with 0 after failing to delete a snapshot. `retries` and `is_fatal` let the caller decide when
-    to give up. The delay between retries doubles, so a delay of one minute means an outage of about two minutes. restic
-    never reconnects to an SFTP server, and may then hang or report damage, so losing that connection is fatal.
+    to give up.
+
+    A retry delay of one minute is fatal: the delay doubles, so by then the outage has lasted about two minutes. A lost
+    SFTP connection is fatal too, because restic never reconnects, and may then hang or report damage.
     """
 
     def __init__(self) -> None:

@@ -18,7 +18,7 @@ RESTIC_REQUIREMENT: Final = (
 
 
 def restic_candidates() -> tuple[str, ...]:
-    """Return the path of the release's own restic, if the node runs from an archive, and then the program's name."""
+    """Return the restic programs to try, in order: the copy in the installed release, if any, then `restic` on PATH."""
     installation = find_installation(sys.executable)
     return (
         ("restic",)

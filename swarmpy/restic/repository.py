@@ -71,9 +71,10 @@ async def open_repository(
     """Yield a repository without contacting it.
 
     Args:
-        node: the name under which a backup is recorded.
+        node: the node name that restic records as the host of each backup.
         run_id: shared by the volumes that are saved together; by default a new one.
-        clock_error_s: how far this node's clock is ahead. A backup from the future would remain the latest.
+        clock_error_s: how far this node's clock is ahead. Backup times are corrected by it, because a backup dated in
+            the future would still count as the latest after newer backups.
     """
     check_credentials(access.url, access.credentials)
     program, work_dir = await find_restic(os.environ), state_dir / WORK_DIRECTORY
@@ -123,7 +124,7 @@ class Repository:
     async def save_record(self, record: OwnerRecord) -> None:
         """Add an ownership record.
 
-        Wait up to a minute for the lock, which the former owner may hold for a check or prune.
+        Wait up to a minute for restic's repository lock, which the former owner may hold for a check or prune.
         """
         tags = (Tag.RECORD, f"number={record.number}", f"owner={record.owner}", f"accepted={record.accepted}")
         await self._query(*self._backup_options(*tags), "--retry-lock=1m", "--stdin-from-command", "--", "echo")
@@ -245,7 +246,7 @@ class Repository:
             _log.warning("failed_backup_not_discarded", tag=self._run_tag, reason=error.message)
 
     async def restore_directory(self, point: BackupPoint, wrapper: Sequence[str]) -> None:
-        """Restore a backup into the working directory that `wrapper` sets."""
+        """Restore a backup into restic's working directory. `wrapper` is a command prefix that sets that directory."""
         # Exclude the SELinux label: restic removes extended attributes that the backup lacks, and SELinux forbids
         # removing a file's label.
         options = ("--no-lock", "--sparse", "--exclude-xattr=security.selinux", "--target=.")
@@ -298,7 +299,10 @@ class Repository:
             return len((await output.read()).split())
 
     async def _delete_warm_ups(self) -> bool:
-        """Delete the warm-up snapshots. Return True if there were any and the target allowed deleting them."""
+        """Delete the warm-up snapshots, which a backup takes before it pauses tasks, to keep the pause short.
+
+        Return True if there were any and the backup target allowed deleting them.
+        """
         ids = [snapshot.id for snapshot in tagged(await self._snapshots(), Tag.WARM_UP)]
         try:
             await self._forget(ids, max_retries=_QUERY_RETRIES)
@@ -365,7 +369,10 @@ class Repository:
 
 
 def _check_is_mounted(access: RepositoryAccess) -> None:
-    """Refuse to create a repository on the node's own disk, below the empty mount point of a file server."""
+    """Raise if a directory target does not seem to be mounted on this node.
+
+    Otherwise the repository would be created on the node's own disk, below the empty mount point.
+    """
     if target_kind(access.url) != DIRECTORY:
         return
     top = Path(access.url)

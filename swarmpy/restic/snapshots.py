@@ -138,9 +138,12 @@ def expired(
 ) -> list[str]:
     """Return the ids of the snapshots to delete after a backup. Those that users have made themselves are kept.
 
-    Ages count from the latest backup, so a volume whose backups fail, have stopped or have shrunk loses none. The
-    newest few are always kept, or the first backup after a long outage would delete all the others.
-    A snapshot without a confirmation expires no sooner than a backup, since a user may have deleted its confirmation.
+    Ages count from the latest backup, so no backup expires while new backups fail or have stopped. None expires either
+    if the latest backup has shrunk, that is, become suspiciously small. The newest few backups are always kept;
+    otherwise the first backup after a long outage would delete all the others.
+
+    A backup that no confirmation snapshot marks as complete is still kept for `keep_s`, since a user may have deleted
+    the confirmation.
 
     Args:
         shrunk: the ids of the backups that have shrunk. Each expires together with the last good backup before it,

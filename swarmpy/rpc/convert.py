@@ -80,7 +80,10 @@ def _decoder(struct_type: type[S]) -> msgspec.msgpack.Decoder[S]:
 
 @cache
 def _message_type(struct_type: type[Model]) -> type[Message]:
-    """Return the message of a struct, from `types.proto` or any .proto file whose module the caller has imported."""
+    """Return the protobuf message class with the same name as `struct_type`.
+
+    The message must be defined in `types.proto`, or in a .proto file whose module the caller has imported.
+    """
     name = f"{types_pb2.DESCRIPTOR.package}.{struct_type.__name__}"
     return message_factory.GetMessageClass(types_pb2.DESCRIPTOR.pool.FindMessageTypeByName(name))
 

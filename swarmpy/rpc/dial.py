@@ -58,8 +58,8 @@ SERVER: Final[Options] = (
     ("grpc.keepalive_permit_without_calls", 1),
     ("grpc.http2.min_ping_interval_without_data_ms", 2_000),
     ("grpc.http2.max_ping_strikes", 0),
-    # A write to a vanished host fails in 5 s, one to a hung process in 90 s. The interval is longer than the heartbeat
-    # period, so thousands of healthy nodes are never pinged.
+    # A write fails after 5 s if the peer's host is gone, and after 90 s if its process hangs. The keepalive interval is
+    # longer than the nodes' heartbeat period, so the server need not ping thousands of healthy nodes.
     ("grpc.keepalive_time_ms", 30_000),
     ("grpc.keepalive_timeout_ms", 5_000),
 )

@@ -29,7 +29,7 @@ ANONYMOUS_CREDENTIAL: Final = "anonymous"
 class Runs(enum.Enum):
     """Where a call to a manager is executed."""
 
-    HERE = enum.auto()  # at once; the handler itself waits for a quorum or finds the leader, if it needs to
+    HERE = enum.auto()  # on this manager, at once; the handler waits for a quorum or the leader if it needs to
     # Here, or relayed to the leader for a node that cannot reach the leader. The handler must look up the caller.
     HERE_OR_RELAYED = enum.auto()
     READ = enum.auto()  # here, after a read barrier unless the caller accepts a stale read
@@ -53,9 +53,9 @@ class Nodes(enum.Enum):
     """The nodes that may make a call on a manager's network port. Such a call has the local admin's rights."""
 
     NONE = enum.auto()
-    MANAGERS = enum.auto()  # per their certificate and the store; needed to relay a call to the leader
-    RAFT_PEERS = enum.auto()  # managers by certificate alone, since one that has just joined has no rows yet
-    READERS = enum.auto()  # managers, and workers if `cluster-reads` is set, who get a redacted response; must be unary
+    MANAGERS = enum.auto()  # certificate and store must both say manager; lets followers relay to the leader
+    RAFT_PEERS = enum.auto()  # managers, judged by certificate alone, since a new manager's store is still empty
+    READERS = enum.auto()  # managers; with `cluster-reads` also workers, whose response is redacted; must be unary
     ALL = enum.auto()
 
 
@@ -64,7 +64,7 @@ class Audit(enum.Enum):
 
     CHANGES = enum.auto()  # the rows that the call changes in the store, if any
     CALL = enum.auto()  # the call itself, before it runs
-    FIRST_CALL = enum.auto()  # likewise, but identical calls that follow shortly share its record
+    FIRST_CALL = enum.auto()  # like CALL, but identical calls soon after the first get no record of their own
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,11 +72,11 @@ class Policy:
     """The policy of one method.
 
     Attributes:
-        role: a user needs it on some stack to make the call, and on the stack of each object that the call names.
-            None requires no role.
+        role: the role that a user needs, or None. The user must have it on at least one stack, and on the stack of each
+            object that the call names.
         action: completes "may not ..." in an error message.
-        restores: the method takes no spec, and only restores one that the service had before.
-        user_port: whether the gateway forwards it.
+        restores: the method takes no new spec, and only returns a service to an earlier spec.
+        user_port: whether remote users can call the method through the gateway.
     """
 
     runs: Runs
@@ -240,9 +240,9 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "List Get": _VIEW_NODE,
         "Create Remove Prune": _CHANGE_NODE,
         "ListOfStack": _on_node(Role.DEPLOYER, "remove a stack's volumes", Audit.CHANGES),
-        "RemoveOfStack": _on_node(Role.DEPLOYER, "remove a stack's volumes", Audit.FIRST_CALL),  # repeated while in use
+        "RemoveOfStack": _on_node(Role.DEPLOYER, "remove a stack's volumes", Audit.FIRST_CALL),  # retried while in use
     },
-    "NodeBackups": {  # the leader calls these, except the last, which no node allows through a tunnel
+    "NodeBackups": {  # the leader calls all of these but FetchState, which nodes refuse when a manager relays it
         "SaveVolumes VerifyBackup RestoreFiles LoadDump FetchState": replace(
             _on_node(Role.ADMIN, "run a node's backups", Audit.CHANGES), user_port=False
         ),
@@ -253,7 +253,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "Prepare Send Receive Swap SetAside": replace(_TRANSFER_ON_NODE, audit=Audit.CHANGES, user_port=False),
     },
     "NodeImageCopies": {
-        "WriteBlob": _on_node(Role.DEPLOYER, "upload images", Audit.CHANGES),  # the upload's row is audited
+        "WriteBlob": _on_node(Role.DEPLOYER, "upload images", Audit.CHANGES),  # only the stored upload is audited
         "PrepareUpload VerifyUpload HoldImage ReadCopy RestoreBlob": replace(  # the leader calls these
             _on_node(Role.ADMIN, "manage a node's copies of images", Audit.CHANGES), user_port=False
         ),

@@ -66,8 +66,8 @@ class AuthAndErrorInterceptor(grpc.aio.ServerInterceptor):
         """Wrap a streaming handler, which is either a generator or a coroutine that writes its responses.
 
         The wrapper is a generator, because other interceptors, such as OpenTelemetry's, iterate over every streaming
-        handler. It writes the responses and yields none: gRPC does not close a generator when its call is cancelled, so
-        the handler's cleanup would wait for garbage collection.
+        handler. But it sends responses with `context.write` and never yields. gRPC does not close a suspended generator
+        when the call is cancelled, so after a yield the handler's cleanup would wait for garbage collection.
         """
 
         async def call(request: Any, context: Context) -> AsyncIterator[None]:

@@ -1,4 +1,4 @@
-"""The parts of the tunnel protocol that managers and workers share."""
+"""Definitions shared by both ends of a tunnel, the stream through which a manager relays a call to a node."""
 
 from __future__ import annotations
 

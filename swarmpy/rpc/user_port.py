@@ -1,4 +1,4 @@
-"""The parts of the user port's protocol that clients and the gateway share."""
+"""Definitions shared by clients and the gateway, the server on the port that remote users connect to."""
 
 from __future__ import annotations
 

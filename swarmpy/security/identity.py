@@ -93,7 +93,7 @@ class Identity(Model, frozen=True):
 def with_node_address(identity: Identity, node_addr: str) -> Identity:
     """Return the identity updated for the node's current address, or the same object if that has not changed.
 
-    The advertise and listen addresses follow if they used the old node address; other values are kept. The certificate
+    The advertise and listen addresses are updated too, but only if their host was the old node address. The certificate
     contains no address, so it stays valid.
     """
     if identity.node_addr == node_addr:

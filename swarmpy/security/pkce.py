@@ -17,7 +17,10 @@ def new_verifier(random_bytes: RandomBytes) -> str:
 
 
 def is_verifier(text: str) -> bool:
-    """Return whether a text has the syntax of a verifier. A provider may take an empty one to mean no PKCE."""
+    """Return whether `text` is a well-formed PKCE code verifier.
+
+    An empty verifier must be rejected, because an identity provider may take it to mean that PKCE is not used.
+    """
     return re.fullmatch(r"[A-Za-z0-9._~-]{43,128}", text) is not None
 
 

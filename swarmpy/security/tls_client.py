@@ -26,11 +26,11 @@ def client_context(
     """Return a context that verifies servers as Docker does.
 
     This avoids `ssl.create_default_context`, which since Python 3.13 rejects CA certificates without certain
-    extensions, as many private ones are.
+    extensions. Many private CAs lack those extensions.
 
     Args:
         ca_file, ca_pem: the CAs to trust instead of the system's. An intermediate CA is enough.
-        cert_file, key_file: the client certificate. Its file may also contain the key.
+        cert_file, key_file: the client certificate and its key. `cert_file` may contain both.
 
     Raises:
         OSError: a file cannot be read or is malformed.

@@ -1,7 +1,7 @@
-"""The certificates of the user port: the gateway's, and those of users for Docker's client.
+"""Certificates for remote access: the gateway's server certificate, and client certificates for users' Docker CLIs.
 
-The cluster's root signs both. Neither names a node, so the nodes' port rejects them; each is valid for only one side
-of a connection.
+The cluster's root CA signs both kinds. Neither kind names a node, so neither is accepted for connections between nodes.
+A server certificate cannot be used as a client certificate, or the reverse.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def key_digest(cert_der: bytes) -> str:
 
 
 def csr_key_digest(csr_pem: bytes) -> str:
-    """Return the `key_digest` of any certificate for this signing request. Raise INVALID_ARGUMENT for a bad one."""
+    """Return the hex SHA-256 of a signing request's public key. Raise INVALID_ARGUMENT if the request is invalid."""
     return _digest(load_csr_key(csr_pem))
 
 

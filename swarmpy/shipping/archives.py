@@ -82,7 +82,7 @@ class _ArchiveReader:
         self._members = {posixpath.normpath(member.name): member for member in archive}
 
     def entries(self) -> tuple[list[_Entry], str]:
-        """Return the image's platforms whose layers are in the archive, and its name."""
+        """Return an entry for each platform whose layers are in the archive, and the image's name (empty if none)."""
         if _OCI_INDEX in self._members:
             index = decode(self._read(_OCI_INDEX), OCI_INDEX, self._where)
             roots = index.manifests if isinstance(index, Index) else ()

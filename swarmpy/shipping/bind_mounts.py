@@ -106,7 +106,10 @@ def archive_name(stack: str, bind: BindMount, relative: str) -> str:
 
 
 def slug(path: str) -> str:
-    """Return a name derived from a path. It has no underscore, which would make it look like another stack's name."""
+    """Return a name made of the letters and digits of a path, joined by hyphens.
+
+    Underscores are avoided, because in `STACK_NAME` they could make the name seem to belong to another stack.
+    """
     return "-".join(re.findall(r"[a-zA-Z0-9]+", path)).lower() or "project"
 
 

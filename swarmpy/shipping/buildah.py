@@ -50,7 +50,7 @@ class BuildahBuilder:
             options=(
                 *common_options(build),
                 *await asyncio.to_thread(write_secrets, request),
-                *(("--no-cache",) if build.no_cache_filter else ()),  # it cannot skip the cache of single stages
+                *(("--no-cache",) if build.no_cache_filter else ()),  # buildah has no --no-cache-filter
             ),
         )
         bases = _BaseImages(self._buildah, self._node, self._credentials, request)

@@ -36,7 +36,7 @@ class BuildRequest:
     """One build for one platform.
 
     Attributes:
-        tag: the image's name in the builder's storage, which the next build takes over.
+        tag: the image's name in the builder's storage. The next build moves this tag to its own image.
         bases: the tags of the images that are additional contexts, by the context's name.
         directory: an empty private directory, which is removed after the build.
     """
@@ -79,7 +79,7 @@ async def pack_images(
     builder: Builder, images: Sequence[StoredImage], skip: Collection[str], directory: Path, packing: Packing
 ) -> PackedImage:
     """Export the layers of an image's platforms from its builder, except those whose diff IDs are in `skip`."""
-    if len(images) > 1:  # a node could unpack the parts of only one platform
+    if len(images) > 1:  # send no layers early: a node could unpack those of only one platform
         packing = replace(packing, on_packed=None)
     layers: dict[str, PackedLayer] = {}
     for image in images:
@@ -118,9 +118,9 @@ def write_dockerfile(request: BuildRequest) -> str:
 
 
 def write_secrets(request: BuildRequest) -> list[str]:
-    """Put a build's secrets into its private directory, and return the options that name them.
+    """Put a build's secrets into its private directory, and return the `--secret` options for them.
 
-    Files are linked there too, because the option's syntax cannot express every path.
+    A secret that is already a file gets a symlink there, because the syntax of `--secret` cannot express every path.
     """
     options = []
     for number, secret in enumerate(request.build.secrets):

@@ -84,7 +84,8 @@ class DockerBuilder:
     async def export(
         self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
     ) -> Mapping[str, PackedLayer]:
-        # A push needs a temporary tag, and Docker deletes an image along with its last tag.
+        # Only push an image that already has a tag. A push needs a temporary tag, and Docker would delete an otherwise
+        # untagged image when that tag is removed.
         if image.has_tag and await self._is_local():
             if _is_saving_faster(image, diff_ids, directory):
                 # Fall back to the push below if the daemon has no space for its own copy of the archive, or if Docker
@@ -119,8 +120,8 @@ class DockerBuilder:
     ) -> dict[str, PackedLayer]:
         """Get only the requested layers, by making the daemon push to a local receiver. Return nothing if that fails.
 
-        The first push reveals the layers' digests, and delivers those that the daemon has never compressed. If some
-        are still missing, a second push delivers them.
+        The first push reveals the digests of all layers, and delivers the layers that the daemon has never compressed
+        before. If requested layers are still missing, a second push delivers them.
         """
         async with receive_pushes(directory, packing) as receiver, self._tagged(image, receiver.reference):
             for _ in range(2):
@@ -133,7 +134,7 @@ class DockerBuilder:
                         raise
                     return {}  # the daemon has another network namespace, as in Docker Desktop
                 if [len(layers) for layers in receiver.manifests] != [len(image.config.diff_ids)]:
-                    return {}  # several platforms
+                    return {}  # the push contained several platforms
                 digests = dict(zip(image.config.diff_ids, receiver.manifests.pop(), strict=True))
                 receiver.wanted = {digests[diff_id] for diff_id in diff_ids} - receiver.files.keys()
                 if not receiver.wanted:

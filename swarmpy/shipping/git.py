@@ -34,7 +34,7 @@ async def read_revision(directory: Path, environ: Mapping[str, str]) -> SourceRe
     try:
         async with asyncio.timeout(_TIMEOUT_S):
             output = await Program(path, environ).capture("-C", str(directory), *status)
-    except (SwarmError, TimeoutError):  # the commit is only a note, which must not fail a deploy
+    except (SwarmError, TimeoutError):  # the commit is only informational, so do not fail the deploy
         return None
     if (commit := _COMMIT.search(output)) is None:
         return None

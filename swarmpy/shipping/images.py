@@ -46,7 +46,7 @@ class _ConfigFields(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True)
 class ImageConfig:
-    """The config of an image for one platform. `settings` are those of its containers, such as the command."""
+    """The config of an image for one platform. `settings` are the container defaults, such as the command."""
 
     raw: bytes
     platform: Platform
@@ -56,7 +56,7 @@ class ImageConfig:
 
 @dataclass(frozen=True)
 class PackedImage:
-    """An image with a config for each platform. `layers` are those that the swarm lacks, by diff ID."""
+    """An image ready for upload: a config for each platform, and the layers that the swarm lacks, by diff ID."""
 
     configs: tuple[ImageConfig, ...]
     layers: Mapping[str, PackedLayer]

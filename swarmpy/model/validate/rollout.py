@@ -97,7 +97,10 @@ def _check_canary(spec: ServiceSpec) -> Iterator[Problem]:
 
 
 def _check_requests_are_counted(spec: ServiceSpec) -> Iterator[Problem]:
-    """Reject error and latency limits for a service without routes, unless the load balancer sees its HTTP requests."""
+    """Reject a rollout's error and latency limits if no load balancer counts the service's HTTP requests.
+
+    This check is only for a service without routes, since requests on routes are always counted.
+    """
     path = "release.max_error_ratio" if spec.release.max_error_ratio else "release.max_latency_s"
     remedy = "add a route, or publish a port with protocol http, such as 8080:80/http"
     ports = [p for p in spec.endpoint.ports if p.app_protocol is AppProtocol.HTTP and p.mode is PublishMode.INGRESS]

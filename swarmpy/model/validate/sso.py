@@ -52,7 +52,8 @@ def is_secure_url(url: str) -> bool:
 def normalize_issuer(spec: IssuerSpec, stored_rules: Sequence[SsoRule] = ()) -> IssuerSpec:
     """Return an issuer in its stored form. Raises INVALID_ARGUMENT if it is invalid.
 
-    `stored_rules` are kept unchecked, so that a rule that an older release accepted blocks no other change.
+    Rules that are already in `stored_rules` are not validated again. Otherwise a rule that only an older release
+    accepted would block every change to the issuer.
     """
     check_name("issuer", spec.name)
     _check_text("the issuer's URL", spec.url)

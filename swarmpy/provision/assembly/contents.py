@@ -79,7 +79,10 @@ def launchers() -> Files:
 
 
 def own_files(package: Path) -> Files:
-    """Return the files that come from the `swarmpy` package in a directory, except those compiled for this machine."""
+    """Return swarmpy's own files for a release archive, read from the package directory `package`.
+
+    Files that were compiled for this machine are left out.
+    """
     files = launchers() | {UNCOMPILED: File(), UNIT: File((package / "provision" / UNIT).read_bytes())}
     for directory, subdirectories, names in os.walk(package, followlinks=True):
         subdirectories[:] = [name for name in subdirectories if not _matches([name], _NOT_PORTABLE)]
@@ -136,7 +139,7 @@ def _relocated(data: bytes, placeholder: bytes, *, is_binary: bool) -> bytes:
 
 
 def wheel_files(part: Part, path: Path) -> Files:
-    """Return a wheel's importable files, and its license files, or its metadata if it has none."""
+    """Return a wheel's importable files and license files. If it has no license file, its METADATA is used instead."""
     files, licenses, metadata = {}, {}, {}
     with zipfile.ZipFile(path) as wheel:
         for member in wheel.infolist():

@@ -35,7 +35,7 @@ _PIP_SOURCE: Final = "name a mirror in PIP_INDEX_URL"
 
 
 def conda_forge_url(environ: Mapping[str, str]) -> URL:
-    """Return the channel's address, which follows conda's `channel_alias` in the environment or in `~/.condarc`."""
+    """Return the URL of conda-forge, honoring conda's `channel_alias` from the environment or `~/.condarc`."""
     alias = environ.get(MIRROR_VARIABLE)
     condarc = Path(environ.get("CONDARC") or Path(environ.get("HOME") or Path.home(), ".condarc"))
     try:
@@ -89,7 +89,7 @@ class Downloader:
             self._keep(part, (directory / part.file_name).read_bytes(), _PIP_SOURCE)
 
     async def _run_pip(self, architecture: str, wheels: Sequence[Part], directory: Path) -> None:
-        # With the hashes, pip chooses the pinned file among those that suit the server.
+        # Several wheels of one version may suit the server. The hashes make pip choose the pinned wheel.
         requirements = directory / "requirements.txt"
         requirements.write_text(
             "".join(f"{wheel.name}=={wheel.version} --hash=sha256:{wheel.sha256}\n" for wheel in wheels)
