@@ -263,7 +263,8 @@ def _read_ca(path: Path) -> str:
 
 def _read_secret(session: Session, value: str, limit_bytes: int) -> str:
     if value == "-":
-        standard_input = session.stdin()  # keep a reference: finalizing it closes the buffer
+        # Keep the text stream in a variable: if it were garbage-collected, it would close its `buffer`.
+        standard_input = session.stdin()
         data = read_data(standard_input.buffer, "standard input", limit_bytes)
     elif value.startswith("@"):
         data = read_data_file(Path(value[1:]), limit_bytes)

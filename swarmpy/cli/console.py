@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class SessionConsole(Console):
-    """The console of a command that asks no questions."""
+    """A `Console` that uses a CLI session's streams and clock, for commands that never prompt the user."""
 
     def __init__(self, session: Session) -> None:
         self._session, self.clock = session, session.clock

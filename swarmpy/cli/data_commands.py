@@ -120,7 +120,8 @@ def _create_command(kind: ConfigOrSecretCommandSettings) -> click.Command:
 def read_input(session: Session, kind: ConfigOrSecretCommandSettings, file: str) -> bytes:
     """Read a file, or stdin for `-`. Raise INVALID_ARGUMENT if it is too large or unreadable."""
     if file == "-":
-        standard_input = session.stdin()  # keep a reference: finalizing it closes the buffer
+        # Keep the text stream in a variable: if it were garbage-collected, it would close its `buffer`.
+        standard_input = session.stdin()
         return read_data(standard_input.buffer, "standard input", kind.max_bytes)
     return read_data_file(Path(file), kind.max_bytes)
 

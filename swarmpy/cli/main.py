@@ -150,7 +150,10 @@ def cli(
 
 
 def _reject_remote_engine(environ: Mapping[str, str]) -> None:
-    """Stop a script that selects another engine: its `docker volume prune` must not run on this machine instead."""
+    """Raise a usage error if DOCKER_HOST or DOCKER_CONTEXT selects a remote Docker daemon.
+
+    Otherwise, a `docker volume prune` that a script meant for that daemon would run on this machine.
+    """
     host, context = environ.get("DOCKER_HOST", ""), environ.get("DOCKER_CONTEXT", "")
     if host and not host.startswith("unix://"):
         raise click.UsageError(f"this `docker` controls only the local node, not {host}: unset DOCKER_HOST")
@@ -161,10 +164,10 @@ def _reject_remote_engine(environ: Mapping[str, str]) -> None:
 def main() -> NoReturn:
     """Run the command line of this process."""
     # A stream closed before startup (`>&-`) is None. Discard its output, as other programs do.
-    sys.stdout = sys.stdout or Path(os.devnull).open("w")  # noqa: SIM115  # for as long as the process lives
+    sys.stdout = sys.stdout or Path(os.devnull).open("w")  # noqa: SIM115  # stays open until the process exits
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="backslashreplace")  # escape characters the terminal cannot encode
-    sys.stderr = sys.stderr or Path(os.devnull).open("w")  # noqa: SIM115  # the same
+    sys.stderr = sys.stderr or Path(os.devnull).open("w")  # noqa: SIM115  # stays open until the process exits
     status = run(sys.argv[1:], Session.from_process())
     with contextlib.suppress(OSError):  # write errors were already reported
         sys.stdout.flush()

@@ -65,7 +65,8 @@ async def with_waits_printed(
     async def read() -> Sequence[Operation]:
         with suppress_code(Code.NOT_SUPPORTED):
             return await client.operations.list()
-        return ()  # older managers have no waiting operations: they refuse an operation that is blocked
+        # An older manager has nothing to list, because it rejects a blocked operation instead of queuing it.
+        return ()
 
     async def print_waits() -> T:
         follower = ProgressFollower(session)

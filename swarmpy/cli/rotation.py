@@ -27,7 +27,7 @@ async def follow_rollout(
     detach: bool,
     quiet: bool,
 ) -> None:
-    """Name the services that the managers have updated and, unless detached, wait for them.
+    """Print the services that are being updated to `latest`, and wait for their rollouts unless `detach` is set.
 
     Raises:
         SwarmError: the update of a service failed, or the managers refused to start it.

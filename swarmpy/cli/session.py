@@ -121,7 +121,7 @@ class Session:
         """Return a copy of this session with the given connection settings overridden.
 
         Args:
-            prompts: whether ssh may prompt on the terminal, and failover may print a warning.
+            prompts: if False, ssh never prompts on the terminal, and a failover to another host prints no warning.
         """
         other = copy.copy(self)
         other.state_dir = state_dir or self.state_dir
@@ -163,7 +163,10 @@ class Session:
             raise not_supported(f'{what} through the context "{remote.name}"', alternative)
 
     def require_one_host(self, what: str, alternative: str = "run it on that node") -> None:
-        """Reject a command that changes one node if the SSH context has several hosts: it could reach any of them."""
+        """Raise an error if the SSH context has several hosts.
+
+        Commands that change a single node call this, because such a context could connect them to any of its hosts.
+        """
         from swarmpy.client.contexts import RemoteContext
 
         if isinstance(remote := self.remote_context(), RemoteContext) and len(remote.hosts) > 1:
@@ -230,7 +233,10 @@ class Session:
             timer.cancel()
 
     def connect(self) -> Client:
-        """Return a new client for the selected node or context, with an SSH login of its own. Needs an event loop."""
+        """Return a new client for the selected node or context. Call this inside a running event loop.
+
+        For an SSH context, the client opens its own SSH connection instead of sharing the session's.
+        """
         from swarmpy.client import Client
 
         return Client.connect(
@@ -275,7 +281,7 @@ class Session:
         """Connect to the node, run the coroutine function `work` with the client, and return its result.
 
         Args:
-            connect: returns the client to use instead.
+            connect: a function that returns the client to use instead of the session's default client.
 
         Raises:
             click.Abort: the user pressed Ctrl-C.
@@ -286,7 +292,8 @@ class Session:
         from swarmpy.rpc.late_completions import ignore_late_completions
 
         backport_timeout_fix()
-        # Keep the result off the task: asyncio.run calls repr() on it when restoring SIGINT, which is slow.
+        # Pass the result out through a list instead of returning it from the asyncio task. When asyncio.run restores
+        # the SIGINT handler, it calls repr() on the task, which is slow for a large result.
         results: list[T] = []
 
         async def with_client() -> None:

@@ -334,7 +334,10 @@ def connect_nonblocking(path: Path) -> socket.socket:
 
 
 async def wait_ready(sock: socket.socket, *, write: bool) -> None:
-    """Wait until `sock` can be written or read: asyncio has no recvmsg of its own."""
+    """Wait until `sock` is readable, or writable if `write` is set.
+
+    Callers need this to use `recvmsg`, for which asyncio has no async version.
+    """
     loop = asyncio.get_running_loop()
     ready: asyncio.Future[None] = loop.create_future()
 

@@ -7,11 +7,12 @@ import os
 from swarmpy.linux.json_request import Request, RequestError
 
 _MAX_NAME_LENGTH = 64
-_NODE_KEY_PREFIX = "key/"  # name prefix of the socket that holds a locked node's key; kept until this process exits
+# The name prefix of the socket that holds a locked node's key. That socket is kept until this process exits.
+_NODE_KEY_PREFIX = "key/"
 
 
 class DescriptorStore:
-    """A file descriptor store that handles the `keep`, `kept` and `retain` requests."""
+    """Holds file descriptors by name for the supervisor's clients, which send `keep`, `kept` and `retain` requests."""
 
     def __init__(self) -> None:
         self._descriptors: dict[str, int] = {}

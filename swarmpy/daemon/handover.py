@@ -36,7 +36,8 @@ _OWNER_ONLY_UMASK = 0o177
 class SocketHandoverSender:
     """The sending side of a socket handover.
 
-    Create it while the state directory is locked, so that the next swarmpyd finds it. Call `hold` after unlocking.
+    Create this object while the state directory is still locked, so that its socket exists before the next swarmpyd can
+    start. Call `hold` after unlocking.
     """
 
     def __init__(self, path: str, sockets: Mapping[str, int], data_plane_pidfd: int | None = None) -> None:

@@ -146,7 +146,7 @@ def _add_access_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _resolve_group_id(name: str, *, root: bool) -> str:
-    """Return the id of the group whose members may use the command line; empty if only the node's user may."""
+    """Return the ID of the group whose members may use the CLI, or "" if only the user who runs the node may."""
     found = access.find_group(name) if name or root else None
     return "" if found is None else str(found)
 

@@ -148,7 +148,10 @@ class ImageGc:
 
 @dataclass(frozen=True, slots=True)
 class NodeConfigFile:
-    """The parsed `node.toml`. Unset values are empty; `docker_sockets` None means swarmpyd's default."""
+    """The parsed `node.toml`.
+
+    Settings that the file omits are empty. If `docker_sockets` is None, swarmpyd uses its default sockets.
+    """
 
     containerd_socket: str = ""
     storage_driver: str = ""

@@ -46,7 +46,7 @@ class ReadinessNotifier:
         self._ready_sent, self._error_status_sent = True, False
 
     def on_worker_exit(self, reason: str) -> None:
-        """Report readiness with the reason why the worker exited, unless readiness was already reported."""
+        """If systemd has not been sent READY=1 yet, send it now, with a status that says why the worker exited."""
         if not self._ready_sent:
             self._send(f"READY=1\nSTATUS=no worker yet: {' '.join(reason.split())}")
             self._ready_sent = self._error_status_sent = True

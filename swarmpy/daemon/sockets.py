@@ -32,7 +32,11 @@ BindKey = tuple[str, str, int]  # transport, canonical address, port
 
 
 class BoundSocketRegistry:
-    """Handles the `bind`, `unbind` and `give` requests. Repeating a `bind` returns the same socket until `unbind`."""
+    """The bound sockets that the supervisor holds for the data plane.
+
+    This class handles the `bind`, `unbind` and `give` requests. A repeated `bind` returns the same socket until
+    `unbind` is called.
+    """
 
     def __init__(self, loop: Loop) -> None:
         self._loop = loop
@@ -42,7 +46,8 @@ class BoundSocketRegistry:
     def bind(self, request: Request, mesh_addr: str = "") -> None:
         """Reply with a copy of the requested socket, binding it first if necessary.
 
-        `mesh_addr` can be bound before the machine has it, because after a reboot the worker adds it a moment later.
+        `mesh_addr` is the node's WireGuard address. Binding to it is allowed before any interface has that address,
+        because after a reboot the worker assigns it only a moment later.
         """
         key = _parse_key(request)
         sock = self._sockets.get(key)
@@ -76,7 +81,10 @@ class BoundSocketRegistry:
         request.respond_ok(held=self._close(_parse_key(request)))
 
     def receive(self, request: Request) -> None:
-        """Accept a socket from the data plane. This recovers the sockets that a crashed supervisor held."""
+        """Store a socket that the data plane sends.
+
+        After a supervisor crash, this is how the new supervisor gets back the sockets that the old one held.
+        """
         key = _parse_key(request)
         sock = socket.socket(fileno=request.take_fd())
         try:

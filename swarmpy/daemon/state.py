@@ -35,7 +35,7 @@ class StartupError(Exception):
 
 
 class StateDirectory:
-    """A locked state directory. `node` is `node.json`; change it by `write_node` only."""
+    """A locked state directory. `node` holds the contents of `node.json`; change them only with `write_node`."""
 
     def __init__(self, path: str, lock_fd: int, node: dict[str, object]) -> None:
         self.path = path
@@ -76,7 +76,7 @@ def open_state(path: str) -> StateDirectory:
             f"{max_path_bytes} bytes"
         )
     try:
-        # Under root, tasks may run as other users and must be able to reach their own directories.
+        # If swarmpyd runs as root, tasks may run as other users. Mode 0711 lets them reach their own directories.
         os.makedirs(path, mode=0o711 if os.geteuid() == 0 else 0o700, exist_ok=True)
         os.makedirs(os.path.join(path, "run"), mode=0o750, exist_ok=True)
         lock_fd = _lock(path)
@@ -106,8 +106,8 @@ def _clear(directory: str, device: int) -> None:
 def _lock(path: str) -> int:
     """Lock the state directory and return the lock's descriptor.
 
-    Waits if the recorded holder is dead, because a child forked by a killed swarmpyd holds the lock until it calls
-    exec.
+    If the lock is taken but the PID in the lock file is dead, wait and retry. A child that a killed swarmpyd had just
+    forked still holds the lock until it calls exec.
     """
     fd = os.open(os.path.join(path, "lock"), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     until_s = time.monotonic() + _LOCK_TIMEOUT_S

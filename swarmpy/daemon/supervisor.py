@@ -104,7 +104,8 @@ def supervise(settings: Settings) -> int:
     if handover:
         handover.hold()
     if supervisor.successor:
-        # The successor may be release 0.5.0, which would pass the OOM protection on to tasks.
+        # Give up the protection from the OOM killer before exec. The next swarmpyd may be release 0.5.0, which would
+        # let tasks inherit that protection.
         oom_score.drop_protection(os.getpid())
         try:
             os.execv(supervisor.successor, [supervisor.successor, *json.loads(settings.arguments)])
@@ -220,7 +221,7 @@ class Supervisor:
         return [*self._commands[name], *options]
 
     def start(self) -> None:
-        """Reattach to what an earlier supervisor left running, and start the rest."""
+        """Reattach to the child processes that an earlier supervisor left running, and start the missing children."""
         follows_stop = self._inherit_sockets()
         for name, child in self._children.items():
             wanted = self._should_run(name)
@@ -241,7 +242,8 @@ class Supervisor:
         self._sync_wireguard()
         self._api.watch()
         for child in (*self._children.values(), *self._haproxies, self._wireguard):
-            # Skip the task host: if it is from release 0.5.0, it would pass the OOM protection on to tasks.
+            # Protect the children from the OOM killer, except the task host. A task host from release 0.5.0 would let
+            # its tasks inherit the protection.
             if child.alive and child.name != TASKHOST:
                 oom_score.protect(child.pid)
 
@@ -387,7 +389,7 @@ class Supervisor:
     def _stop_for_restart(self, request: Request) -> None:
         """Stop this supervisor and leave the tasks running.
 
-        After a `switch` request, it execs the release that the request names. Otherwise, systemd restarts it.
+        After a `switch` request, this process execs the requested release's swarmpyd. Otherwise, systemd restarts it.
         """
         self._reject_if_stopping()
         successor = self._begin_trial(request.get_str("release")) if request.op == "switch" else ""
@@ -480,18 +482,24 @@ class Supervisor:
                 continue
             stat = proc.read_stat(info.si_pid)
             os.waitpid(info.si_pid, 0)
-            # Tasks are session leaders. No one asks for the status of other orphans that tasks leave behind.
+            # Record only session leaders, since every task is one. The other orphans are processes that tasks left
+            # behind, and nothing needs their exit status.
             if stat and stat.session == info.si_pid:
                 self._orphans.add(info.si_pid, stat.start_time, proc.wait_status(info), self._wall_clock())
 
     def _stop(self, *, tasks: bool, is_restarting: bool = False, successor: str = "") -> None:
-        """Start the shutdown: stop the children that tasks can do without, then the tasks if `tasks` is set."""
-        self.is_restarting, self.successor = is_restarting, successor  # a later order to stop cancels a restart
+        """Start the shutdown. First stop the child processes that running tasks do not depend on.
+
+        If `tasks` is set, the tasks are stopped afterwards.
+        """
+        # Set these even during a shutdown, so that a stop request cancels a restart that is in progress.
+        self.is_restarting, self.successor = is_restarting, successor
         if self._stopping:
             return
         self._stopping = True
         self._stop_tasks = tasks
-        if not is_restarting:  # after STOPPING=1, systemd would wait for this process and kill its successor
+        # Do not send STOPPING=1 for a restart: systemd would wait for this process to exit and kill the next swarmpyd.
+        if not is_restarting:
             notify("STOPPING=1")
         log_line("swarmpyd: stopping" + (" with all tasks" if tasks else "; tasks keep running"), "info")
         self._api.release(for_good=tasks)
@@ -518,7 +526,10 @@ class Supervisor:
             self._readiness.on_worker_exit(worker.failure_reason)
 
     def _continue_shutdown(self) -> None:
-        """Continue the shutdown once the other children have exited: stop the tasks, or exit and leave them running."""
+        """Continue the shutdown, if all the child processes that were told to stop have exited.
+
+        The next step is to stop the tasks, or to exit and leave the tasks running.
+        """
         if self._task_shutdown:
             return
         if self._children[WORKER].state == STOPPED:

@@ -74,7 +74,7 @@ class Watchdog:
         failure = self._wait_for_failure(timeout_s)
         if not failure or not self._installation.abort_trial():
             return
-        with contextlib.suppress(OSError):  # on a full disk, the log still has the reason
+        with contextlib.suppress(OSError):  # if the disk is full, the log line below still reports the failure
             (self._state_dir / "run" / FAILURE_RECORD).write_text(failure)
         log_line(f"swarmpyd: returning from release {self._release} to {self._installation.current}: {failure}")
         if failure is _SHUT_DOWN or self._has_exited(0.0):

@@ -54,7 +54,10 @@ class _Style:
 
 
 def parse_spans(line: str) -> list[Span]:
-    """Return a line's text without control characters, split where its style changes. A style ends with its line."""
+    """Split a line into spans of equally styled text, and drop its control characters.
+
+    Each line starts in the default style: a style never carries over from the previous line.
+    """
     # A progress bar separates its updates with carriage returns. Use spaces, so that the updates stay apart.
     line = line.strip("\r").replace("\r", " ")
     spans, style, parts = [], _Style(), _ESCAPE_SEQUENCE.split(line)  # text and parameters alternate
@@ -69,7 +72,10 @@ def parse_spans(line: str) -> list[Span]:
 
 
 def mark(spans: list[Span], start: int, end: int) -> list[Span]:
-    """Return the spans with the class `found` on the characters from `start` to `end` of their joined text."""
+    """Return the spans with a search match highlighted by the CSS class `found`.
+
+    `start` and `end` are the offsets of the match in the concatenated text of all spans.
+    """
     marked, offset = [], 0
     for text, classes in spans:
         left, right = max(0, start - offset), max(0, end - offset)

@@ -104,7 +104,11 @@ def is_loopback_host(host: str) -> bool:
 
 
 def guard(logins: LoginSessionStore, signed_out: Callable[[web.Request], Awaitable[web.Response]]) -> Middleware:
-    """Return the middleware that rejects foreign hosts (DNS rebinding), foreign origins and requests without login."""
+    """Return the middleware that authenticates requests.
+
+    It rejects a Host header other than loopback (against DNS rebinding), cross-origin requests, and users who are not
+    logged in.
+    """
 
     @web.middleware
     async def check(request: web.Request, handler: Handler) -> web.StreamResponse:

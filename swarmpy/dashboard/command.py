@@ -82,7 +82,10 @@ def cluster_name(context: RemoteContext | UserPortContext) -> str:
 
 
 def _program(session: Session) -> str:
-    """Return `swarmpy` with the options that make a copied command reach this cluster, even after `context use`."""
+    """Return the prefix for the commands that the dashboard offers for copying, such as `swarmpy --context prod`.
+
+    The prefix selects this cluster explicitly, so that the commands still work after the user switches contexts.
+    """
     from swarmpy.client.contexts import HOST_CONTEXT
     from swarmpy.client.user_context import HOST_VARIABLE
 

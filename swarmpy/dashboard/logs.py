@@ -57,7 +57,10 @@ class LogRequest(NamedTuple):
         return cls(ref, stack, grep, since, until, bool(parameters.get("stderr")), at, grep or highlight)
 
     def period(self, now: float) -> tuple[float, float, float]:
-        """Return `since`, `until` and `at`, each 0 if unset. Raises INVALID_ARGUMENT for a bad pattern or time."""
+        """Return the request's `since`, `until` and `at` times in Unix seconds, with 0 for a time that is not set.
+
+        Raises INVALID_ARGUMENT if a time or the search pattern is invalid.
+        """
         try:
             parse_pattern(self.highlight)
         except ValueError as error:
@@ -122,9 +125,9 @@ def _message(batch: LogBatch, request: LogRequest) -> dict[str, Any]:
 
 
 async def _messages(state: ClusterState, request: LogRequest) -> AsyncGenerator[dict[str, Any]]:
-    """Yield the last log lines, or the lines around `at`.
+    """Yield messages with the latest log lines or, if `request.at` is set, with the lines around that time.
 
-    New lines follow, unless the request has an end time or the lines after `at` have filled the page.
+    Then keep yielding new lines, unless the request has an end time or the lines after `request.at` fill the page.
     """
     since, until, at = request.period(state.clock.now())
     earlier_lines = stored_lines = 0

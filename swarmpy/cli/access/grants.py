@@ -91,7 +91,7 @@ class GrantChange:
 
 
 def parse_grants(role: str | None, stacks: Sequence[str], change: GrantChange) -> tuple[Grant, ...]:
-    """Return the new grant that the flags describe, or none if they were not given."""
+    """Return a tuple with the grant that the flags describe, or an empty tuple if `--role` was not given."""
     if role is None:
         if stacks or change.allow or change.quota:
             raise usage_error("--stack, --allow and --quota need --role")
@@ -135,7 +135,10 @@ def _require_quota_support(session: Session, grant: Grant) -> None:
 
 
 def _allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
-    """Let a deployer's tasks run on manager nodes, with a warning, if they would have no other node to run on."""
+    """Return `grant`, extended to allow manager nodes if a deployer's tasks would have no other node to run on.
+
+    Print a warning if the grant is extended.
+    """
     if grant.role is not Role.DEPLOYER or not session.run(lambda client: needs_managers(client, grant)):
         return grant
     session.warn(f"Warning: {MANAGERS_WARNING}")
@@ -163,7 +166,7 @@ def parse_lifetime_flag_s(flag: str, text: str) -> float:
 
 
 def parse_ttl_s(text: str) -> float:
-    """Parse `--ttl`; `never` is 0."""
+    """Parse `--ttl` and return seconds. Return 0 for `never`, which means no expiry."""
     if text == NEVER:
         return 0.0
     ttl_s = parse_lifetime_flag_s("--ttl", text)

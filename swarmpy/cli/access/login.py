@@ -90,7 +90,8 @@ def logout(session: Session) -> None:
     try:
         session.run(revoke, connect=connect)
     except SwarmError as error:
-        if error.code is not Code.UNAUTHENTICATED:  # otherwise the session has already ended
+        # UNAUTHENTICATED means that the session has already ended, which needs no warning.
+        if error.code is not Code.UNAUTHENTICATED:
             session.warn(f"Warning: the session stays valid until it expires: {error.message}")
     ContextStore(session.environ).forget_login(context.name)
     session.echo("Logged out")

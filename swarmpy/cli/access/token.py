@@ -145,7 +145,8 @@ def revoke(session: Session, refs: Sequence[str]) -> int:
 
 
 def _check_not_secret(refs: Sequence[str]) -> None:
-    if any("SWMUSR-" in ref for ref in refs):  # the error for an unknown name would repeat the secret
+    # A token passed in place of its name would be printed in the "not found" error, which would leak it.
+    if any("SWMUSR-" in ref for ref in refs):
         raise usage_error("give the token's name or ID from `swarmpy token ls`, not the token itself")
 
 

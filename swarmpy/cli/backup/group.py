@@ -148,7 +148,10 @@ def rm(session: Session, yes: bool, target_name: str, volumes: Sequence[str]) ->
 
 
 async def _find_points(client: Client, name: str, target_name: str) -> dict[str, Sequence[BackupPoint]]:
-    """Return backups by volume: those of the volume `name` if it has any, or else those of the service `name`."""
+    """Return the backups of `name`, keyed by volume name.
+
+    `name` is tried as a volume first. If no such volume has backups, `name` is tried as a service.
+    """
     statuses = await client.backups.list() if name else ()
     volumes = [status.volume for status in statuses if status.service == name and status.schedule]
     try:
@@ -175,7 +178,8 @@ async def _run_all(session: Session, client: Client, services: Sequence[str], wo
         if not scheduled:
             raise precondition("no backups are set up: see `swarmpy backup target add --help`")
         names = {status.service for status in scheduled}
-        rounds = [sorted(names - {""}), [""] if "" in names else []]  # "" is the swarm's state, which comes last
+        # The backup of the swarm's state has an empty service name. It runs last, after all services.
+        rounds = [sorted(names - {""}), [""] if "" in names else []]
     exit_status = 0
     for refs in rounds:
         started, failed = await collect_each_async(session, client, refs, partial(_start, work))

@@ -150,7 +150,7 @@ def _read_only(flags: FlagValues, *opposites: str) -> bool | None:
 
 
 async def _check_feature_level(client: Client, flags: FlagValues, *names: str) -> None:
-    """Refuse the flags that an older manager would ignore."""
+    """Raise FAILED_PRECONDITION if one of the flags in `names` is given and a manager is too old to support it."""
     used = next(filter(flags.any, names), None)
     if used and (await client.cluster.get()).cluster.feature_level < features.BACKUP_OWNERS:
         raise precondition(f"--{used} needs a newer release on all managers: run `swarmpy swarm upgrade`")

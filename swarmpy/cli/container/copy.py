@@ -148,7 +148,8 @@ async def _copy_from_container(
     from swarmpy.archive.tar import archive_name
 
     found = await containers.stat(ref, path, follow=follow)
-    # The name comes from the user's path: a compromised node must not choose where files are written.
+    # Take the file name from the path that the user typed, not from the node's response. A compromised node must not
+    # choose where files are written.
     local_path, rename = _resolve_local_destination(target, archive_name(path), is_directory=found.directory)
     unpack = _unpack if found.directory else _unpack_file
     try:
@@ -279,7 +280,9 @@ async def _unpack(chunks: AsyncIterator[bytes], local_path: Path, *, rename: str
                 await asyncio.to_thread(out.write, chunk)
     except BrokenPipeError:
         pass  # the archive ended, or extraction failed and raises below
-    finally:  # if the stream failed, its error is the cause, not the truncated archive
+    finally:
+        # Wait for the thread, but do not raise its error here. If reading `chunks` failed, the thread only reports a
+        # truncated archive, which would hide the real cause.
         await asyncio.gather(unpacking, return_exceptions=True)
     await unpacking
 

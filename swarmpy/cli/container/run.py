@@ -164,7 +164,7 @@ async def _check_platform(client: Client, wanted: str) -> None:
 async def _start_and_attach(
     session: Session, client: Client, container: Container, streams: frozenset[str], *, proxy: bool, keys: bytes
 ) -> Ended:
-    """Start a container, attach to its streams, and return the session's result."""
+    """Start a container, relay its streams until it exits or the user detaches, and return how that ended."""
     from swarmpy.cli.container.terminal import relay_streams, window_size
 
     stdin = "stdin" in streams and container.config.open_stdin

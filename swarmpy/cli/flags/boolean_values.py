@@ -15,7 +15,9 @@ _ArgumentGroup: TypeAlias = tuple[click.Parameter | None, tuple[str, ...]]
 
 
 def normalize_arguments(command: click.Command, args: Sequence[str]) -> tuple[list[str], dict[str, bool]]:
-    """Rewrite arguments for click. Return them with the boolean flags set to false, keyed by parameter name.
+    """Rewrite Docker-style arguments so that click can parse them.
+
+    Return the new arguments, and a dict that maps the parameter name of each `--flag=false` to False.
 
     `--init=true` becomes `--init`. `--init=false` is dropped along with any earlier `--init`, so the last one wins.
     `-e=A=1` becomes `-e A=1`.

@@ -37,7 +37,10 @@ _FLAGS_BY_FIELD: Final = {
     "proxy_protocol.https_port": "route-proxy-protocol-https-port",
     "edge.acme_ca_pem": "acme-ca-file",
 }
-"""Container, network and cluster flags that are not named after their fields, keyed by the end of the field path."""
+"""The flag for each container, network or cluster field whose flag has a different name.
+
+A key is the last one or two components of the field's path.
+"""
 
 
 def replace_fields_with_flags(error: InvalidSpecError, flags: Collection[str]) -> InvalidSpecError:
@@ -46,7 +49,7 @@ def replace_fields_with_flags(error: InvalidSpecError, flags: Collection[str]) -
     def name(path: str) -> str:
         if path in _BROAD_FIELDS:
             return ""
-        # A missing command is usually missing from the arguments, not from --entrypoint.
+        # Do not blame --entrypoint for a missing command: the user has usually left out the positional arguments.
         flag = "" if path == "task.container.command" else flag_for_field(path, flags)
         return f"--{flag}" if flag else path
 
@@ -62,7 +65,8 @@ def flag_for_field(field: str, flags: Collection[str]) -> str:
     names: list[str] = []
     item = ""
     for segment in _PATH_SEGMENT.finditer(field):
-        if not segment["name"]:  # the same flag sets all fields of an item
+        # Stop at a list index or a map key, because one flag sets all the fields of such an item.
+        if not segment["name"]:
             item = f" {segment['item']}" if segment["item"] else ""
             break
         names.append(segment["name"])
@@ -74,7 +78,10 @@ def flag_for_field(field: str, flags: Collection[str]) -> str:
 
 
 def _candidate_flags(names: list[str]) -> Iterator[str]:
-    """Yield the flags that may set a field, best first: the service flag, then flags that are named like the field."""
+    """Yield the flags that may set the field whose path components are `names`, most likely first.
+
+    The flag that the table of service fields lists comes first. Flags guessed from the end of the path follow.
+    """
     for prefix in ("", "task.", "task.container."):  # the paths of a standalone container have no prefix
         if field := fields_by_path().get(prefix + ".".join(names)):
             yield field.flag.removeprefix("--").partition(" ")[0]

@@ -32,7 +32,10 @@ class Flag:
 
 
 def add_flags(flags: Iterable[Flag]) -> Callable[[Callable[..., Any]], Callable[..., Any]]:
-    """Return a decorator that adds these flags to a command, sorted by name, and names them in validation errors."""
+    """Return a decorator that adds these flags to a command, sorted by name.
+
+    The decorator also makes the command's validation errors name flags instead of spec fields.
+    """
     flags = sorted(flags, key=lambda f: f.name, reverse=True)
 
     def decorate(command: Callable[..., Any]) -> Callable[..., Any]:

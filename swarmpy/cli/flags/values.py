@@ -18,7 +18,10 @@ E = TypeVar("E", bound=enum.IntEnum)
 
 
 class FlagValues:
-    """Flag values by name, without dashes. None and empty tuples mean "not given"; False means `--flag=false`."""
+    """The values of a command's flags, looked up by flag name without the leading dashes.
+
+    A value of None or `()` means that the flag was not given. False means `--flag=false`.
+    """
 
     def __init__(self, values: Mapping[str, Any], flags: Iterable[Flag]) -> None:
         self._values = {flag.name: value for flag in flags if (value := values.get(flag.key)) not in (None, ())}

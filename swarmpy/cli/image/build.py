@@ -106,7 +106,8 @@ def build(session: Session, /, path: str, **values: Any) -> None:
         image_id = session.run(lambda client: work(client, context))
     if id_file := flags.text("iidfile"):
         _write_id_file(Path(id_file), image_id)
-    if not (quiet and names):  # -q prints the ID only if there is no tag, for `docker run $(docker build -q .)`
+    # With -q, print either the tags or the ID, but not both, so that `docker run $(docker build -q .)` works.
+    if not (quiet and names):
         session.echo(image_id if quiet else f"Successfully built {short_id(image_id.removeprefix('sha256:'))}")
     for name in names:
         session.echo(name.familiar() if quiet else f"Successfully tagged {name.familiar()}")

@@ -27,7 +27,7 @@ for _verb in ("annotate", "create", "push", "rm"):
 
 @manifest.command()
 @click.option("-v", "--verbose", is_flag=True, hidden=True)  # the output is always verbose
-@click.option("--insecure", is_flag=True, hidden=True, expose_value=False)  # configured in node.toml
+@click.option("--insecure", is_flag=True, hidden=True, expose_value=False)  # ignored: node.toml sets this
 @json_option
 @click.argument("name", metavar="NAME[:TAG|@DIGEST]")
 @click.pass_obj

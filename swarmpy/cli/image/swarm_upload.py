@@ -81,7 +81,10 @@ def push_to_swarm(session: Session, source: str, stack: str, choice: str | None,
 
 
 def _archive_name(path: Path, saved_as: str) -> str:
-    """Return the name for an archive's image. If `saved_as` is empty or only a tag, use the archive's file name."""
+    """Return the name under which to upload the image in the archive at `path`.
+
+    `saved_as` is the image name that the archive records. If it is empty or only a tag, the file name is used instead.
+    """
     return _short_name(saved_as) if set("/:") & set(saved_as) else image_name(path.name.partition(".")[0])
 
 

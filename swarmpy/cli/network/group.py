@@ -288,7 +288,10 @@ async def _list_networks(client: Client) -> list[NetworkView]:
 
 
 def _ignored_subnets(flags: FlagValues) -> list[str]:
-    """Return the IPv6 subnets that accompany --ipv6, which Docker long required."""
+    """Return the IPv6 `--subnet` values given together with `--ipv6`, which are accepted but ignored.
+
+    Scripts pass such a subnet because Docker long required one with `--ipv6`.
+    """
     return [subnet for subnet in flags.items("subnet") if ":" in subnet and flags.enabled("ipv6")]
 
 

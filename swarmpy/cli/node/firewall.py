@@ -35,7 +35,7 @@ def print_rules_for_first(session: Session, spec: ClusterSpec, host: ExaminedHos
 async def print_rules_for_added(
     session: Session, client: Client, installer: Installer, added: Sequence[ExaminedHost], role: NodeRole
 ) -> None:
-    """Print the ports that the swarm needs, and the commands that open them for the hosts that `node add` named."""
+    """Print the ports that the swarm needs, and the firewall commands that open them for the hosts in `added`."""
     from swarmpy.model.firewall import peer_rules
     from swarmpy.provision.firewall import commands, needed_rules
 

@@ -99,7 +99,8 @@ async def _upgrade_steps(client: Client) -> dict[str, str]:
     except SwarmError as error:
         if error.code not in (Code.NOT_SUPPORTED, Code.PERMISSION_DENIED):
             raise
-        return {}  # an older manager, or a worker, which forwards only some reads
+        # The manager is too old for this call, or this node is a worker, which may not forward it to the managers.
+        return {}
     nodes = () if upgrade is None else upgrade.not_restored if upgrade.has_ended else upgrade.nodes
     return {node.node_id: node.step.capitalize() for node in nodes}
 
@@ -316,7 +317,11 @@ def _build_filter(wanted: dict[str, tuple[str, ...]]) -> NodeFilter:
 
 
 async def _services_with_ids(client: Client, ids: set[str]) -> list[Service]:
-    """Return the existing services with these IDs, including before-update jobs, which `services.list` omits."""
+    """Return the existing services with these IDs.
+
+    That includes the jobs that run a service's before-update command. `services.list` omits those jobs, so they are
+    fetched one by one.
+    """
     listed = [service.service for service in await client.services.list()]
     services = [service for service in listed if service.id in ids]
     for job_id in ids & {service.hook_run.job_id for service in listed if service.hook_run is not None}:

@@ -194,7 +194,9 @@ async def _warn_of_broken_pairs(session: Session, client: Client, earlier: Set[s
 
 
 def _change_context_hosts(session: Session, *, add: Mapping[SshHost, str] = {}, remove: Sequence[SshHost] = ()) -> None:
-    """Add and remove managers in the current SSH context, so that it can fail over. The last host is never removed.
+    """Update the list of manager hosts in the current SSH context, so that the CLI can fail over between them.
+
+    The context's last host is never removed.
 
     Args:
         add: the new hosts, with the IDs of their nodes.

@@ -38,16 +38,20 @@ class _Row:
 
 
 class StatusBoard(DeployListener):
-    """Shows what a command is doing, from entering the context or `start` until `close`.
+    """A progress display with one row for each thing that a command is working on.
 
-    All other output must go through `session`, which prints it above the rows and restarts the timer for quiet periods.
+    It is active inside its `with` block, or from `start` until `close`.
+
+    All other output must go through the board's `session`, which prints it above the rows. If nothing is printed for a
+    while, the board prints a status line.
+
     A separate thread draws the rows, so that drawing continues while the command's own thread is busy.
 
     Args:
-        activity: the status to print after a quiet period if no row is in progress.
+        activity: the text of that status line if no row is in progress.
         live: whether to redraw the rows in place if the output is a terminal.
-        prefix: removed from the labels in the live view, such as `shop_`.
-        console: for a command with prompts. They bypass the board, and so must come before `start`.
+        prefix: a prefix to strip from the row labels on a terminal, such as the stack name in `shop_web`.
+        console: the console that shows prompts. Prompts bypass the board, so they must come before `start`.
     """
 
     def __init__(
@@ -117,9 +121,9 @@ class StatusBoard(DeployListener):
             self._rows.pop(key, None)
 
     def event(self, text: str) -> None:
-        """Print a line, unless the live view shows rows instead.
+        """Print a line, unless the board is redrawing its rows on a terminal.
 
-        It is printed even with `quiet`, as scripts may parse it.
+        The line is printed even if the board is quiet, because scripts may parse it.
         """
         if not self.is_live:
             self.session.echo(text)
@@ -171,7 +175,7 @@ class StatusBoard(DeployListener):
     def _draw(self, lines: list[str]) -> None:
         if lines != self._drawn:
             up = f"\r\x1b[{len(self._drawn)}A" if self._drawn else ""
-            # Erase line by line: tmux copies the screen to its history if all of it is erased at once.
+            # Erase line by line. If the whole screen is erased at once, tmux copies it to the scrollback history.
             spare = len(self._drawn) - len(lines)
             erase = "\x1b[2K\n" * spare + f"\r\x1b[{spare}A" if spare > 0 else ""
             self._out.write(up + "".join(f"\x1b[2K{line}\n" for line in lines) + erase)

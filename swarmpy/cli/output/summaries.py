@@ -34,7 +34,8 @@ def image_or_command(task: TaskSpec, *, no_trunc: bool = False) -> str:
     """Return a container task's image, or a process task's command line."""
     if task.runtime is Runtime.CONTAINER:
         image = task.container.image
-        if is_swarm_image(image) and not no_trunc:  # only its digest tells its versions apart
+        # Keep a short digest for an image that the swarm stores, because only the digest tells its versions apart.
+        if is_swarm_image(image) and not no_trunc:
             name, _, digest = image.partition("@")
             return f"{name}@{short_id(digest)}"
         return image if no_trunc else without_digest(image)
@@ -54,8 +55,8 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
     """Return the REPLICAS cell: running/desired tasks (`2/3`), plus any per-node limit or job completion count.
 
     Args:
-        ready: also show the ready count if some tasks are not ready, restarts, and a canary or manual pause. Without
-            it, the text matches Docker's, which scripts rely on.
+        ready: whether to add notes that Docker lacks, such as the number of ready tasks, restarts or a paused update.
+            If False, the text matches Docker's, which scripts rely on.
     """
     text = f"{status.running}/{status.desired}"
     mode = service.spec.mode
@@ -104,7 +105,10 @@ def format_host_ports(task: Task, service: Service | None) -> str:
 
 
 def task_status_reason(task: Task) -> str:
-    """Return the reason why a task failed, is pending, is not ready or was stopped, after any volume warning."""
+    """Return the reason why a task failed, is pending, is not ready or was stopped.
+
+    If the task has a warning about its volume data, that warning comes first.
+    """
     return "; ".join(filter(None, (task.data_warning, _state_reason(task))))
 
 

@@ -86,13 +86,17 @@ class TaskListing:
     services: Mapping[str, Service]
     nodes: Mapping[str, Node]
     templates: Mapping[str, TaskSpec]
-    unserved: Mapping[str, Mapping[str, str]] = field(default_factory=dict)  # port errors by service, then node
+    # Errors in serving published ports, keyed by service and then by node.
+    unserved: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
 
     @classmethod
     async def fetch(
         cls, client: Client, tasks: Sequence[Task], services: Iterable[Service], nodes: Iterable[Node] | None = None
     ) -> TaskListing:
-        """Build a listing for `tasks`, fetching the specs of older tasks and, if not given, the nodes."""
+        """Build a listing for `tasks`.
+
+        Fetch the spec of each task that runs an older version of its service. Fetch the nodes too if `nodes` is None.
+        """
         known = {service.id: service for service in services}
         templates = {version_id(s.id, s.spec_version): s.spec.task for s in known.values()}
         for task in tasks:

@@ -119,7 +119,8 @@ async def _resolve_from_task(client: Client, name: str, ref: str) -> DnsLookupRe
         response, _ = await client.tasks.ask_name_server(task.id, encode_query(name))
     answer = parse_response(response)
     networks, has_ipv6 = frozenset(network.network_id for network in task.networks), False
-    if answer == DnsLookupResponse(NOERROR):  # the name exists, so it may have addresses of the other family
+    # An empty NOERROR response means that the name exists without IPv4 addresses, so ask for IPv6 addresses.
+    if answer == DnsLookupResponse(NOERROR):
         response, _ = await client.tasks.ask_name_server(task.id, encode_query(name, "AAAA"))
         answer = answer._replace(ipv6_addresses=parse_response(response).ipv6_addresses)
         specs = [network.spec for network in await client.networks.list() if network.id in networks]

@@ -36,7 +36,11 @@ class DnsLookupResponse(NamedTuple):
 
 
 class DnsClusterView(NamedTuple):
-    """Cluster state for name resolution: services and containers, network names by ID, and node-local network IDs."""
+    """The cluster state that is needed to explain a DNS response.
+
+    `subjects` are the services and containers, `networks` maps network IDs to names, and `local` holds the IDs of
+    node-local networks.
+    """
 
     subjects: Sequence[DnsTarget]
     networks: Mapping[str, str]
@@ -44,7 +48,10 @@ class DnsClusterView(NamedTuple):
 
 
 class DnsBackend(NamedTuple):
-    """A task or container behind a DNS name. `problem` is why it receives no connections; empty if it receives them."""
+    """A task or container behind a DNS name.
+
+    `problem` is the reason why this backend receives no connections, or empty if there is no problem.
+    """
 
     name: str
     node: str

@@ -15,7 +15,11 @@ TASKS_LABEL: Final = "tasks"
 
 
 class DnsQueryOrigin(NamedTuple):
-    """The task or node making a DNS query. `networks` holds its network IDs; `is_near` means it uses the node's DNS."""
+    """The task or node that makes a DNS query.
+
+    `networks` holds the IDs of the networks that it is attached to. `is_near` is true if the query goes to the node's
+    own DNS server, not to the one embedded in a task's network namespace.
+    """
 
     title: str
     node_id: str

@@ -47,8 +47,8 @@ async def _request_route(
         return [await request_url(https)]
     results = [await request_url(https.with_scheme("http").with_port(listing.settings.http_port))]
     if foreign_addresses(addresses, listing):
-        # A proxy in front of the nodes may add HTTPS, so try that too. An untrusted certificate is ignored: it is a
-        # node's placeholder certificate, reached through NAT.
+        # A proxy in front of the nodes may add HTTPS, so try that too. Drop the result if the certificate is
+        # untrusted: the request has then reached a node through NAT, and got that node's placeholder certificate.
         secure = await request_url(https)
         if not secure.error and not secure.tls_error:
             results.append(secure)

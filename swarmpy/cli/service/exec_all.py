@@ -36,7 +36,7 @@ class PrefixedLineWriter:
             self.flush()
 
     def flush(self) -> None:
-        """Write an unfinished line."""
+        """Write the buffered partial line, if there is one, and end it with a newline."""
         if self._partial:
             self.write(b"\n")
 

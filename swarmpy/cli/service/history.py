@@ -82,7 +82,7 @@ def diff(session: Session, ref: str, old: int | None, new: int | None, as_json: 
             session, {**versions, "OnlyRestart": is_restart, "Keys": [change.as_document() for change in changes]}
         )
         return
-    # Viewers get masked values, so there may be differences that they cannot see.
+    # Users with the viewer role get masked values, so the versions may differ in ways that they cannot see.
     summary = ":" if changes else ": only a restart" if is_restart else ": no visible differences"
     session.echo(f"{after.spec.name}, version {before.number} -> {after.number}{summary}")
     for change in changes:

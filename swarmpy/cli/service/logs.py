@@ -108,7 +108,7 @@ def purge_logs(session: Session, ref: str, force: bool) -> None:
 
 @dataclass(frozen=True, slots=True)
 class _PrefixFormat:
-    """The flags for what precedes each line, which is `web.1.abcdef@node    | ` by default."""
+    """The options that format the prefix of each log line. The default prefix is `web.1.abcdef@node    | `."""
 
     details: bool
     timestamps: bool

@@ -180,7 +180,10 @@ def apply_route_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
 
 
 def _parse_removed(text: str) -> tuple[str, str]:
-    """Parse `HOST[/PATH]`. The text that added the route, with its port and options, is accepted too."""
+    """Parse a `--route-rm` value, and return the host and the path.
+
+    The value is `HOST[/PATH]`, or a full route with port and options, as it was written when the route was added.
+    """
     if ":" not in text:
         return parse_address(text)
     fields = parse_route(text)

@@ -113,7 +113,8 @@ def _listen(session: Session, addresses: Mapping[str, bool], mapping: PortMappin
             message = f"cannot listen on {_format_address(address, port)}: {cause}; {fix}"
             if is_required:
                 raise precondition(message) from error
-            if error.errno == errno.EADDRINUSE:  # clients of `localhost` may reach the program that has the port
+            # Warn, because a client that connects to `localhost` may reach the other program on this port instead.
+            if error.errno == errno.EADDRINUSE:
                 session.warn(f"Warning: {message}")
             continue
         listener.setblocking(False)

@@ -69,7 +69,7 @@ async def _remove_all(session: Session, client: Client, volumes: Sequence[StackV
 def users_in_other_stacks(services: Iterable[Service], stacks: Collection[str]) -> dict[str, str]:
     """Map each volume that a service outside `stacks` mounts to that service's name.
 
-    A volume's node cannot provide this, because it knows only about running tasks.
+    This is computed from the service specs, because the node that holds a volume knows only about running tasks.
     """
     return {
         mount.source: service.name

@@ -145,5 +145,5 @@ def _read_roots(path: Path) -> str:
     from swarmpy.model.validate.routes import MAX_CA_BYTES
     from swarmpy.parsing.data import read_data_file
 
-    # An empty result would clear the setting, so it is passed on for validation to reject.
+    # Return a newline for an empty file, so that validation rejects it. An empty string would clear the setting.
     return read_data_file(path, MAX_CA_BYTES).decode(errors="replace") or "\n"

@@ -69,7 +69,10 @@ class FirstHost:
         store.record_node_id(name, self.login, node_id)
 
     def report_firewall(self, spec: ClusterSpec, node_id: str) -> None:
-        """Print the rules that the host needs or, if the swarm manages its firewall, wait until that is active."""
+        """Print the firewall rules that the host needs.
+
+        If the swarm manages the host's firewall, wait until that firewall is active instead.
+        """
         assert self._host is not None, "`prepare` comes first"
         if spec.firewall:
             self._session.run(lambda client: confirm_firewalls(self._session, client, [node_id]), connect=self.connect)

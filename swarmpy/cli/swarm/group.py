@@ -309,7 +309,8 @@ def update(session: Session, /, detach: bool, force: bool, yes: bool, **values: 
     async def work(client: Client) -> str:
         cluster = (await client.cluster.get()).cluster
         spec = _apply_settings(cluster.spec, flags)
-        if spec.logs != cluster.spec.logs and cluster.feature_level < features.KEPT_LOGS:  # old managers would drop it
+        # An older manager would silently drop the log settings.
+        if spec.logs != cluster.spec.logs and cluster.feature_level < features.KEPT_LOGS:
             raise precondition(
                 "a manager of this cluster does not support the log settings: upgrade all managers first"
             )

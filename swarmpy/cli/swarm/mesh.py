@@ -47,7 +47,7 @@ def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, fo
             raise precondition("the mesh cannot be turned off: to do without it, create a new swarm")
         session.echo("The swarm has no mesh.")
         return 0
-    if cluster.feature_level < features.MESH:  # an older manager would not know the calls
+    if cluster.feature_level < features.MESH:  # an older manager lacks the RPCs that are used below
         raise precondition("a manager of this cluster does not support the mesh: upgrade all managers first")
     impact = session.run(lambda client: client.cluster.check_mesh(spec, force=force))
     is_new = cluster.spec.mesh is None

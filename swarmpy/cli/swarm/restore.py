@@ -113,9 +113,10 @@ async def _print_next_steps(
 
 
 async def _reopen_target(session: Session, client: Client, access: TargetAccess, *, read_only: bool) -> bool:
-    """Store the URL and the credentials that have just worked, since those in the snapshot may be outdated.
+    """Save the URL and the credentials in `access` to the restored swarm's backup target.
 
-    Return False if the target could not be taken over.
+    The restore has just used them successfully, whereas the values in the snapshot may be outdated. Return False if
+    the restored swarm could not take over the target for its new backups.
     """
     targets, is_open = await client.backups.targets(), True
     for target in targets:

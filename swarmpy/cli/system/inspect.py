@@ -65,7 +65,10 @@ async def _inspect_task(client: Client, ref: str) -> Document:
 
 
 async def _with_task(client: Client, container: Document) -> Document:
-    """Merge a service container's task into its document. They share an ID, and their fields do not overlap."""
+    """If a container belongs to a service, add its task's fields to the container's `inspect` document.
+
+    A task and its container have the same ID, and their fields do not overlap.
+    """
     if container.get("Service"):
         with contextlib.suppress(SwarmError):  # only managers can look up tasks
             container.update(await _inspect_task(client, container["Id"]))

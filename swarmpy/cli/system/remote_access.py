@@ -54,7 +54,7 @@ def relay(connection: socket.socket, source: int, target: int) -> None:
     """Copy `source` to a socket, and the socket to `target`, until the server closes the connection.
 
     At EOF on `source`, the socket is only half-closed, because a container may still write after its input has ended.
-    It is closed fully once `target` has also lost its reader, so that an idle stream does not outlive its client.
+    The socket is closed fully once nothing reads from `target`, so that an idle stream does not outlive its client.
     """
     import select
     import socket
@@ -68,7 +68,8 @@ def relay(connection: socket.socket, source: int, target: int) -> None:
             finally:
                 connection.shutdown(socket.SHUT_WR)
             poller = select.poll()
-            poller.register(target, select.POLLHUP)  # POLLERR, for a pipe, is always reported
+            # A pipe without a reader signals POLLERR, which poll reports even though it is not registered.
+            poller.register(target, select.POLLHUP)
             poller.poll()
             connection.shutdown(socket.SHUT_RDWR)
 

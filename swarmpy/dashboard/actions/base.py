@@ -15,14 +15,17 @@ Form = Mapping[str, str]
 
 
 class Panel(NamedTuple):
-    """A template that the dialog shows instead of closing, such as a preview."""
+    """An action's result that keeps the dialog open and shows a rendered template in it, such as a preview."""
 
     template: str
     values: Mapping[str, Any]
 
 
 Action = Callable[[Client, str, Form], Awaitable[list[str] | Panel]]
-"""An action on the object with the given id. It returns a `Panel`, or a message to show followed by any warnings."""
+"""A function that performs an action, given a client, the id of the target object and the submitted form.
+
+It returns either a `Panel` or a list of strings. The first string is the message to show, and the rest are warnings.
+"""
 
 
 def text_of(form: Form, name: str) -> str:

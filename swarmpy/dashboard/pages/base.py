@@ -43,7 +43,7 @@ class PageNotFoundError(Exception):
 
 @dataclass(frozen=True)
 class Page:
-    """A template with its values. `logs` are streamed to the page while it is open."""
+    """A page to render: a template and its values. `logs` selects logs to stream to the page while it is open."""
 
     template: str
     title: str
@@ -109,7 +109,10 @@ class PageContext:
     def query(
         self, key: Hashable, fetch: Callable[[Client], Awaitable[T]], *, follows_store: bool = False
     ) -> CachedQueryResult[T]:
-        """Return the cached result of a client call. With `follows_store`, any cluster change refreshes it."""
+        """Return the result of `fetch`, which is cached under `key`.
+
+        With `follows_store`, the cached result is refreshed whenever the cluster's state changes.
+        """
         revision = self.mirror.revision if follows_store else 0
         query = self._state.queries.get(key, lambda: fetch(self._state.client), revision=revision)
         self._queries.append(query)

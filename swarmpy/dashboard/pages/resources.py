@@ -62,7 +62,7 @@ def _volume_names(spec: ServiceSpec) -> Iterator[str]:
 
 
 def volume_users(mirror: ClusterMirror) -> dict[str, list[Service]]:
-    """Return the named volumes in service specs, each with its services."""
+    """Map each named volume in a service spec to the services that mount it."""
     return _users(mirror, _volume_names)
 
 

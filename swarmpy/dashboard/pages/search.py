@@ -76,7 +76,10 @@ def _find_named(mirror: ClusterMirror, text: str) -> Iterator[SearchMatch]:
 
 
 def _find_tasks(mirror: ClusterMirror, text: str) -> Iterator[SearchMatch]:
-    """Find tasks only by id prefix or full name. Partial name matches would crowd their service out of the results."""
+    """Yield the tasks whose id starts with `text`, or whose full name is `text`.
+
+    Partial names do not match, because a service's many tasks would push the service itself out of the results.
+    """
     for task in mirror.tasks.values():
         has_name = "." in text and task.is_wanted and mirror.task_name(task).casefold() == text
         if (has_name or _has_id(task.id, text)) and (service := mirror.services.get(task.service_id)):

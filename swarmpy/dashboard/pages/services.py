@@ -65,7 +65,7 @@ class TaskRow(NamedTuple):
 
 
 def service_rows(view: PageContext, services: Iterable[Service]) -> list[ServiceRow]:
-    """Return the rows with problems first, and otherwise by name."""
+    """Return a row for each service, sorted by name, except that services with problems come first."""
     mirror = view.mirror
     rows = [
         ServiceRow(

@@ -50,7 +50,7 @@ class TimelineEntry(NamedTuple):
     def logs_url(self, service: str) -> str:
         """Return the URL of the log page at this entry's time.
 
-        The URL for a single task has no start time, because such a log is short or ends at this entry.
+        If the entry is about one task, the URL has no start time, because that task's log is short or ends here.
         """
         since = 0 if self.task_id else math.floor(self.at) - LOGS_BEFORE_S
         until = math.ceil(self.at) + LOGS_AFTER_S
