@@ -124,10 +124,10 @@ STOP_GRACE_S: Final = 1.0
 
 @dataclass(frozen=True, kw_only=True)
 class GrpcServers:
-    """Serves a manager's components, which `Manager` creates and runs.
+    """The gRPC servers that expose a manager's components. `Manager` creates and runs the components.
 
     Attributes:
-        api_store: the store as users' calls get it, with their permissions applied.
+        api_store: the store for API handlers, which enforces the calling user's permissions.
         require_scheduler: returns the leader's scheduler, or raises UNAVAILABLE.
     """
 

@@ -83,7 +83,7 @@ class GatewaySupervisor:
             try:
                 async with self._start(port) as pipe:
                     while self._cluster_serving(port) is not None:
-                        with contextlib.suppress(CompactedError):  # start over with the whole state
+                        with contextlib.suppress(CompactedError):  # the watch fell behind, so resend everything
                             await self._send_updates(pipe, port)
             except Exception as error:  # boundary: reported as a cluster issue, on followers too
                 if (problem := _describe(error)) != self._problem:
@@ -121,7 +121,10 @@ class GatewaySupervisor:
             yield process.stdin
 
     async def _send_updates(self, pipe: asyncio.StreamWriter, port: int) -> None:
-        """Send the whole state and then its changes. Return when the gateway needs new settings or another port."""
+        """Send the gateway its settings and all token digests, and then stream changes to it.
+
+        Return when the gateway needs new settings or another port.
+        """
         cluster = self._cluster_serving(port)
         assert cluster is not None
         issued_s, inputs = self._clock.now(), self._settings_inputs(cluster)

@@ -21,10 +21,12 @@ from swarmpy.reasons import Reason
 def place_after_transfers(
     view: StoreView, node_set: NodeSet, requirements: NodeRequirements, tasks: Iterable[Task], now_s: float
 ) -> PlacementResult:
-    """Place the tasks that a transfer has stopped on its destination node or, if it has failed, on the old node.
+    """Place the tasks that replace those stopped by a volume transfer on the node that has the volume.
 
-    This is for tasks that no volume claim ties to a node: tasks that only read the volume, and tasks that follow
-    because of a `service==` constraint. They wait for that node as long as the transfer lasts. Tasks that the result
+    That is the destination node or, if the transfer has failed, the old node.
+
+    This is for tasks that no volume claim ties to a node: tasks that only read the volume, and tasks that move along
+    because of a `service==` constraint. They wait for the node as long as the transfer lasts. Tasks that the result
     omits may go anywhere.
     """
     oldest_first = sorted(view.all(VOLUME_TRANSFERS), key=lambda task: task.created_at)

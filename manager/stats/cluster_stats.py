@@ -118,7 +118,10 @@ class ClusterStats:
         }
 
     def clock_offsets(self) -> dict[str, float]:
-        """Return how many seconds each node's clock is ahead of this one, by node id, if the node has reported it."""
+        """Return how many seconds each node's clock is ahead of the leader's clock, by node id.
+
+        Nodes that have not reported their time are omitted.
+        """
         unix_offset_s = self._unix_offset_s()
         return {
             node_id: sample.report.sent_at - sample.received_s - unix_offset_s

@@ -44,7 +44,10 @@ class UsageHistory:
         self._next_frame_s = -math.inf
 
     def add(self, now_s: float, samples: Mapping[str, tuple[Usage, bool]]) -> None:
-        """Record each series' usage, and whether it is partial, at monotonic time `now_s`."""
+        """Record a sample for each service or node id, at monotonic time `now_s`.
+
+        A sample is the usage, and a flag that is true if some tasks were not measured.
+        """
         for key, (usage, is_partial) in samples.items():
             self._pending.setdefault(key, []).append((*msgspec.structs.astuple(usage), is_partial))
         while self._frames and self._frames[0].monotonic_s <= now_s - HISTORY_S:

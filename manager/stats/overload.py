@@ -1,8 +1,8 @@
-"""The verdict on whether a service is failing its requests, from its usage history. Pure.
+"""Detects from its usage history whether a service is failing its requests. Pure.
 
-An overloaded service returns errors, or lets its requests queue up. Some services always have a few errors or many
-open connections, so both are compared with the service's own past. The verdict must hold for two points in a row,
-which leaves out a single burst, and the errors that ended when the load balancers stopped using a lost node.
+An overloaded service returns errors, or lets its requests queue up. Some services always have a few errors or many open
+connections, so both are compared with the service's own past. Two history points in a row must show a failure. This
+ignores a single burst, and the errors that ended when the load balancers stopped using a lost node.
 
 Connections that the kernel forwards are not counted, so a service that has only those is never failing.
 """
@@ -16,14 +16,17 @@ from typing import Final
 from swarmpy.model.stats import StatsPoint, Usage
 
 LOOKBACK_S: Final = 900.0
-"""How much history the verdict needs."""
+"""How much usage history is needed to decide whether a service is failing."""
 BASELINE_AGE_S: Final = 60.0
 """Points at least this old count as the service's normal state. The managers notice an outage sooner than that."""
 MIN_ERRORS_PER_S: Final = 0.3
 """The lowest error rate that counts as failing. It amounts to more than one error per stats report."""
 MIN_ERROR_RATIO: Final = 0.05
 MAX_NORMAL_ERROR_RATIO: Final = 0.1
-"""The cap on the error ratio that counts as normal, since a new leader's history may start during the outage."""
+"""The highest error ratio that is accepted as a service's normal level.
+
+The normal level comes from the history, and a new leader's history may start during an outage.
+"""
 MIN_QUEUED: Final = 10
 MAX_QUEUE_S: Final = 1.0
 _POINTS_IN_A_ROW: Final = 2

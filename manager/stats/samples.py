@@ -77,7 +77,7 @@ class _ServiceUsageSum:
 
 @dataclass(slots=True)
 class ServiceUsageAggregator:
-    """Sums by service, built one node at a time so that the caller can yield in between."""
+    """The total usage of each service. Nodes are added one at a time, so the caller can yield to the event loop."""
 
     by_service: dict[str, _ServiceUsageSum] = field(default_factory=dict)
     has_traffic: bool = False  # some load balancer has reported
@@ -292,7 +292,10 @@ def _is_running(task: Task, sample: NodeStatsSample | None) -> bool:
 
 
 def _counts_requests(service: Service) -> bool:
-    """Return whether a service has a route or an HTTP port. A route's target port may also be published as TCP."""
+    """Return whether a service's HTTP requests are counted, which needs a route or an HTTP ingress port.
+
+    A route is enough, even if its target port is also published as plain TCP.
+    """
     ports = (port for port in service.endpoint.ports if port.mode is PublishMode.INGRESS)
     return bool(service.spec.routes) or any(port.app_protocol is AppProtocol.HTTP for port in ports)
 

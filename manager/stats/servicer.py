@@ -18,7 +18,7 @@ from swarmpy.model.base import Model
 
 
 class StatsServicer(stats_pb2_grpc.StatsServicer):
-    """Resolves the references in a request and encodes the rows."""
+    """The gRPC handlers for stats. Each looks up the requested services or nodes, and returns their usage."""
 
     def __init__(self, stats: ClusterStats, store: ApiStore) -> None:
         self._stats, self._store = stats, store

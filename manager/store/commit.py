@@ -27,8 +27,8 @@ class RowChange(msgspec.Struct, Generic[T], frozen=True, gc=False):
 class Commit(msgspec.Struct, frozen=True, gc=False):
     """One applied transaction: its net changes, with each row at most once. Revisions have no gaps.
 
-    `replaced_bytes` is the size of the replaced or deleted rows, which only this commit keeps in memory. `tables` is
-    derived from the changes.
+    `replaced_bytes` is the size of the old rows that the transaction replaced or deleted. Those rows stay in memory
+    only because this commit refers to them. `tables` is derived from the changes.
     """
 
     revision: int

@@ -121,7 +121,7 @@ class TransactionQueue:
         return entry in self._in_flight
 
     def clear(self) -> list[PendingTransaction]:
-        """Drop everything and return it, oldest first."""
+        """Empty the queue, and return all its transactions, oldest first."""
         dropped = [pending for entry in self._in_flight for pending in entry.group]
         dropped.extend(self._waiting)
         self._in_flight.clear()

@@ -83,9 +83,9 @@ class Snapshot:
 
 
 class SnapshotReader:
-    """Rebuilds a State from a snapshot's bytes, handed in as chunks of any size.
+    """Rebuilds a `StoreState` from a snapshot's bytes, which may arrive in chunks of any size.
 
-    Every method raises SwarmError: CORRUPT, or NOT_SUPPORTED for a newer format.
+    Its methods raise SwarmError: CORRUPT for a damaged snapshot, or NOT_SUPPORTED for a newer format.
     """
 
     def __init__(self) -> None:

@@ -24,14 +24,17 @@ from swarmpy.manager.store.tables import TABLES, T, Table
 GENESIS: Final = bytes(codec.DIGEST_BYTES)
 
 MAX_RESULTS: Final = 10_000
-"""Number of results kept. All managers must agree on it, so changing it requires a new entry format.
+"""How many request results are cached. All managers must agree, so a change requires a new log entry format.
 
-It counts requests rather than revisions: control loops write thousands of revisions a second and must not evict results
-that a client may still retry.
+The limit counts requests rather than revisions: control loops write thousands of revisions a second and must not evict
+results that a client may still retry.
 """
 
 MAX_RESULT_BYTES: Final = 64 * 1024 * 1024
-"""Maximum total size of the results. Results are small, but those of early releases held whole rows."""
+"""The maximum total size of the cached request results.
+
+A result is normally small, but those stored by early releases contain whole rows.
+"""
 
 _INTERN_POOL_SIZE: Final = 65_536
 

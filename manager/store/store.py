@@ -299,7 +299,7 @@ class Store:
         assert not self._queue.is_in_flight(entry), "the log must apply an entry before propose() returns"
 
     def _complete_entry(self, entry: ProposedEntry) -> None:
-        """Complete the transactions of our own applied entry and remove their writes from the overlay."""
+        """Complete the transactions of an applied entry that this manager proposed, and drop their pending writes."""
         for pending in entry.group:
             self._overlay.drop_writes(pending.keys, pending.revision)
             self._requests.pop(pending.transaction.request_id, None)

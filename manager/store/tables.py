@@ -82,16 +82,16 @@ class Scope(enum.Enum):
 
     STACK = enum.auto()  # owned by the stack in `spec.labels`: its viewers read rows, and its deployers write them
     SERVICE = enum.auto()  # like STACK, for the stack of the service `service_id`; operators may write too
-    PUBLIC = enum.auto()  # every user reads them, so handlers must remove any keys
+    PUBLIC = enum.auto()  # every user may read the rows, so handlers must remove any secret keys
     ADMIN = enum.auto()
     CUSTOM = enum.auto()  # like ADMIN, with exceptions in `stacks.py`, `visibility.py` or `roles.py` of `access/`
 
 
 @dataclass(frozen=True, slots=True)
 class StackOwner(Generic[T]):
-    """Assigns each row to the stack that it names.
+    """An access rule for a table whose rows belong to stacks. `stack_of` returns the stack of a row.
 
-    That stack's viewers may read the row, and its `writer` role may write.
+    That stack's viewers may read the row, and users with the role `writer` in the stack may write it.
 
     If `stack_of` returns None, the row belongs to the cluster, and the table's `Scope` applies to it.
     """

@@ -80,7 +80,7 @@ def cluster_spec(view: StoreView) -> ClusterSpec:
 
 
 def cluster_level(view: StoreView) -> int:
-    """Return the feature level that all managers have, or this release's if there is no cluster yet."""
+    """Return the feature level that all managers support. If there is no cluster yet, return this manager's level."""
     cluster = find_cluster(view)
     return features.LEVEL if cluster is None else cluster.feature_level
 

@@ -200,10 +200,10 @@ class WatchSource(Protocol):
 async def keep_watching(
     name: str, store: WatchSource, follow: Callable[[Watch], Awaitable[None]], *tables: Table[Any]
 ) -> NoReturn:
-    """Run `follow` with a watch of `tables`, and again with a new watch whenever it falls behind or returns.
+    """Run `follow` with a watch of `tables`. Restart it with a new watch if it returns or its watch falls behind.
 
-    `follow` must begin by reading the state. If it does so before its first await, the watch has exactly the changes
-    after that. `name` identifies the caller in the log.
+    `follow` must begin by reading the store. If it does so before its first await, the watch delivers exactly the
+    changes made after that read. `name` identifies the caller in the log.
     """
     while True:
         try:

@@ -38,7 +38,7 @@ def affected_users(view: StoreView, transfer: VolumeTransfer) -> list[VolumeUser
 
     These are the tasks that use the volumes and that run on, or have their data on, the transfer's old or new node.
 
-    Tasks that move along without mounting any of the volumes are included, unless they are already being stopped.
+    Tasks that mount none of the volumes but must move with them count too, unless they are already being stopped.
     """
     slots = {claim.owner for claim in affected_claims(view, transfer)} | strays(view, transfer)
     nodes = {transfer.old_node_id, transfer.node_id} - {""}

@@ -1,4 +1,4 @@
-"""The choice of a transfer's node: one to which the scheduler would let the replicas follow their data. Pure."""
+"""Chooses a volume transfer's destination: a node on which the scheduler can place the affected replicas. Pure."""
 
 from __future__ import annotations
 
@@ -71,7 +71,8 @@ class Destinations:
         node = view.get(NODES, transfer.node_id)
         # A cordon is temporary, and the transfer waits for it to end, so allow for that one obstacle.
         passing = int(node is not None and node.is_cordoned and not node.is_off_mesh)
-        # Check the services' current versions, not the tasks': a task keeps running after a placement-only update.
+        # Check each service's current version. A task's version may be older, since an update that changes only the
+        # placement leaves the task running.
         for version in filter(None, (view.get(SERVICE_VERSIONS, version_id(s.id, s.spec_version)) for s in services)):
             for verdict in self._explain(_without_met_constraints(version, coming)):
                 if verdict.node_id == transfer.node_id and len(verdict.obstacles) > passing:
@@ -102,7 +103,7 @@ def _needed_data_problem(
 
 
 def _without_met_constraints(version: ServiceVersion, coming: Collection[str]) -> ServiceVersion:
-    """Return a version without the `service==` constraints that will be met once these services have arrived."""
+    """Return `version` without the `service==` constraints that are met once the services in `coming` have moved."""
     met, placement = [rule for rule in needed_services(version.task) if is_met(rule, coming)], version.task.placement
     constraints = tuple(text for text in placement.constraints if parse(text) not in met)
     return replace(version, task=replace(version.task, placement=replace(placement, constraints=constraints)))

@@ -13,10 +13,11 @@ from swarmpy.model.volume_copy import VolumeCopy
 
 
 def use_copy(tx: Transaction, volume: str, node: Node, copy: VolumeCopy) -> list[str]:
-    """Make a node's volume the data of the replicas that use its name, and return those replicas.
+    """Make the replicas that mount `volume` use its existing copy on `node`, and return their names.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION if that would take a running replica away from its data, or is ambiguous.
+        SwarmError: FAILED_PRECONDITION if that would take a running replica away from its data, or if it is
+            unclear which copy to replace.
     """
     if transfer := active_transfer(tx, volume):
         raise precondition(f"volume {volume} has a {transfer.kind} in progress: see `swarmpy volume transfers`")

@@ -249,7 +249,7 @@ class TransferRunner:
         return False
 
     async def _require(self, call: Callable[[], Awaitable[None]]) -> None:
-        """Make a call without which the transfer fails."""
+        """Run `call` with retries, and fail the transfer if it does not succeed."""
         try:
             await self._retry(call)
         except SwarmError as error:
@@ -275,10 +275,14 @@ class TransferRunner:
 
     async def _set_message(self, transfer: VolumeTransfer, message: str) -> None:
         if await self._write(transfer, lambda _, stored: replace(stored, message=sanitize_text(message))):
-            raise _TransferError("it was aborted")  # that write has stored the reason; the step must not continue
+            # The step must not continue. `_write` has already stored why the transfer was aborted.
+            raise _TransferError("it was aborted")
 
     async def _write(self, transfer: VolumeTransfer, change: _Change) -> bool:
-        """Apply `change` if the transfer is still at its step and is not aborted. Return whether that step is over."""
+        """Apply `change` to the stored transfer, and return whether the step `transfer.step` is over.
+
+        `change` is skipped if the stored transfer is already at another step, or must be aborted.
+        """
 
         def write(tx: Transaction) -> bool:
             stored = tx.get(VOLUME_TRANSFERS, transfer.id)

@@ -1,4 +1,4 @@
-"""The steps of a volume transfer, each as the transaction that ends it. Pure.
+"""The steps of a volume transfer, and the store transactions that complete them. Pure.
 
     step       what happens                                            the replicas' data is
     copying    the source fills staging volumes; the tasks still run   the old copy
@@ -48,7 +48,7 @@ MAX_ENDED: Final = 50
 
 
 def abort_reason(view: StoreView, transfer: VolumeTransfer) -> str:
-    """Return why a transfer must give up its present step; empty if it continues."""
+    """Return why a transfer must abort its current step; empty if it can continue."""
     if transfer.step in (TransferStep.CLEANING, TransferStep.ENDED):
         return ""
     if transfer.is_canceled:
@@ -88,7 +88,8 @@ def stop_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
             return "waits for the rollback of its stack"
         users = [user for user in users if not is_held(rollbacks, user.task)]
     if transfer.kind is TransferKind.MOVE:
-        # The pending job of a `service run` is tied to the old node, and would find no data there.
+        # A job from `service run` that has no node yet is tied to the old node, where it would find no data after the
+        # move. So wait for such jobs too.
         pending = (user for user in volume_users(view, transfer.volumes) if not user.task.node_id)
         users += (user for user in pending if not has_affinity(user.version))
     for user in users:

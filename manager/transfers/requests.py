@@ -43,7 +43,7 @@ def create(tx: Transaction, transfer: VolumeTransfer, now_s: float) -> VolumeTra
 
 
 def check(view: StoreView, transfer: VolumeTransfer) -> VolumeTransfer:
-    """Return a new transfer with the names of its nodes. Raises FAILED_PRECONDITION unless it can start."""
+    """Raise FAILED_PRECONDITION unless a new transfer can start. Return it with its node names filled in."""
     require_feature_level(get_cluster(view), "volume transfers", features.VOLUME_TRANSFERS)
     Operations(view).admit(holds.of_transfer(view, transfer))
     named = with_node_names(view, transfer)
@@ -78,7 +78,7 @@ def obstacle(view: StoreView, transfer: VolumeTransfer) -> str:
 
 
 def release_problem(node: Node) -> str:
-    """Return the problem and its fix if a node's release has neither transfers nor backups; empty if it has them."""
+    """Return an error message if a node's swarmpy release is too old for transfers and backups; otherwise empty."""
     return f"node {node.name} runs a release before 0.4.0: upgrade it" if node.description.predates("0.4") else ""
 
 
@@ -118,7 +118,7 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
 
 
 def missing_sources(view: StoreView, transfer: VolumeTransfer) -> Iterator[str]:
-    """Yield a message for each volume of a move that its old node has lost, or has only in an earlier state."""
+    """Yield a message for each volume that cannot be moved because its data is lost or outdated on the old node."""
     claims = affected_claims(view, transfer) if transfer.kind is TransferKind.MOVE else ()
     for claim in {claim.source: claim for claim in claims if claim.node_id == transfer.old_node_id}.values():
         if claim.is_missing:
@@ -149,7 +149,7 @@ def _data_problems(view: StoreView, transfer: VolumeTransfer, task_count: int) -
 
 
 def _placement_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Iterator[str]:
-    """Yield the services, running or not, that could not follow their data to another node."""
+    """Yield a message for each service, running or not, that uses the transferred data but cannot run on `node`."""
     claims = () if transfer.is_in_place else affected_claims(view, transfer)
     for name in sorted({claim.service for claim in claims}):
         replicas = len({claim.slot for claim in claims if claim.service == name})

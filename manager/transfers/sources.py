@@ -17,7 +17,7 @@ MAX_LIVE_PASSES: Final = 3
 SHORT_PASS_S: Final = 3.0
 """After a copy pass this short, so few changes remain that another pass would not shorten the tasks' downtime."""
 MAX_FINAL_PASSES: Final = 3
-"""The most copy passes after the tasks have stopped. A pass is repeated only if the copy differs from its source."""
+"""The maximum number of copy passes once the tasks have stopped. Passes end as soon as the copy equals its source."""
 
 _log: Final = structlog.get_logger()
 
@@ -106,10 +106,10 @@ class UploadedSource:
     """The data source of an import. It does nothing, since the client has already filled the staging volume."""
 
     async def stage(self, transfer: VolumeTransfer) -> None:
-        """There is nothing to add."""
+        """Do nothing: the client has already uploaded the data."""
 
     async def finish(self, transfer: VolumeTransfer) -> None:
-        """There is nothing to add."""
+        """Do nothing: the uploaded data is already complete."""
 
     async def discard(self, transfer: VolumeTransfer) -> None:
-        """There is nothing to stop."""
+        """Do nothing: this source starts no work that would have to be stopped."""

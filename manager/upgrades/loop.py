@@ -120,7 +120,10 @@ class UpgradeRunner:
                 group.create_task(run_and_record(node))
 
     async def _run_on_node(self, upgrade: Upgrade, entry: NodeUpgrade, step: _Step) -> NodeUpgrade:
-        """Repeat a step until it has an outcome. A node is unreachable for a while whenever it restarts."""
+        """Retry an upgrade step on a node until it succeeds, fails or times out; return the node's updated plan entry.
+
+        Retries are needed because a node is unreachable for a while whenever it restarts.
+        """
         deadline_s, cause = self._clock.monotonic() + NODE_TIMEOUT_S, ""
         async with self._connect(entry.node_id) as releases:
             while self._clock.monotonic() < deadline_s:
@@ -132,7 +135,7 @@ class UpgradeRunner:
                         return outcome
                     cause = "it responds, but is not ready"
                 except SwarmError as error:
-                    cause = error.message.removeprefix(f"node {node.name}: ")  # the plan names the node
+                    cause = error.message.removeprefix(f"node {node.name}: ")  # the entry already has the name
                     if error.code in _REFUSALS:  # the node still works, so a rollback can continue without it
                         refused = UpgradeStep.SKIPPED if entry.step is UpgradeStep.RESTORING else UpgradeStep.FAILED
                         return replace(entry, step=refused, message=cause)

@@ -85,7 +85,8 @@ def next_action(upgrade: Upgrade, nodes: Mapping[str, Node], raft: RaftStatus, t
     if upgrade.has_ended:
         return None
     if upgrade.state.is_final:
-        kept = upgrade.not_restored  # they need their previous release for another rollback
+        # Do not prune the nodes that a rollback failed to restore: another rollback needs their previous release.
+        kept = upgrade.not_restored
         return Prune([node for node in upgrade.nodes if node not in kept and not absence(nodes.get(node.node_id))])
     if switching := upgrade.nodes_at(UpgradeStep.SWITCHING, UpgradeStep.RESTORING):
         is_next = any(member_id_of(nodes.get(entry.node_id)) == raft.member_id for entry in switching)
@@ -182,12 +183,16 @@ def may_confirm(node: Node, raft: RaftStatus) -> bool:
 
 
 def with_outcome(upgrade: Upgrade, before: NodeUpgrade, after: NodeUpgrade) -> Upgrade:
-    """Return the plan with the outcome of an action on one node. An admin may have changed the plan meanwhile."""
+    """Return the plan with a node's entry changed from `before` to `after`, the outcome of an action.
+
+    An admin may have changed the plan while the action ran. If `before` is no longer in it, the outcome is ignored.
+    """
     if before not in upgrade.nodes:
         return upgrade
     is_overtaken = upgrade.state is UpgradeState.ROLLING_BACK and before.step is not UpgradeStep.RESTORING
     if is_overtaken and after.step in (UpgradeStep.FAILED, UpgradeStep.SKIPPED):
-        after = msgspec.structs.replace(after, step=UpgradeStep.PENDING, message="")  # it must not pause the rollback
+        # The action belongs to the upgrade that is now being rolled back, so its failure must not pause the rollback.
+        after = msgspec.structs.replace(after, step=UpgradeStep.PENDING, message="")
     if after.step is UpgradeStep.FAILED and not any(node.attempt for node in upgrade.nodes):
         upgrade = msgspec.structs.replace(upgrade, state=UpgradeState.CANCELED)
     return with_nodes(upgrade, [after])

@@ -28,7 +28,7 @@ from swarmpy.model.upgrade import (
 
 
 def start(view: StoreView, archives: Sequence[UpgradeArchive], unlock_key: str, now_s: float) -> Upgrade:
-    """Return the plan of a new upgrade, or the resumed plan of the current one if it has the same archives.
+    """Return the plan of a new upgrade. If an upgrade with the same archives is in progress, resume its plan instead.
 
     Raises:
         SwarmError: INVALID_ARGUMENT or FAILED_PRECONDITION.

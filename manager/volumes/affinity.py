@@ -13,7 +13,7 @@ whether it may go anywhere else, and what the user is told if it does. Take `db.
     node1 returns      node2, node1           stays on node2, which has the latest writes
     node2 fails        node2, node1           waits for node2
 
-With the safe defaults, a single replica has `require` unless it sets something else.
+With swarmpy's safe defaults (as opposed to Docker's), a single replica has `require` unless it sets something else.
 
 The last row is the exception to `prefer`. Going back to node1 would look like a recovery, but would hide every write
 since the first failure, and each further outage would switch copies again. With `require`, the task already waits in
@@ -69,15 +69,16 @@ class VolumeNodeAffinity:
 
     @property
     def lacking(self) -> list[VolumeClaim]:
-        """The claims that the task must wait for, but whose data it cannot get by waiting.
+        """The claims that block the task even if their nodes are available.
 
-        That data is missing, or is on another node than the newest data. A user has to restore it or release the claim.
+        Their data is missing, or is on a different node from the slot's newest data. A user has to restore the data or
+        release the claim.
         """
         apart = (claim for claim in self.binding if claim.node_id != self.binding[0].node_id and not claim.is_directory)
         return list(dict.fromkeys((*(claim for claim in self.binding if claim.is_missing), *apart)))
 
     def left_behind(self, node_id: str) -> list[VolumeClaim]:
-        """Return the claims on the newest data that a task would lack on this node, if that warrants a warning."""
+        """Return the claims on the newest data that is not on this node. Only claims in `reported` are included."""
         return [claim for claim in self.latest if claim.node_id != node_id and claim in self.reported]
 
     def warning(self, node_id: str) -> str:
@@ -172,7 +173,7 @@ def _is_away(node: Node | None) -> bool:
 def _mounted_copies(
     view: StoreView, task: Task, version: ServiceVersion, as_of: float
 ) -> Iterator[tuple[VolumeClaim, Mount]]:
-    """Yield the claims on the copies that the task would mount on their nodes, each with its mount."""
+    """Yield a (claim, mount) pair for each copy of data that the task would mount if it ran on the copy's node."""
     service = owner_name(version.name).casefold()
     slot = _first_slot(view, service) if is_hook_job(version.name) else task.slot
     mounts = mounts_by_source(version, task, Node(id=""))

@@ -157,7 +157,8 @@ def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Rep
 def _needed_volumes(view: StoreView, service: Service, mounted: Collection[str]) -> frozenset[str]:
     """Return the volumes that must move with a replica: its mounted volumes, and its volume group's shared volumes.
 
-    The group's volumes are included because the service that links them may be a reader that has no task now.
+    A volume group is a set of services that are linked by shared volumes. Its volumes must be added explicitly, because
+    the service that links two of them may only read them, and may have no task now.
     """
     if service.spec.mode.kind.is_global or service.spec.task.placement.volume_affinity is VolumeAffinity.NONE:
         return frozenset()

@@ -73,14 +73,14 @@ def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
 
 
 def data_image(view: StoreView, spec: ServiceSpec, prefix: str = "") -> str:
-    """Return the exact image that last ran on the data which a new service would find; empty if there is none.
+    """Return the exact image that last ran with the existing volume data that a new service would mount.
 
-    Only images with the same tag as the spec's image count.
+    Only images with the same tag as the spec's image count. The result is empty if there is no such image.
 
     All claims under the service's name are searched, since the spec does not show the volumes that its image declares.
 
     Args:
-        prefix: only the data of services whose names start with it counts.
+        prefix: only the data of services whose names start with this prefix counts.
     """
     claims = [*claims_by(view, "service", spec.name.casefold()), *(data.claim for data in replica_data(view, spec))]
     images = (

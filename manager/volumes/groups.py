@@ -1,7 +1,8 @@
 """Volume groups: where the services that share local volumes belong, so that they see the same files. Pure.
 
-This is a safe default. A group is derived from the services' mounts, tasks and volume claims, and is not stored. It
-only guides new tasks, and a slot's own data comes first, so no running task and no replica with data is moved.
+Groups are part of swarmpy's safe defaults, which a cluster can use in place of Docker's defaults.
+A group is derived from the services' mounts, tasks and volume claims, and is not stored. It only guides new tasks, and
+a slot's own data comes first, so no running task and no replica with data is moved.
 
 A slot that has written to a shared volume *leads*: its own volume affinity decides whether it may leave the node.
 Every other slot *follows*: it goes where the data is. Take `app`, which writes to `media`, and `nginx`, which reads it:
@@ -110,9 +111,9 @@ class VolumeGroup:
         return [claim for claim in self.data if claim.source not in available]
 
     def awaited_node(self) -> Node | None:
-        """Return the unavailable node that the group must wait for although it has no shared data, if any.
+        """Return the unavailable node that a group without shared data must wait for, if there is such a node.
 
-        Such a group may share only a database's socket, for example.
+        A group has no shared data if, for example, its shared volume holds only a database's socket.
         """
         node_ids = () if self.data or self.homes() else sorted({task.node_id for _, task in self._tasks})
         nodes = (self._view.get(NODES, node_id) for node_id in node_ids)
@@ -237,7 +238,7 @@ class VolumeGroup:
         return {(name, task.slot): task.node_id for name, task in by_age if task.is_wanted}
 
     def _is_in_use(self, claim: VolumeClaim) -> bool:
-        """Return whether the claim's slot has a wanted task, and still writes to its volume."""
+        """Return whether the claim's slot has a task that should be running, and still writes to the claimed volume."""
         return claim.owner in self._wanted_slots and _writes(self.services[claim.service], claim.source)
 
     def _is_leaving(self, claim: VolumeClaim) -> bool:
@@ -300,7 +301,7 @@ class VolumeGroup:
         return any(claim.node_id == node_id for claim in binding)
 
     def _is_only_node(self, node_id: str) -> bool:
-        """Return whether a node meets the constraints and platforms of all members, and no other available one does."""
+        """Return whether this node, and no other available node, meets every group member's placement rules."""
 
         def suits_all(node: Node) -> bool:
             placements = (service.spec.task.placement for service in self.services.values())
@@ -394,7 +395,7 @@ def _writes(service: Service, volume: str) -> bool:
 def _connected(
     view: StoreView, service: Service, mounts: Mapping[str, Mount]
 ) -> tuple[dict[str, Service], Counter[str]]:
-    """Return a service and all that are connected to it by volumes, and the number of users of each volume."""
+    """Return `service` and all services linked to it by shared volumes, and how many services mount each volume."""
     own_name = service.name.casefold()
     services, users = {own_name: service}, Counter[str]()
     pending, seen = list(mounts.values()), set()

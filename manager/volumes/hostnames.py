@@ -1,6 +1,6 @@
 """The hostname of a replica with data, which programs such as RabbitMQ write into that data. Pure.
 
-This is a safe default. The name travels with the data:
+With swarmpy's safe defaults (as opposed to Docker's), the hostname is passed along with the data:
 
     from              to                 when
     the slot's claim  its next task      the scheduler assigns the task
@@ -8,7 +8,8 @@ This is a safe default. The name travels with the data:
     a claim           the next claim     a transfer has made a new copy
     a claim           a backup           it is saved; a restore takes the name back
 
-A task without a stored name has the default one, which follows from its id. So an upgrade needs no write to keep it.
+A task without a stored hostname has the default hostname, which is derived from its id. So a task from before an
+upgrade keeps its hostname without a write to the store.
 """
 
 from __future__ import annotations
@@ -73,7 +74,7 @@ def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
 
 
 def _end_time(task: Task) -> float:
-    """Return when a task ended: infinity if it is still wanted, and 0 if it was lost with its node."""
+    """Return when a task ended: infinity if it should still be running, and 0 if it was lost with its node."""
     return math.inf if task.is_wanted else 0.0 if task.state is TaskState.ORPHANED else task.status_at
 
 

@@ -121,7 +121,11 @@ def keep_engine_data(tx: Transaction, service: Service) -> Service:
 
 
 def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
-    """Yield the tasks whose version has got image volumes, or whose nodes must now start to report them."""
+    """Yield the tasks that must be sent to their nodes again after `commit`.
+
+    Either their service version has gained mounts for the image's VOLUME paths, or their nodes must now start to report
+    those paths.
+    """
     service_ids = {
         change.after.service_id
         for change in commit.changes_to(SERVICE_VERSIONS)

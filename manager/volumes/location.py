@@ -55,7 +55,7 @@ class Location:
 def locate(
     view: StoreView, service: str, slot: int, volumes: Collection[str] = (), *, as_of: float = float("inf")
 ) -> dict[str, Location]:
-    """Return where a replica's data is, by the volume or directory that it has written to or is about to mount.
+    """Return where a replica's data is, keyed by each volume or directory that it has written to or will mount.
 
     A slot without a claim on a volume inherits the claims of removed services, so a renamed service finds its data. A
     single replica also inherits the claims of its service's other slots, as it may have had another number.

@@ -82,7 +82,10 @@ class VolumeClaimRecorder:
         return copy if not report.has_identities or transfer_id in ("", copy.transfer_id) else None
 
     def nodes_with(self, name: str) -> set[str]:
-        """Return the ids of the nodes that report a volume with files or, if none does, an empty one."""
+        """Return the ids of the nodes that have files in the volume `name`.
+
+        If the volume is empty everywhere, return all nodes that have it.
+        """
         copies = {node_id: report.copies[name] for node_id, report in self._volumes.items() if name in report.copies}
         return {node_id for node_id, copy in copies.items() if not copy.is_empty} or set(copies)
 
@@ -248,9 +251,10 @@ def _siblings(view: StoreView, claim: VolumeClaim) -> list[VolumeClaim]:
 
 
 def _lacking_data(view: StoreView, task: Task, service: str) -> list[VolumeClaim]:
-    """Return claims of the task's slot, marked as left behind, on the data that the task has started without.
+    """Return claims on the data that a task has started without, because that data is on another node.
 
-    The data may have been inherited from a removed service or from another slot.
+    Each claim is marked as left behind. It is also assigned to the task's slot, since the data may have been inherited
+    from a removed service or from another slot.
     """
     return [
         msgspec.structs.replace(
@@ -280,9 +284,9 @@ def _move(task: Task, left: VolumeClaim, node_name: str) -> DataLeftBehind:
 def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
     """Return a node's volume claims that can be deleted.
 
-    A claim on a deleted volume is kept while its task is still stored, since it would be derived from that task again.
-    It is also kept while a transfer that has pinned it is in progress. A claim on a removed node is kept until a user
-    has acknowledged that its data was left behind.
+    A claim on a deleted volume is kept while its task is still stored, since the claim would be derived from that task
+    again. A pinned claim is also kept while a transfer of its volume is in progress. A claim on a removed node is kept
+    until a user has acknowledged that the data was left behind.
     """
     claims = claims_by(view, "node_id", node_id)
     if view.get(NODES, node_id) is None:

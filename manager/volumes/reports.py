@@ -31,7 +31,7 @@ from swarmpy.rpc.convert import from_proto
 
 
 def report_from_proto(message: pb.LocalVolumeNames) -> VolumeReport | None:
-    """Return a node's report; None if it does not list the volumes."""
+    """Convert a node's list of volumes from protobuf. Return None if the node has too many volumes to list them."""
     if message.too_many:
         return None
     if not message.has_identities or len(message.copies) != len(message.names):
@@ -73,7 +73,8 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
 def rejoined_host(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> Node | None:
     """If a claim's lost machine has rejoined as a new node with the same copy of the data, return the new node.
 
-    The node's name must be the same too. A clone of the machine also has that copy, but lacks the later writes.
+    The new node must also have the old node's name. Otherwise it could be a clone of the machine, which has the same
+    copy but lacks the later writes.
     """
     if claim.copy is None or not claim.has_data or not is_away(view, claim.node_id):
         return None

@@ -34,13 +34,13 @@ def is_unrecorded(view: StoreView, claim: VolumeClaim) -> bool:
 
 
 def record(tx: Transaction, claim: VolumeClaim) -> None:
-    """Store that a task has run, which clears the flags that were set for the slot's previous task."""
+    """Store the claim of a task that has run. This clears any flags that were set for the slot's previous task."""
     if is_unrecorded(tx, claim):
         _put(tx, claim)
 
 
 def lacks_image(view: StoreView, claim: VolumeClaim) -> bool:
-    """Return whether a task's claim was stored before the swarm could record its image."""
+    """Return whether the stored claim lacks its task's image, because the swarm could not record images at the time."""
     stored = view.get(VOLUME_CLAIMS, claim.id)
     return stored is not None and stored.task_id == claim.task_id and stored.image != claim.image
 
@@ -185,7 +185,10 @@ def give_up_volumes(tx: Transaction, volumes: Collection[str]) -> None:
 
 
 def restore_hostname(tx: Transaction, volume: str, node_id: str, hostname: str) -> None:
-    """Give the hostname from a backup to one replica of a restored volume, preferably the one that is backed up."""
+    """Give the hostname saved in a backup to one replica that uses the restored volume.
+
+    A replica that already has this hostname is preferred, and then a replica of the service that is backed up.
+    """
     status = tx.get(BACKUPS, volume)
     saved = "" if status is None else status.service.casefold()
 
@@ -205,7 +208,10 @@ def _key(claim: VolumeClaim) -> tuple[str, int, str]:
 
 
 def _inherited_claim(view: StoreView, claim: VolumeClaim, node_id: str) -> VolumeClaim | None:
-    """Return the claim from which a slot inherits its data on a node, if it has yet to run on that copy."""
+    """Return the claim through which `claim`'s slot inherits a copy of its data on a node.
+
+    Return None if the newest copy is not on that node, or if the slot has already run on that copy.
+    """
     location = locate(view, *claim.owner, (claim.source,))[claim.source]
     is_inherited = location.copies and location.own is None and location.copies[0].node_id == node_id
     return location.copies[0] if is_inherited else None

@@ -45,7 +45,7 @@ def mounted_volumes(version: ServiceVersion, task: Task, node: Node) -> dict[str
 
 
 def claimed_mount(view: StoreView, claim: VolumeClaim) -> Mount | None:
-    """Return the mount through which the next task of a claim's slot would write to its data; None if it would not."""
+    """Return the writable mount of a claim's volume or directory in the slot's next task; None if there is none."""
     node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
     for service in view.find(SERVICES, "name", claim.service):
         task = next_task(service, claim.slot)
@@ -115,7 +115,7 @@ def data_nodes(view: StoreView, volume: str) -> list[str]:
 
 
 def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
-    """Return the claims on a node's data that its services would miss, even if they are stopped at the moment.
+    """Return the claims on the data that existing services, running or not, would lose along with a node.
 
     That is each slot's newest data, and data that was left behind without a user's acknowledgment.
     """

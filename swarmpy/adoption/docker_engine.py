@@ -111,7 +111,7 @@ async def read_swarm(host: str) -> DockerSwarm:
 
 
 def _negotiate_version(reported: Any, host: str) -> str:
-    """Return the API version that our parsers are written for, or the nearest version that the engine accepts."""
+    """Return the Docker API version to use: `API_VERSION`, or the nearest version that the engine accepts."""
     try:
         newest = min(API_VERSION, str(reported["ApiVersion"]), key=_version_numbers)
         return max(newest, str(reported.get("MinAPIVersion") or newest), key=_version_numbers)

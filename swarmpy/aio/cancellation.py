@@ -54,7 +54,8 @@ async def race(*coroutines: Coroutine[Any, Any, T]) -> T:
 async def accept_connection(listener: socket.socket) -> tuple[socket.socket, Any]:
     """Return the next connection of a non-blocking listener, and the peer's address.
 
-    `loop.sock_accept` leaks a connection that arrives just as it is cancelled. This leaves it in the listen queue.
+    `loop.sock_accept` leaks a connection that arrives just as the call is cancelled. This function leaves such a
+    connection in the listen queue.
     """
     while True:
         try:
@@ -67,7 +68,10 @@ async def accept_connection(listener: socket.socket) -> tuple[socket.socket, Any
 
 
 async def wait_readable(descriptor: int) -> None:
-    """Wait without reading. `loop.sock_recv` can lose data when it is cancelled."""
+    """Wait until a file descriptor is readable, without reading from it.
+
+    Unlike `loop.sock_recv`, this cannot lose data when it is cancelled.
+    """
     loop, readable = asyncio.get_running_loop(), asyncio.Event()
     loop.add_reader(descriptor, readable.set)
     try:

@@ -14,7 +14,8 @@ _T = TypeVar("_T")
 async def run_in_dedicated_thread(work: Callable[[], _T], deadline_s: float | None = None) -> _T:
     """Run `work` in a new thread and return its result. On TimeoutError the thread keeps running.
 
-    The event loop's thread pool is small: such calls could use it up and stall the node.
+    The event loop's thread pool is not used because it is small. Calls that block indefinitely could exhaust it and
+    stall the node.
     """
     done: Future[_T] = Future()
     done.set_running_or_notify_cancel()

@@ -19,9 +19,7 @@ _MAX_MAGIC_BYTES: Final = 6
 
 
 class _Decompressor(Protocol):
-    """A decompressor for one of the concatenated streams in a compressed file; `unused_data` holds
-    the bytes after it.
-    """
+    """A decompressor for one stream of a compressed file. `unused_data` holds the bytes that follow the stream."""
 
     @property
     def eof(self) -> bool: ...
@@ -49,7 +47,7 @@ class _GzipDecompressor:
 
 
 class _ZstdDecompressor:
-    """Loads zstd only when it is needed, and raises OSError for corrupt data, as the bz2 decompressor does."""
+    """A zstd decompressor that imports zstd lazily. Like the bz2 decompressor, it raises OSError for corrupt data."""
 
     def __init__(self) -> None:
         from swarmpy.archive.zstandard import zstd

@@ -36,8 +36,8 @@ def archive_name(path: str) -> str:
     """Return the name that `path` gets in an archive.
 
     Clients rename entries based on the last component of the path they requested. If that component is `.`, the name
-    must be `.` too, or the client would extract the files next to its target. Entries of the root directory start with
-    a slash.
+    must be `.` too, or the client would extract the files beside its destination directory instead of into it. The root
+    directory is named `/`, so its entries start with a slash.
     """
     return "." if refers_to_directory_contents(path) else posixpath.basename(posixpath.normpath(f"/{path}")) or "/"
 

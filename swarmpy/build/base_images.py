@@ -84,7 +84,7 @@ class BaseImageProvider:
             return source, found
         auth = await self._credentials(name)
         if found is None and await find_local_image(self._client, source, "") is not None:
-            # The tag belongs to an image of another platform, which a pull by tag would replace.
+            # The node has this tag for another platform. Pull by digest, since a pull by tag would replace that image.
             source = await self._images.resolve(source, auth=auth)
         await self._images.pull(source, platform=platform, auth=auth)
         return source, await self._images.get(source, platform=platform)

@@ -138,7 +138,7 @@ async def run_build(buildah: Buildah, spec: BuildSpec, bases: BaseImages, direct
 async def _load(
     client: Client, buildah: Buildah, image_id: str, name: str, stored: Mapping[str, Descriptor], directory: Path
 ) -> list[str]:
-    """Copy an image from buildah to the node, except the layers in `stored`; return its names there."""
+    """Copy an image from buildah to the node, skipping the layers in `stored`. Return the image's names on the node."""
     image = await export_image(buildah, image_id, directory, stored)
     archive = directory / "image.tar"
     await asyncio.to_thread(write_archive, archive, image, stored)

@@ -35,7 +35,7 @@ _PREDEFINED: Final = frozenset(prefix + suffix for prefix in ("BUILD", "TARGET")
 class DockerfileImageReference:
     """An instruction's reference to an image or a stage. Undefined variables stay unexpanded in `name`.
 
-    Only FROM sets the other fields: its `--platform`, its stage name, and its zero-based line range.
+    The other fields are set only for a FROM instruction: its `--platform`, its stage name, and its zero-based lines.
     """
 
     name: str
@@ -54,9 +54,9 @@ def image_uses(
     """Return a Dockerfile's references to images, in order.
 
     Args:
-        arguments: `--build-arg` values, which override ARG defaults, and `platform_arguments`.
+        arguments: the `--build-arg` values, which override ARG defaults, and predefined arguments such as TARGETARCH.
         contexts: the names of additional build contexts, which are not images.
-        target: limits the result to what this stage needs; empty is the last stage, None all stages.
+        target: limits the result to what this stage needs. An empty string means the last stage; None means all stages.
     """
     no_images = {SCRATCH, *(name.lower() for name in contexts)}
     return tuple(
@@ -170,7 +170,7 @@ def mount_ids(dockerfile: str, kind: str) -> tuple[str, ...]:
 def with_mount_digests(dockerfile: str, digest: Callable[[str | None, str], str]) -> str:
     """Insert an ARG before each RUN that has bind mounts. The ARG's value changes when the mounted files do.
 
-    buildah's cache ignores those files, so it would reuse the step's old result. Arguments are part of its cache key.
+    buildah's cache key ignores the mounted files, so buildah would reuse the step's old result. The key includes ARGs.
 
     Args:
         digest: describes a mount, given its `from` and `source`. `from` is None if it names a stage.

@@ -62,7 +62,7 @@ class StageState:
 
 
 def needs_conversion(dockerfile: str) -> bool:
-    """Return whether any mount has no type, or a target that may be relative."""
+    """Return whether a `RUN --mount` must be rewritten for buildah: it has no type, or its target may be relative."""
     return any(
         "type" not in mount or not mount.get(key, "/").startswith("/")
         for word, rest, _ in parse_instructions(dockerfile)
@@ -73,7 +73,7 @@ def needs_conversion(dockerfile: str) -> bool:
 
 
 def with_absolute_targets(dockerfile: str, arguments: Mapping[str, str], bases: Mapping[int, StageState | int]) -> str:
-    """Return the Dockerfile with absolute targets, and the same number of lines.
+    """Return the Dockerfile with its `RUN --mount` targets made absolute. The number of lines stays the same.
 
     Args:
         arguments: the values of ARGs.

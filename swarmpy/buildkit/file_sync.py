@@ -86,7 +86,10 @@ def _batches(entries: Sequence[pb.Stat]) -> Iterator[range]:
 
 
 async def _fetch_batch(call: Call, entries: Sequence[pb.Stat], batch: range, out: IO[bytes]) -> None:
-    """Fetch a batch of entries and write them in order, with the sizes that were actually received."""
+    """Fetch the entries whose indexes are in `batch`, and write them in order to the tar archive `out`.
+
+    Each tar header gets the size that was actually received, since a file may have changed after it was listed.
+    """
     wanted = [number for number in batch if _has_data(entries[number])]
     for number in wanted:
         await send_packet(call, pb.Packet(kind=pb.Packet.REQ, id=number))
