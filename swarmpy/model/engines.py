@@ -15,7 +15,7 @@ from swarmpy.model.spec import IMAGE_LABEL, ContainerSpec, ServiceSpec
 from swarmpy.model.swarm_image import is_swarm_image
 
 DATABASE_LABEL: Final = "swarmpy.image.database"
-"""The label of a service whose built image is based on a database. Its value is from `database_base`."""
+"""The service label that marks a built image as based on a database image. `database_base` computes its value."""
 DATABASE_STOP_S: Final = 60
 
 
@@ -120,8 +120,8 @@ def is_changing_file(name: str, content: bytes) -> bool:
 def database_base(image_env: Iterable[str], image_command: Sequence[str] = ()) -> str:
     """Return a summary of the database settings in an image's configuration; empty if the image has no database.
 
-    An example is `CMD=postgres PGDATA=/var/lib/postgresql/data PG_VERSION=17.2`. An image that only uses a server's
-    tools has no `CMD`.
+    An example is `CMD=postgres PGDATA=/var/lib/postgresql/data PG_VERSION=17.2`. The summary includes `CMD` only if the
+    image starts a database server, not if it only uses the server's tools.
     """
     names = {"PGDATA", *(engine.version_variable for engine in ENGINES if engine.version_variable)}
     entries = {entry for entry in image_env if entry.partition("=")[0] in names}
@@ -145,7 +145,10 @@ def find_engine(spec: ServiceSpec) -> Engine | None:
 
 
 def official_postgres_base(spec: ServiceSpec) -> str:
-    """Return the `database_base` that the tag of an official PostgreSQL image implies; empty for other images."""
+    """Return the database settings that an official PostgreSQL image's tag implies; empty for other images.
+
+    The result has the format of `database_base`, such as `CMD=postgres PGDATA=/var/lib/postgresql/data`.
+    """
     major = re.match(r"(\d+)", _split_tag(spec.task.container.image)[1])
     if major is None or not _is_official(spec, POSTGRES):
         return ""
@@ -184,7 +187,10 @@ def _may_save(container: ContainerSpec, engine: Engine) -> bool:
 
 
 def _repository(spec: ServiceSpec) -> str:
-    """Return the name of a service's image without its tag. An uploaded image has the name from the stack file."""
+    """Return the name of a service's image without its tag.
+
+    For an image that was uploaded to the swarm, return the image name that the stack file gives.
+    """
     image = spec.task.container.image
     image = spec.labels.get(IMAGE_LABEL, image) if is_swarm_image(image) else image
     return _split_tag(image)[0]

@@ -1,13 +1,13 @@
 """Restart counts and patterns of failure, from the history that each task inherits from its predecessor. Pure.
 
-Three crashes make a pattern, but only if they are apart. Replicas that crash together, or one that crashes again and
-again until its database has started, had one bad moment:
+Three crashes make a pattern, but only if they are at least a minute apart. Replicas that crash together count as one
+incident. So does a replica that crashes repeatedly until its database has started:
 
     replica 1 crashes at   0 s, 1 s, 3 s, 8 s     counts once: each follows the last within a minute
-    replica 2 crashes at   2 s                    does not count: within a minute of the last that did
+    replica 2 crashes at   2 s                    does not count: within a minute of the last counted crash
     replica 2 crashes at   400 s, 470 s           counts twice, which makes the pattern
 
-A loop that does not end is reported as missing replicas instead.
+A crash loop that does not end is reported as missing replicas instead.
 """
 
 from __future__ import annotations

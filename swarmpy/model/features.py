@@ -59,7 +59,7 @@ SECRETS: Final = 6
 """Minimum feature level for secrets."""
 
 RESULTS: Final = 6
-"""Minimum feature level for recording a request's result, for retries, as a row id instead of the whole row."""
+"""Minimum feature level for storing only a row's id, not the whole row, as the result that a retried request gets."""
 
 MODES: Final = 6
 """Minimum feature level for service modes other than replicated."""
@@ -152,7 +152,10 @@ BACKUPS: Final = 8
 """Minimum feature level for backup targets, backup policies and the status of backups."""
 
 VOLUME_TRANSFERS: Final = 8
-"""Minimum feature level for moving, importing and restoring volumes, and for pinned and superseded claims."""
+"""Minimum feature level for moving, importing and restoring volumes.
+
+It is also needed to pin a replica to the node with its volume, and to mark a copy of a volume as superseded.
+"""
 
 SWARM_IMAGES: Final = 8
 """Minimum feature level for images that are uploaded to the swarm.
@@ -167,7 +170,10 @@ TASK_FAILURES: Final = 8
 """Minimum feature level for recording a task's OOM kills, and its replica's restart count and failure times."""
 
 RECEIVER_OPTIONS: Final = 8
-"""Minimum feature level for a receiver's stacks, severities, headers and CA, and an alert's stack and services."""
+"""Minimum feature level for an alert receiver's options: its stacks, severities, headers and CA.
+
+It is also needed to record an alert's stack and services.
+"""
 
 ALERT_MUTES: Final = 8
 """Minimum feature level for muting alerts."""
@@ -197,7 +203,10 @@ PARTIAL_TRIALS: Final = 9
 """Minimum feature level for recording which part of a repository a trial restore has read."""
 
 BACKUP_OWNERS: Final = 9
-"""Minimum feature level for recording a backup target's owner and state retention, and shrunk backups."""
+"""Minimum feature level for recording a backup target's owner and how long it keeps backups of the cluster's state.
+
+It is also needed to mark a backup that is suddenly empty or tiny.
+"""
 
 VOLUME_COPIES: Final = 9
 """Minimum feature level for recording which copy of a volume holds a replica's data, and whether it is missing."""
@@ -215,10 +224,10 @@ ACME_DNS: Final = 9
 """Minimum feature level for a DNS provider for ACME, and for recording the state of its zone."""
 
 HEADER_LIMITS: Final = 9
-"""Minimum feature level for choosing the limit on the headers of routes."""
+"""Minimum feature level for choosing the size limit of HTTP headers on routes."""
 
 MANAGED_FIREWALLS: Final = 9
-"""Minimum feature level for managing the nodes' ufw, and for recording what they report about it."""
+"""Minimum feature level for managing the ufw firewall on nodes, and for recording each node's ufw status."""
 
 FORMER_HOSTNAMES: Final = 9
 """Minimum feature level for recording the hostnames that a node has had."""
@@ -230,7 +239,10 @@ KEPT_HOSTNAMES: Final = 10
 """Minimum feature level for recording the hostname of a replica with data."""
 
 WRITABLE_FILES: Final = 10
-"""Minimum feature level for writable uploads, and for recording the unsaved files that a user has acknowledged."""
+"""Minimum feature level for mounting uploaded project files as writable.
+
+It is also needed to record that a user has acknowledged files that a task wrote outside its volumes.
+"""
 
 SMOKE_TEST_STATUSES: Final = 10
 """Minimum feature level for recording the HTTP statuses of a task's smoke test."""

@@ -20,7 +20,10 @@ def exposes_database(port: ServicePort) -> bool:
 
 
 class FirewallSettings(Model, frozen=True):
-    """What the leader tells a node about its firewall. The node derives the other rules from endpoints and routes."""
+    """The firewall settings that the leader sends to a node.
+
+    They do not cover all rules: the node derives the rest from the services' endpoints and routes.
+    """
 
     is_managed: bool = False
     is_manager: bool = False
@@ -32,7 +35,7 @@ class FirewallReport(Model, frozen=True):
     """The state of a node's ufw, in a swarm that manages its firewalls.
 
     Attributes:
-        problem: why ufw is not in force with the swarm's rules, with the fix; empty if it is.
+        problem: why ufw is not enforcing the swarm's rules, and how to fix that; empty if there is no problem.
         kept_open: the ports of other programs that stayed open when the node enabled ufw, such as `22/tcp (sshd)`.
     """
 

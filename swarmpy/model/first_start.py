@@ -28,9 +28,10 @@ def describe_half_initialized(service: Service, task: Task) -> str:
 
 
 def half_initialized_fix(service: Service, task: Task, node: str) -> str:
-    """Return advice on half-initialized data: the commands to start over with new volumes, or to accept the data.
+    """Return advice for a task whose first start failed and left its new volumes half-initialized.
 
-    `node` is the name or ID of the task's node.
+    The advice has the commands to start over with new volumes, and the command to keep the data. `node` is the name or
+    ID of the task's node.
     """
     stop, remove, start, accept = (
         f"`{shlex.join(('swarmpy', *command))}`"

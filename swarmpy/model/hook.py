@@ -19,10 +19,10 @@ class HookState(enum.IntEnum):
 
 
 class HookRun(Model, frozen=True):
-    """The run of the hook for version `spec_version` of a service. Times are Unix timestamps.
+    """The run of the before-update hook for version `spec_version` of a service. Times are Unix timestamps.
 
-    `job_id` is the job that runs it. `task_id` is set when it has ended. For a failure, `message` has the reason and
-    `last_lines` the end of the command's output. After a success, `last_lines` has only the last line.
+    `job_id` is the job that runs the hook. `task_id` is set when the run has ended. For a failure, `message` has the
+    reason and `last_lines` the end of the command's output. After a success, `last_lines` has only the last line.
     """
 
     spec_version: int

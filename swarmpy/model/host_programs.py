@@ -46,7 +46,8 @@ class ProgramFault(Model, frozen=True):
 
     Attributes:
         problem: completes a sentence that starts with the program's name, such as `is missing`.
-        uses: the `ProgramUse` values that fail. There are none if nothing fails yet, as before a restart.
+        uses: the functions of the node (`ProgramUse` values) that the fault breaks. It is empty if nothing fails yet,
+            for example if the fault takes effect only after a restart.
         package: the package whose installation repairs it, if any.
         action: a repair step that is needed in addition to installing `package`, or instead of it.
     """

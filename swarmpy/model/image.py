@@ -40,9 +40,9 @@ class LocalImage(Model, frozen=True):
 
 
 class ImageLayer(Model, frozen=True):
-    """A layer: `diff_id` is the digest of its content, `digest` that of the blob as it is stored.
+    """An image layer. `diff_id` is the digest of its content, and `digest` is the digest of its stored blob.
 
-    `media_type` is the blob's; nodes before 0.4.0 leave it empty.
+    `media_type` is the media type of the blob. Nodes older than release 0.4.0 leave it empty.
     """
 
     diff_id: str = ""

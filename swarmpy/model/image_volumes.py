@@ -10,7 +10,8 @@ defaults, each replica of a stack's service gets a named volume there instead:
 From then on they are ordinary local volumes, with claims, moves and backups. The user's spec never has these mounts,
 and they do not count when templates are compared.
 
-Redis 8 has no `VOLUME`, so the leader adds the `engine_volumes` itself, when a service is created or changed.
+The Redis 8 image saves data but has no `VOLUME`. The leader therefore adds its data path (`engine_volumes`) itself,
+when a service is created or changed.
 """
 
 import posixpath
@@ -137,8 +138,8 @@ def is_image_volume(mount: Mount) -> bool:
 def merges_new_files(mount: Mount) -> bool:
     """Return whether the volume for a `VOLUME` path gets a new image's files even if a task has written to it.
 
-    This is for built images and replicated services. Their volumes may hold code, which must be updated even though the
-    application writes logs and caches next to it.
+    That is the case for an image that was built for the swarm, and for any service that is not a single replica. Such
+    volumes may hold code, which must be updated even though the application writes logs and caches next to it.
     """
     return mount.options.get(_OPTION) == _MERGE
 

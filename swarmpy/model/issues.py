@@ -77,10 +77,10 @@ class Condition(enum.StrEnum):
 
 
 class Remedy(Model, frozen=True):
-    """A command that ends an issue.
+    """A command that resolves a cluster issue.
 
     `command` has the arguments after `swarmpy`, complete and without placeholders. `description` says what it does, as
-    in `cancel the reboots`. `gives_up_data` is true if writes or a copy of the data are lost by it.
+    in `cancel the reboots`. `gives_up_data` is true if running the command loses writes or a copy of the data.
     """
 
     command: tuple[str, ...]
@@ -89,7 +89,7 @@ class Remedy(Model, frozen=True):
 
     @property
     def quoted(self) -> str:
-        """The command as it appears in a `fix`: quoted for a shell, and in backticks."""
+        """The command as it appears in an issue's suggested fix: quoted for a shell, and in backticks."""
         return f"`{shlex.join(('swarmpy', *self.command))}`"
 
 

@@ -23,7 +23,11 @@ def has_labels(labels: Mapping[str, str], wanted: Mapping[str, str]) -> bool:
 
 
 class PruneFilter(Model, frozen=True):
-    """A prune filter. Selects objects created before `before` that have all of `labels`, but not all of `kept`."""
+    """The filter of a prune command.
+
+    It selects the objects that were created before the time `before` and have all of `labels`. If `kept` is not empty,
+    an object that has all the labels in `kept` is excluded.
+    """
 
     labels: dict[str, str] = {}
     kept: dict[str, str] = {}

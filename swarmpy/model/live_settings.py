@@ -95,9 +95,10 @@ class _PortMapping:
         port_field: str,
         key_of: Callable[[Entry], Hashable],
     ) -> tuple[Entry, ...]:
-        """Apply the change from `old` to `new` to `earlier`, mapping target ports to those of the earlier version.
+        """Return `earlier` with the changes that turned `old` into `new`. The entries are routes or published ports.
 
-        The entries are routes or published ports.
+        `earlier` belongs to an earlier version of the service, whose image may listen on other ports. The target port
+        of each changed entry is therefore mapped to that version's port.
         """
         if old == new:
             return tuple(earlier)
@@ -143,5 +144,5 @@ def _route_key(route: RouteSpec) -> Hashable:
 
 
 def _port_key(port: PortSpec) -> Hashable:
-    """Identify a port by what its clients connect to or, if its number is not fixed, by its target."""
+    """Return a key for a port, based on its published number or, if that is assigned dynamically, on its target."""
     return port.transport, port.address, port.published or (port.target, port.publish, port.mode)

@@ -1,4 +1,4 @@
-"""Restarts in place, by which a node without managers keeps its tasks alive. Pure.
+"""In-place restarts, which keep a node's tasks alive while it cannot reach the managers. Pure.
 
 The managers replace a task once they have stored its end, so a node must never revive a task whose end it has reported.
 It therefore reports an exit in two steps, and only the second is final:

@@ -38,7 +38,7 @@ class MailServer:
 
     @property
     def url(self) -> str:
-        """The form in which it is sent to the managers and stored. It contains the password."""
+        """The server as a URL, which is sent to the managers and stored. The URL contains the password."""
         login = f"{quote(self.username, safe='')}:{quote(self.password, safe='')}@" if self.username else ""
         return f"{self.scheme}://{login}{Address(self.host, self.port)}"
 
@@ -91,7 +91,7 @@ def parse_sender(text: str) -> tuple[str, str]:
 
 
 def check_recipients(recipients: Sequence[str]) -> None:
-    """Raise INVALID_ARGUMENT unless these are a few plain addresses."""
+    """Raise INVALID_ARGUMENT unless there are 1 to `MAX_RECIPIENTS` recipients, each a plain email address."""
     if not 1 <= len(recipients) <= MAX_RECIPIENTS:
         raise invalid(f"an email receiver needs 1 to {MAX_RECIPIENTS} recipients: for more, use a mailing list")
     for address in recipients:

@@ -1,6 +1,7 @@
 """Members: the replicas of a service with per-slot volumes.
 
-Each has data of its own, and together they often form a quorum. So while one is missing, we stop no other.
+Each member has its own data, and together they often form a quorum. So while one member is missing, updates and drains
+do not stop another.
 """
 
 from __future__ import annotations

@@ -158,7 +158,11 @@ class NodeDescription(Model, frozen=True):
 
 
 class DrainImpact(Model, frozen=True):
-    """What a drain of a node would interrupt or leave behind, and the local volumes that its replicas have there."""
+    """The effects that draining a node would have.
+
+    `warnings` says what the drain would interrupt or leave behind. `volumes` lists the local volumes of the replicas on
+    that node.
+    """
 
     warnings: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()
@@ -191,8 +195,8 @@ class NodeSecurity(Model, frozen=True):
     """The certificate and key status that a node reports.
 
     `issuer` is the digest of the root CA that issued its certificate, and `trusted` that of the root it trusts.
-    `expires_at` is the certificate's expiry as a Unix timestamp. `unlock_key` is the id of the key that locks its
-    manager's data on disk, or empty.
+    `expires_at` is the certificate's expiry as a Unix timestamp. `unlock_key` is the id of the key that locks the
+    node's manager data on disk, or empty.
     """
 
     issuer: str = ""
@@ -381,7 +385,7 @@ class Node(Model, frozen=True):
 
     @property
     def is_cordoned(self) -> bool:
-        """Whether new tasks are kept off the node, whatever its availability."""
+        """Whether maintenance or absence from the mesh keeps new tasks off the node, even if it is set to active."""
         steps = (RebootStep.DRAINING, RebootStep.STOPPING, RebootStep.REBOOTING)
         return self.maintenance_step in steps or self.is_off_mesh
 
@@ -432,7 +436,7 @@ def client_addresses(node: Node, reported: Iterable[str] = ()) -> tuple[str, ...
 def turn_key(node: Node, *, is_leader: bool) -> tuple[bool, bool, bool, str]:
     """Return the key that orders nodes for an operation that handles one node at a time.
 
-    Workers go first, since they risk least, and the leader last, so that leadership changes only once.
+    Workers go first, since they are the least risky. The leader goes last, so that leadership changes only once.
     """
     return node.state is NodeState.DOWN, node.manager is not None, is_leader, node.name
 

@@ -78,7 +78,9 @@ class PingStatus(enum.StrEnum):
 
 
 class PingResult(Model, frozen=True):
-    """The test result for the path from one node to another. Without a target, the source could not run its tests.
+    """The test result for the network path from one node to another.
+
+    If `target` is empty, the source node could not run its tests.
 
     Attributes:
         source, target: the nodes' names.
@@ -105,7 +107,10 @@ class PingResult(Model, frozen=True):
 
     @property
     def is_failure(self) -> bool:
-        """Whether the result is a failure. OLDER_RELEASE is not, because other nodes test the paths to that node."""
+        """Whether the result is a failure.
+
+        A node that is too old to run tests (OLDER_RELEASE) is not a failure, because other nodes test the paths to it.
+        """
         return self.status not in (PingStatus.OK, PingStatus.OLDER_RELEASE)
 
 

@@ -115,7 +115,9 @@ def expand(
     functions: Functions = NO_FUNCTIONS,
     steps: TemplateStepBudget | None = None,
 ) -> str:
-    """Return `text` with its placeholders replaced, or rendered as a Go template if it has more than plain ones.
+    """Return `text` with its placeholders, such as `{{.Task.Slot}}`, replaced.
+
+    If the text uses other template syntax, it is rendered as a full Go template.
 
     Args:
         fields: the values of `NAMES`.

@@ -1,7 +1,8 @@
-"""Quotas: what a stack's specs count against one, and which changes exceed it. Pure.
+"""Stack quotas: how much of its quota a stack uses, and which changes exceed the quota. Pure.
 
-A service counts with the most tasks that its spec allows, each at its limit. Counting specs and not running tasks
-means that the control loops, which nobody can refuse, stay within what the spec's author was allowed.
+A service's usage is the maximum number of tasks that its spec allows, times each task's resource limit. Specs are
+counted instead of running tasks because the control loops start tasks without a quota check. This way, the loops stay
+within what the spec's author was allowed.
 """
 
 from __future__ import annotations
@@ -35,7 +36,11 @@ def _parse_count(text: str) -> int:
 
 @dataclass(frozen=True, slots=True)
 class _Resource:
-    """One resource of a quota. `field` is its name in `Quota` and, if tasks have a limit for it, in `Resources`."""
+    """A resource that a quota can limit.
+
+    `field` is the name of the resource's attribute in `Quota`. If tasks have a limit for the resource, `Resources` has
+    an attribute of the same name.
+    """
 
     key: str
     field: str

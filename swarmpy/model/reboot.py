@@ -49,7 +49,7 @@ class NodeReboot(Model, frozen=True):
 
     @property
     def has_begun(self) -> bool:
-        """Whether the node's tasks may have been affected. If so, replicas with data on the node wait for it."""
+        """Whether the reboot may have affected the node's tasks. If so, replicas with data there wait for the node."""
         return self.step not in (RebootStep.QUEUED, RebootStep.WAITING)
 
     @property

@@ -1,4 +1,4 @@
-"""Files that a node's worker and manager exchange during disaster recovery: the order and its report."""
+"""Files that a node's worker and manager exchange during disaster recovery: the recovery request and its result."""
 
 from __future__ import annotations
 

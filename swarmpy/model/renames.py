@@ -36,12 +36,12 @@ def contested_mounts(old: ServiceSpec, new: ServiceSpec) -> list[Mount]:
 
 
 def is_taken_over(mount: Mount, old: ServiceSpec, new: ServiceSpec, *, is_same_file: bool) -> bool:
-    """Return whether `new` seems to be `old` under a new name, judging by how it uses one of the `contested_mounts`.
+    """Return whether `new` seems to be `old` under a new name, judging by `mount`, to which both services write.
 
     Unrelated services often share a host's directory, such as that of logs, so a bind mount needs more evidence.
 
     Args:
-        is_same_file: the old service has disappeared from the file that declares the new one.
+        is_same_file: the old service has disappeared from the stack file that declares the new service.
     """
     is_same_use = has_same_command(old, new) and any(
         other.source == mount.source and is_same_path(other, mount) for other in new.task.container.mounts

@@ -176,6 +176,10 @@ def _display_name(needed: str) -> str:
 
 
 def _needs_network_capability(task: TaskSpec) -> bool:
-    """Return whether the task needs the network capability. The container runtime provides predefined networks."""
+    """Return whether a task joins a network that needs a node with `Capability.NETWORK`.
+
+    Predefined networks do not need it for a container, since the container runtime provides them. For a plain process,
+    only the host network is exempt.
+    """
     given = (HOST,) if task.runtime is Runtime.PROCESS else PREDEFINED
     return any(joined.target not in given for joined in task.networks)

@@ -129,7 +129,7 @@ def _value_requirements(spec: ServiceSpec) -> Iterator[Requirement]:
 
 
 def _is_new_port(port: PortSpec) -> bool:
-    """Return whether earlier releases rejected this kind of port, and so would misread it."""
+    """Return whether a port uses options that earlier releases did not accept, and would misread in a stored spec."""
     plain = msgspec.structs.replace(port, transport=Transport.TCP, mode=PublishMode.INGRESS, address="")
     return port != plain or port.proxy_protocol != 0
 

@@ -6,7 +6,10 @@ from swarmpy.model.volume_transfer import TransferStep
 
 
 class SavedService(Model, frozen=True):
-    """The version that a service had when the backups were made. `after` names the services that it depends on."""
+    """The version that a service had when its stack was backed up before an update.
+
+    `after` names the services that this service depends on.
+    """
 
     name: str
     spec_version: int = 0
@@ -20,8 +23,8 @@ class RestorePoint(Model, frozen=True):
     Attributes:
         deploy_number: the number of the first attempt.
         updated: the services that get a new third-party image.
-        backups: each backup's `service_id` names the service that had the volume.
-        omitted: the volumes and directories that those services may use, but that have no backup here.
+        backups: the volume backups that were made before the update. Each has the `service_id` of its volume's service.
+        omitted: the volumes and directories that the `updated` services may use, but that were not backed up.
     """
 
     deploy_number: int = 0

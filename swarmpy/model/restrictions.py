@@ -61,7 +61,11 @@ def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpe
 
 
 def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
-    """Yield a warning for each restriction that stays when `earlier` is restored, and each change of addresses."""
+    """Yield the warnings for an abort or a rollback from the spec `present` to `earlier`.
+
+    They name the settings that are kept (backups, `at_most_one`, route restrictions), any loss of data protection, the
+    routes that are removed or served again, and the ports that are published again.
+    """
     restored = keep_restrictions(present, earlier)
     if restored.backup != earlier.backup:
         yield "the service keeps its backups: turn them off with `swarmpy service update --backup-schedule none`"

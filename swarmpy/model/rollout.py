@@ -24,9 +24,10 @@ class RolloutPolicy(Model, frozen=True):
 
     Attributes:
         deadline_s: how long an update may make no progress; 0 for `DEFAULT_DEADLINE_S`.
-        canary_tasks: the number of canaries. At most one of it and `canary_ratio` is set.
+        canary_tasks: the number of canaries. It cannot be combined with `canary_ratio`.
         canary_ratio: the number of canaries as a share of the replicas. 1 is a blue-green rollout.
-        canary_weight: the canaries' share of the traffic. With 0 it follows the task count, and is none for blue-green.
+        canary_weight: the canaries' share of the traffic. With 0, their share follows from the number of tasks, except
+            in a blue-green rollout, where they get no traffic.
         promote_after_s: how long the canaries run before they are promoted; 0 waits for `service promote`.
         max_error_ratio: the share of failed HTTP requests above which the new version is rolled back.
         max_latency_s: the response time above which the new version is rolled back.

@@ -25,7 +25,10 @@ def rollout_stage(service: Service) -> RolloutStage:
 
 
 def stable_version(service: Service) -> int:
-    """Return the version that a staged rollout replaces (0 for a new service), or else the current version."""
+    """Return the version that the staged rollout in progress replaces; 0 for a new service.
+
+    If no staged rollout is in progress, return the current version.
+    """
     rollout_status = service.release
     return service.spec_version if rollout_status.stage is RolloutStage.NONE else rollout_status.stable_version
 
@@ -41,7 +44,7 @@ def is_update_open(service: Service) -> bool:
 def is_rolling_out(service: Service) -> bool:
     """Return whether an update or a rollback is in progress and not paused.
 
-    An update does not count if all that remains are tasks that have no node.
+    An update is not in progress if it only waits for tasks that have no node.
     """
     status = service.update_status
     return is_update_open(service) and not status.state.is_paused and not status.completed_at

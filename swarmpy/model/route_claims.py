@@ -15,8 +15,9 @@ from swarmpy.model.spec import ServiceSpec
 class RouteClaims:
     """The host names and paths that routes have claimed.
 
-    A host and path has one owner, a host has one TLS setting, and a redirected host has no other use. If an owner is
-    exclusive, no other service may have a route on any of its hosts.
+    Each pair of host and path belongs to one service. All paths of a host share one TLS setting. A host that redirects
+    to another cannot be used for anything else. A service can also claim its hosts exclusively, so that no other
+    service may have a route on them.
     """
 
     def __init__(self) -> None:

@@ -27,7 +27,7 @@ class CertificateStatus(Model, frozen=True):
     """The certificate of one host name. `state` holds a `CertificateState` value.
 
     Times are Unix times, or 0 if they do not apply. `problem` is the cause of the last failure, and `fix` its remedy.
-    `renewals_completed` is the number of the last renewal that a user requested and that has succeeded. If the
+    Renewals that users request are numbered, and `renewals_completed` is the number of the last successful one. If the
     host shares the certificate of a `wildcard`, the other fields describe the wildcard's certificate.
     """
 
@@ -101,8 +101,8 @@ class EdgeNodeStatus(Model, frozen=True):
 class RouteListing(Model, frozen=True):
     """All routes in order of host and path, the serving nodes in order of name, and the cluster's settings.
 
-    `wildcards` has the certificates of the wildcards that those settings list. `leader_time` is the Unix time by
-    which the certificates were judged, or 0 if it is unknown.
+    `wildcards` has the certificates of the wildcard names in `settings`. `leader_time` is the leader's Unix time when
+    it determined the certificates' states, or 0 if it is unknown.
     """
 
     routes: tuple[RouteStatus, ...] = ()

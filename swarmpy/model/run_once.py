@@ -1,7 +1,7 @@
 """What an exit with code 0 means for a stack's service that has no restart policy. Pure.
 
-Such a service may be a migration, so the safe defaults deploy it with the condition `on-failure`. But it may also be a
-database, and the file does not say which. So the decision depends on what the node has observed of the task:
+Such a service may be a migration, so swarmpy's defaults give it the restart condition `on-failure`. But it may also be
+a database, and the stack file does not say which. So the decision depends on what the node has observed of the task:
 
     it was signalled, or had listened on a port      restarted
     its update is open, and the old task was steady  restarted, and judged like a crash
@@ -54,7 +54,10 @@ def must_keep_running(service: Service) -> bool:
 
 
 def is_interrupted_server(service: Service, task: Task) -> bool:
-    """Return whether a task that exited with code 0 is restarted, although its condition is `on-failure`."""
+    """Return whether a task that exited with code 0 seems to be a server, and not a one-off command that has finished.
+
+    Such a task is restarted, although its default restart condition is `on-failure`.
+    """
     is_early = task.state is TaskState.COMPLETE and must_keep_running(service)
     return (is_early or is_unfinished_exit(task)) and may_run_once(service)
 

@@ -29,8 +29,9 @@ class Endpoint(Model, frozen=True):
 class UpdateStatus(Model, frozen=True):
     """The status of the latest rolling update. Times are Unix timestamps, 0 until known.
 
-    `completed_at` is when the rollout finished. The state may remain in progress after that, but only for tasks that
-    have no node. `note` is what an automatic rollback could not restore; it stays at the end of `message`.
+    `completed_at` is when the rollout finished. `state` may still show it as in progress after that, but only while
+    some tasks have no node. `note` says what an automatic rollback could not restore, and is kept at the end of
+    `message`.
     """
 
     state: UpdateState = UpdateState.NONE
@@ -67,9 +68,10 @@ class DataLeftBehind(Model, frozen=True):
 
 
 class MemberWait(Model, frozen=True):
-    """An update or a drain that does not stop the slots `held` until the slots `missing` are ready.
+    """The wait of an update or a drain for replicas that each have their own data (see `swarmpy.model.members`).
 
-    `since` is a Unix time. See `swarmpy.model.members`.
+    The replicas in the slots `held` are not stopped until those in the slots `missing` are ready. `since` is a Unix
+    time.
     """
 
     missing: tuple[int, ...] = ()
@@ -185,7 +187,10 @@ class Service(Model, frozen=True):
 
     @property
     def editable_spec(self) -> ServiceSpec:
-        """`effective_spec` with only the user's mounts, for clients that edit what they are shown."""
+        """`effective_spec` without the automatic mounts for the image's `VOLUME` paths.
+
+        This is for clients that read a spec, edit it and send it back.
+        """
         return replace(self.effective_spec, task=self.spec.task) if self.image_volumes else self.effective_spec
 
     @property
@@ -221,7 +226,10 @@ class Service(Model, frozen=True):
 
     @property
     def was_proven(self) -> bool:
-        """Whether the stored verdict says that its version works. Unlike `current_verdict`, it may be out of date."""
+        """Whether the last stored verdict says that the service's version works.
+
+        Unlike `current_verdict`, this may describe the service as it was before its latest change.
+        """
         return self.verdict is not None and self.verdict.is_proven
 
     @property

@@ -37,14 +37,14 @@ project which the service replaces.
 
 @dataclass(frozen=True)
 class SharingServices:
-    """The specs of a group, and the names of the volumes that at least two of them mount."""
+    """A group of services that share local volumes. `volumes` names those that at least two of the services mount."""
 
     specs: tuple[ServiceSpec, ...]
     volumes: tuple[str, ...]
 
 
 def shareable_mounts(task: TaskSpec) -> dict[str, Mount]:
-    """Return the mounts that tie a task to other users of their volumes, by name. Read-only ones count too.
+    """Return a task's mounts of local volumes that other services could share, by volume name, even if read-only.
 
     A name with a placeholder expands to a separate volume for each slot, node or task, so it is not shared.
     """

@@ -337,7 +337,7 @@ class PortSpec(ServicePort, frozen=True):
 
 
 class EndpointSpec(Model, frozen=True):
-    """How the service is reached. A port's `published` 0 is picked from 30000-32767 by the allocator."""
+    """How the service is reached. If a port's `published` is 0, the allocator picks a number from 30000-32767."""
 
     mode: EndpointMode = EndpointMode.VIP
     ports: tuple[PortSpec, ...] = ()
@@ -346,8 +346,9 @@ class EndpointSpec(Model, frozen=True):
 class ServiceSpec(Model, frozen=True):
     """The whole desired state of a service; the unit that create, update and rollback replace.
 
-    Without `omitted`, every update setting counts as explicit. With `at_most_one`, two tasks of the service never run
-    at the same time, even if that leaves it without any while a node is silent.
+    `omitted` names the settings that the user left out. If it is None, every update setting counts as explicit. With
+    `at_most_one`, two tasks of the service never run at the same time, even if the service then has no task while a
+    node is unreachable.
     """
 
     name: str = ""
@@ -371,7 +372,7 @@ class ServiceSpec(Model, frozen=True):
 
     @property
     def effective_endpoint(self) -> EndpointSpec:
-        """The endpoint, plus an unpublished HTTP port for each route's port that it does not list."""
+        """`endpoint`, plus an unpublished HTTP port for each port that a route targets and `endpoint` does not list."""
         if not self.routes:
             return self.endpoint
         listed = {port.target for port in self.endpoint.ports if port.transport is Transport.TCP}

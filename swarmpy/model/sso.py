@@ -18,9 +18,10 @@ class IssuerKind(enum.StrEnum):
 
 
 class SsoRule(Model, frozen=True):
-    """Gives `grant` to an identity that is in `group`, if that is set, and meets all `claims`.
+    """A rule that gives `grant` to the single sign-on identities that match it.
 
-    A claim condition is `name=value`. A value that ends in `*` is a prefix.
+    An identity must be in `group`, if that is set, and meet all the conditions in `claims`. A condition is
+    `name=value`. A value that ends in `*` is a prefix.
     """
 
     grant: Grant

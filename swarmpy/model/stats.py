@@ -118,7 +118,10 @@ class NodeStats(Model, frozen=True):
 
 
 class StatsPoint(Model, frozen=True):
-    """The average usage in the interval that ends at Unix time `at`. `partial`: some tasks were not measured."""
+    """The average usage in the interval that ends at Unix time `at`.
+
+    `partial` is true if some tasks were not measured.
+    """
 
     at: float
     usage: Usage = Usage()

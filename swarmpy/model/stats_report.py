@@ -52,8 +52,9 @@ class DiskConsumer(Model, frozen=True, array_like=True):
 class DiskSample(Model, frozen=True):
     """The space on the file system of `path`. `total_bytes` excludes the blocks that are reserved for root.
 
-    `inode_ratio` is the highest used fraction of inodes among the node's file systems. Above `DISK_RECOVERED`,
-    `consumers` lists the tasks and volumes that use the most bytes, and those that use the most inodes.
+    `inode_ratio` is the highest used fraction of inodes among the node's file systems. If the disk is fuller than the
+    ratio `DISK_RECOVERED`, `consumers` lists the tasks and volumes that use the most bytes, and those that use the most
+    inodes.
     """
 
     path: Annotated[str, msgspec.Meta(max_length=4096)]
@@ -73,9 +74,10 @@ class DiskSample(Model, frozen=True):
 
 
 class Traffic(Model, frozen=True, array_like=True):
-    """What a load balancer has counted since its previous report, for a task or, without `task_id`, a whole service.
+    """The traffic to a task that a load balancer has counted since its previous report.
 
-    `active` is not an increment: it is the number of connections open now.
+    If `task_id` is empty, the counts are for the whole service. `active` is not an increment: it is the number of
+    connections open now.
     """
 
     service_id: str

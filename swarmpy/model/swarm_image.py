@@ -38,7 +38,7 @@ class SwarmImage(Model, frozen=True):
     """A stored image. Its `id` is the reference that specs use.
 
     Attributes:
-        blobs: all that it consists of, starting with the manifest or index that `id` names.
+        blobs: all of the image's blobs, starting with the manifest or index that `id` names.
         fingerprint: the uploader's own digest of the image. The swarm only stores it.
         pushed_at: when its latest upload was committed; 0 until the first one is.
         upload_node: the node that receives an unfinished upload.
@@ -69,7 +69,7 @@ class SwarmImage(Model, frozen=True):
 
     @property
     def is_complete(self) -> bool:
-        """Whether a node has received all of it, so that other nodes may copy it."""
+        """Whether a node has received the whole image, so that other nodes may copy it."""
         return bool(self.pushed_at)
 
     @property

@@ -29,8 +29,9 @@ class LocalRestarts(Model, frozen=True):
 
     Times are Unix times of the node's clock.
 
-    `count` is the number of restarts. The next five fields are like those of `Task`, but list only the times of these
-    exits. The remaining fields describe the last exit, like a final `TaskStatus`. See `swarmpy.model.local_restart`.
+    `count` is the number of restarts. `restarts`, `attempts` and `attempts_since` are the restart counters, as in
+    `Task`. `crash_times` and `oom_times` list only the exits that led to these restarts. The remaining fields describe
+    the last exit, like a final `TaskStatus`. See `swarmpy.model.local_restart`.
     """
 
     count: int = 0
@@ -52,28 +53,31 @@ class TaskStatus(Model, frozen=True):
 
     `at` is when the task entered its state. `exit_code` is None until known, and `-signal` after a signal. `ready`
     means that the task may receive connections. Otherwise `not_ready_reason` holds a check's output or the error that
-    the node is retrying. A REJECTED task has one if the node gave up on an error that may be transient.
+    the node is retrying. A REJECTED task has a `not_ready_reason` if the node gave up on an error that may be
+    transient.
 
     `closed_ports` are the target ports on which the task has not listened yet. A task with a health or readiness check
-    has them only while it is ready. If its program listens elsewhere, `reason` is LISTENS_ELSEWHERE, and `message` says
-    where. The reason is AWAITS_EXPOSED_PORT instead if its image exposes such a port, so that it may still open it.
+    reports closed ports only while it is ready. If its program listens elsewhere, `reason` is LISTENS_ELSEWHERE, and
+    `message` says where. The reason is AWAITS_EXPOSED_PORT instead if the image exposes a closed port, since the
+    program may still open that port.
 
     `reason` is the `Reason` value for `error` or `not_ready_reason`, if one applies. `oom_kills` counts the task's
     processes that the kernel has killed for lack of memory.
 
     `image_volumes` are the paths at which the task needs a named volume; they are stored with its service.
     `hidden_files` says which of its image's files a volume hides (feature level 10).
-    `has_listened` means that a container has had a TCP listener beyond loopback; it is not set for all that have target
-    ports. `is_initializing` means that a database is filling a new volume, and does not listen yet. `half_initialized`
-    names the task's volumes on which a first start has failed. These three need feature level 10.
+    `has_listened` means that a container has had a TCP listener on a non-loopback address. A container with target
+    ports does not always report it. `is_initializing` means that a database is filling a new volume, and does not
+    listen yet. `half_initialized` names the task's volumes on which a first start has failed. These three need feature
+    level 10.
 
     `http_status` is the task's last status in its smoke test, and `previous_http_status` the previous version's status
     for the same request (feature level 10). See `swarmpy.model.smoke_test`.
 
     `local_restarts` is None unless the node has restarted the task in place (feature level 11).
 
-    `listening_ports` are the TCP ports on which a container was first seen to listen beyond loopback. Until it
-    `has_listened`, they are those on which it listens on loopback (feature level 11).
+    `listening_ports` are the TCP ports on which a container was first seen to listen on a non-loopback address. Until
+    `has_listened` is set, the field holds the container's loopback ports instead (feature level 11).
     """
 
     state: TaskState
@@ -372,7 +376,7 @@ class Task(Model, frozen=True):
     def describe_unserved_ports(self) -> str:
         """Return the cause and the fix for a task that listens on none of its ports.
 
-        The caller prepends the subject.
+        The text starts with `serves none of its ports`, so the caller must put the sentence's subject before it.
         """
         is_elsewhere = self.status_reason in _OTHER_LISTENERS
         cause = (self.message if self.ready else self.not_ready_reason) if is_elsewhere else "nothing listens there"

@@ -55,9 +55,10 @@ def lasting_template(spec: ServiceSpec) -> Template:
 
 
 def _as_read_only(reference: FileReference) -> FileReference:
-    """Return the reference with an archive's mode set to read-only, so that template comparisons ignore that mode.
+    """Return the reference with its mode set to read-only, if it refers to an archive of uploaded project files.
 
-    Otherwise, the first deploy after an upgrade of swarmpy could restart a database.
+    This makes comparisons of task templates ignore an archive's mode. Otherwise, the first deploy after an upgrade of
+    swarmpy could restart a database.
 
     Adding or removing `:ro` still replaces the tasks, since it changes the names of the secrets.
     """
@@ -67,7 +68,8 @@ def _as_read_only(reference: FileReference) -> FileReference:
 def without_owner(mount: Mount) -> Mount:
     """Return a mount without `OWNER_LABEL`.
 
-    The label is added when a deployer deploys a file, but not when an admin does, so it must not count as a change.
+    The label is added when a user with the deployer role deploys a stack file, but not when an admin does, so it must
+    not count as a change.
     """
     if OWNER_LABEL not in mount.labels:
         return mount

@@ -21,7 +21,9 @@ _Paths = Annotated[tuple[_Path, ...], msgspec.Meta(max_length=MAX_PATHS)]
 
 
 class UnsavedFiles(Model, frozen=True):
-    """The unsaved files of one task. Paths are those in the container; one that ends with `/` is a directory.
+    """The data files that one task has written outside any lasting volume.
+
+    Paths are those in the container. A path that ends with `/` is a directory.
 
     Attributes:
         service: the service's name, which, unlike its id, survives a removal and a new deploy.
@@ -66,9 +68,10 @@ class UnsavedDatabase(Model, frozen=True):
 
 
 def with_path(paths: Collection[str], path: str) -> Collection[str]:
-    """Add a path to a summary of at most `MAX_PATHS` paths.
+    """Return `paths` with `path` added, summarized to at most `MAX_PATHS` entries.
 
-    A parent directory replaces long, unprintable or excess paths.
+    A path that is too long or unprintable is replaced by a parent directory. If there are too many paths, the deepest
+    ones are replaced by their parents.
     """
     if _is_covered(path, paths):
         return paths

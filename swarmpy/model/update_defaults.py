@@ -1,8 +1,8 @@
 """Safe defaults for the update settings that a user has left out. Pure.
 
-A spec always holds Docker's default for such a setting, and names the setting in `omitted`. The safe value is derived
-whenever it is needed. So adding a volume later ends start-first by itself, and a client that drops `omitted` gets
-Docker's defaults instead of a frozen copy of ours.
+A spec always holds Docker's default for such a setting, and names the setting in `omitted`. The safe value is never
+stored, but derived whenever it is needed. So a service that later gets a volume automatically stops using the
+start-first order. And if a client drops `omitted`, the service gets Docker's defaults instead of a stale copy of ours.
 """
 
 from __future__ import annotations
@@ -63,12 +63,12 @@ def has_new_image_for_data(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool
 def is_database(spec: ServiceSpec) -> bool:
     """Return whether a service runs a well-known database server, which changes no other service's data."""
     container = spec.task.container
-    # A database image also contains the client. A service with its own command and no volume may be running that.
+    # A service with its own command and no volume may be running the client, which a database image also contains.
     return find_engine(spec) is not None and (not _is_stateless(spec) or not (container.command or container.args))
 
 
 def omitted_paths(spec: ServiceSpec) -> list[str]:
-    """Return the dotted paths of the settings that a spec leaves to the swarm.
+    """Return the dotted paths of the settings that the user left out, for which the swarm chooses a default.
 
     A setting that differs from Docker's default is explicit, even if `omitted` names it.
     """

@@ -27,7 +27,7 @@ def upload_name(sha256: str) -> str:
 
 
 class UpgradeState(enum.StrEnum):
-    """The state of an upgrade. CANCELED means that a node could not stage the release, so none was switched."""
+    """The state of an upgrade. CANCELED means that a node could not stage the release, so no node was switched."""
 
     UPGRADING = "upgrading"
     UPGRADED = "upgraded"
@@ -79,9 +79,9 @@ class UpgradeArchive(Model, frozen=True):
 class NodeUpgrade(Model, frozen=True):
     """One node's part in an upgrade.
 
-    `target` and `previous` are names of releases, and are empty until the node has staged the target. `attempt` is the
-    store revision of the latest order to switch, or 0 if there was none. `message` says why the node was skipped, has
-    failed or is waiting, and how to fix that.
+    `target` and `previous` name the new and the old release, and are empty until the node has staged the new one.
+    `attempt` is the store revision at which the node was last told to switch releases, or 0 if it never was. `message`
+    says why the node was skipped, has failed or is waiting, and how to fix that.
     """
 
     node_id: str = ""
@@ -130,7 +130,7 @@ class Upgrade(Model, frozen=True):
 
     @property
     def is_paused(self) -> bool:
-        """Whether a node has failed, so that no other is switched until an admin resumes or rolls back."""
+        """Whether a node's failure has paused the upgrade until an admin resumes it or rolls it back."""
         return bool(self.nodes_at(UpgradeStep.FAILED)) and not self.state.is_final
 
     @property

@@ -30,7 +30,7 @@ def is_web_port(port: ServicePort) -> bool:
 
 
 def route_url(route: RouteSpec, edge: EdgeSpec) -> str:
-    """Return the URL of a route, or "" if it has no single host."""
+    """Return the URL of a route, or "" if its host is a wildcard or is invalid."""
     scheme, port = ("http", edge.http_port) if route.tls is TlsMode.OFF else ("https", edge.https_port)
     try:
         url = URL.build(scheme=scheme, host=route.host, port=port, path=route.path)

@@ -20,7 +20,7 @@ MIN_ID_PREFIX: Final = 8
 
 
 class LoggedTask(Model, frozen=True):
-    """The task that wrote a log. `slot` is its number or, in a global service, its node's id."""
+    """The task that wrote a log. `slot` is the replica number or, in a global service, the id of the task's node."""
 
     id: str
     service_id: str = ""
@@ -76,8 +76,8 @@ class LogContext(Model, frozen=True):
 class LogQuery(Model, frozen=True):
     """A search of one node's logs. Most fields are those of `SearchLogsRequest`.
 
-    With `ends_now`, lines written after the start of the search are left out: they would be sent twice with `follow`,
-    or added to a tail.
+    With `ends_now`, lines written after the start of the search are left out. Otherwise a client that follows the log
+    would get them twice, or they would be added to the `tail` lines.
     """
 
     selector: LogSelector

@@ -53,7 +53,10 @@ MAX_FILE_OWNER_ID: Final = 2**32 - 2
 """The largest valid uid or gid; 2**32 - 1 means none."""
 
 MAX_FILE_MODE: Final = 2**32 - 1
-"""Any 32-bit mode is accepted: many clients send 600 for 0600, then compare it with the stored value."""
+"""The largest accepted file mode.
+
+Any 32-bit value is accepted, because many clients send decimal 600 for octal 0600 and expect to read it back unchanged.
+"""
 
 
 def check_container(

@@ -16,10 +16,11 @@ from swarmpy.model.subnets import parse_range, ranges_overlap
 from swarmpy.model.validate.network import check_subnet
 
 DEFAULT_RANGES: Final = ("10.253.0.0/20", "172.16.240.0/20", "198.19.0.0/20")
-"""In order of preference. Private ranges come first, because applications tend to trust proxies only in those.
+"""The default address ranges of the mesh, in order of preference.
 
-None is in the pools of nodes' gateway subnets or in Tailscale's range. Networks get their subnets from the low end of
-the default address pool, and skip the mesh's range.
+Private ranges come first, because applications tend to trust only proxies with private addresses. No range overlaps the
+pools of the nodes' gateway subnets, or Tailscale's range. Networks get their subnets from the low end of the default
+address pool, and skip the mesh's range.
 """
 MAX_PREFIX_LENGTH: Final = 28
 _PRIVATE_RANGES: Final = ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15")
@@ -59,7 +60,9 @@ def find_overlap(address_range: str, taken: Mapping[str, str]) -> str:
 
 
 def with_free_range(mesh: MeshSpec, taken: Mapping[str, str]) -> MeshSpec:
-    """Return valid settings with a range that is free: their own, or else a default one.
+    """Return `mesh` with an address range that overlaps nothing in `taken`. `mesh` must already be valid.
+
+    If `mesh` has no range, use the first free one of `DEFAULT_RANGES`.
 
     Args:
         taken: the subnets and addresses in use, each with a description, such as "the route 10.0.0.0/8 of node a".
@@ -76,7 +79,9 @@ def with_free_range(mesh: MeshSpec, taken: Mapping[str, str]) -> MeshSpec:
 
 
 def with_initial_mesh_range(spec: ClusterSpec, local: tuple[str, ...]) -> ClusterSpec:
-    """Return a new swarm's valid settings with a free mesh range, given its first node's addresses and routes.
+    """Return a new swarm's `spec`, which must already be valid, with a free address range for its mesh.
+
+    The range must overlap neither the spec's address pools nor `local`, the first node's addresses and routes.
 
     Raises:
         SwarmError: as `with_free_range`.

@@ -54,7 +54,10 @@ def check_process_host_ports(task: TaskSpec, ports: Sequence[PortSpec]) -> Itera
 
 
 def _check_conflicts(path: str, port: PortSpec, others: Sequence[PortSpec]) -> Iterator[Problem]:
-    """Check that a published port has only one target, and a target at most one dynamically assigned port per mode."""
+    """Check `port` for conflicts with `others`.
+
+    A published port may have only one target. A target may have at most one dynamically assigned port per publish mode.
+    """
     transport = enum_name(port.transport)
     for other in others:
         if other.transport is not port.transport:
