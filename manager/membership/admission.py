@@ -50,7 +50,8 @@ class RaftMembershipApi:
     async def join(self, node_id: str, addr: str, feature_level: int, request_id: str) -> ManagerJoinResult:
         """Add a node's manager as a Raft learner. Repeating a request returns the same member.
 
-        A node that already has a member id has lost its log. It gets a new id, since the old member may have voted.
+        If a new request comes from a node that already has a member id, that node has lost its Raft log. It gets a new
+        id, because it no longer knows how it voted under the old id.
 
         Raises:
             SwarmError: PERMISSION_DENIED, the node's role is not manager; FAILED_PRECONDITION, its release is too old.

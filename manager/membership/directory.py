@@ -17,8 +17,9 @@ class RaftPeerAddressSync:
     Args:
         member_id: this manager's id, which is left out of the peers.
         initial_peers: the peers to use until the first manager row is replicated.
-        set_peers: called with all peers, the next unused member id, and the former managers that this process has seen
-            removed from the swarm, whenever those change. A node that was only demoted may be promoted again.
+        set_peers: receives all peers, the next unused member id, and the node ids of the managers whose removal from
+            the swarm this process has seen. It is called whenever any of the three changes. A demoted node does not
+            count as removed, since it may be promoted again.
     """
 
     def __init__(

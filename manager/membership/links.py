@@ -143,7 +143,7 @@ class LinkProber(membership_pb2_grpc.ManagerLinksServicer):
         self._store, self._address, self._channel = store, address, channel
 
     async def reached_from(self, address: str) -> frozenset[int]:
-        """Return the members that the manager at an address reaches. This is the `Probe` of `LinkMonitor`."""
+        """Return the ids of the Raft members that the manager at `address` can reach; empty if it does not respond."""
         request = pb.ProbeManagersRequest()
         if address == self._address:
             return frozenset((await self.ProbeManagers(request, None)).member_ids)

@@ -147,9 +147,9 @@ def sync_manager_statuses(nodes: Iterable[Node], status: RaftStatus) -> list[Nod
 def dead_managers(
     nodes: Iterable[Node], status: RaftStatus, unreachable_since_s: Mapping[int, float], now_s: float, after_s: float
 ) -> list[Node]:
-    """Return the row of the first manager that has been unreachable for `after_s`, demoted to worker.
+    """Find a manager that has been unreachable for `after_s`, and return its node with the role changed to worker.
 
-    Returns at most one, so that the quorum is rechecked after each removal.
+    The list has at most one node, so that the quorum is rechecked after each removal.
 
     Args:
         unreachable_since_s: the monotonic time at which each member was first found unreachable.

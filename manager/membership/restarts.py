@@ -32,7 +32,7 @@ def may_restart(node: Node, raft: RaftStatus) -> bool:
 
 
 def manager_problem(node: Node) -> str:
-    """Return why no other manager may restart, if this node is an unreachable manager; otherwise ""."""
+    """Return an error message if the node is an unreachable manager, which blocks other restarts; otherwise empty."""
     if node.manager is not None and (node.state is NodeState.DOWN or not node.manager.reachable):
         return (
             f"manager {node.name} is unreachable, so restarting another could lose the quorum: start it, "

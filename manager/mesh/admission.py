@@ -56,16 +56,17 @@ def _for_phase(node: Node, mesh: NodeMesh, phase: MeshPhase) -> NodeMesh:
     """
     if phase is MeshPhase.ACTIVE or (phase is MeshPhase.SWITCHING and not mesh.public_key):
         return mesh.as_required()
-    if mesh.public_key and node.data_addr == mesh.address:  # it may have switched after a restored snapshot was saved
+    # If the swarm was restored from an older snapshot, the node may already use its mesh address.
+    if mesh.public_key and node.data_addr == mesh.address:
         return replace(mesh, is_active=True)
     return mesh if mesh.is_active else replace(mesh, former_address=node.data_addr)
 
 
 class _Registry:
-    """The keys and addresses in use.
+    """Assigns mesh addresses to nodes, and tracks the WireGuard keys and addresses in use.
 
-    Addresses are assigned round-robin. A node that is cut off from the managers still ties a removed node's address to
-    its old key, so that address is reused only after all others of the range.
+    Addresses are assigned round-robin, so that a removed node's address is reused as late as possible. A node that is
+    cut off from the managers still maps that address to the removed node's key.
     """
 
     def __init__(self, subnet: IPv4Network, last_address: str, nodes: list[Node]) -> None:
@@ -96,7 +97,8 @@ class _Registry:
     def _assign(self, node: Node) -> str:
         """Return a mesh address for a node; empty if none is free.
 
-        A node keeps the address that it uses, even if a restored swarm has no record of it.
+        A node that already uses a mesh address keeps it, even if the swarm was restored from a snapshot that has no
+        record of that address.
         """
         if node.uses_mesh_device and node.data_addr not in self._assigned and self._contains(node.data_addr):
             self._assigned.add(node.data_addr)

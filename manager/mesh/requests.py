@@ -120,7 +120,7 @@ def _risks(view: StoreView, force: bool) -> Iterator[str]:
 
 
 def _taken_ranges(view: StoreView, cluster: Cluster) -> Iterator[tuple[str, str]]:
-    """Yield the subnets and addresses that the mesh's range would hide, each with its description."""
+    """Yield the subnets and addresses that the mesh's address range must not overlap, each with a description."""
     for pool in cluster.spec.default_addr_pools:
         yield pool, f"the address pool {pool}"
     for network in view.all(NETWORKS):

@@ -66,10 +66,10 @@ class Conflict:
     """The rule for when one kind of operation waits for another kind; an entry of `CONFLICTS`.
 
     Attributes:
-        overlaps: returns whether two holds conflict.
-        up_to: the last stage at which the other hold counts.
-        refuses: a new request is refused instead of being queued, whatever the ranks.
-        only_older: the other hold does not count if its operation began after this one was requested.
+        overlaps: returns whether two operations need the same resources, such as a node or a volume.
+        up_to: the other operation blocks this one only if its `Stage` is at most this value.
+        refuses: a new request is refused instead of being queued, whichever operation has priority.
+        only_older: the other operation does not block this one if it began after this one was requested.
     """
 
     overlaps: Callable[[Hold, Hold], bool]

@@ -78,9 +78,10 @@ def activities(view: StoreView) -> Iterator[Activity]:
 
 
 def of_upgrade(upgrade: Upgrade, next_nodes: Iterable[str] = ()) -> Activity:
-    """Return the activity of an upgrade that is about to switch `next_nodes`.
+    """Describe an upgrade as an operation, with the nodes that it reserves. `next_nodes` are about to be upgraded.
 
-    A rollback of an upgrade waits for nothing, since it may be the fix for what is blocking it.
+    The rollback of an upgrade never waits for another operation, since it may fix the problem that holds up that
+    operation.
     """
     operation = Operation(
         id=OperationKind.UPGRADE.value,
@@ -190,9 +191,10 @@ def _of_turn(
 
 
 def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
-    """Return a volume transfer's activity.
+    """Describe a volume transfer as an operation, with the nodes and volumes that it reserves.
 
-    Restores and imports get the priority of a repair. So does the move of a replica that is not serving.
+    Restores and imports go ahead of queued operations (`Stage.REPAIR`). So does the move of a replica that is not
+    serving.
     """
     volume, is_move = transfer.volumes[0], transfer.kind is TransferKind.MOVE
     owners = (claim.service for claim in claims_by(view, "volume", volume))

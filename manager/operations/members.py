@@ -50,7 +50,7 @@ class StopRequest:
 
 @dataclass(frozen=True, slots=True)
 class AwaitedMembers:
-    """The slots `held` of a service must not stop until the slots `missing` are ready."""
+    """A wait for replicas of a service: the slots in `held` must not stop until the slots in `missing` are ready."""
 
     service: Service
     missing: tuple[int, ...]
@@ -87,11 +87,11 @@ class Members:
 
     @cached_property
     def missing(self) -> set[int]:
-        """The slots that do not count as ready. A caller that stops several members in turn adds each of them."""
+        """The slots that do not count as ready. A caller that stops several replicas adds their slots to this set."""
         return missing_members(self._service, self.tasks, self._is_trusted)
 
     def awaited(self, slots: Collection[int], request: StopRequest) -> set[int]:
-        """Return the missing members to wait for before stopping those in `slots`; none if they may stop now."""
+        """Return the unready slots that must become ready before `slots` may stop; empty if `slots` may stop now."""
         others = self.missing.difference(slots)
         return set() if request.is_forced or self._is_overridden(others, request) else others
 
@@ -159,7 +159,7 @@ def serving_members(view: StoreView, tasks: Iterable[Task]) -> Iterator[tuple[Se
 
 
 def awaited_members(view: StoreView, tasks: Iterable[Task], request: StopRequest, now: float) -> AwaitedMembers | None:
-    """Return the members that an operation has to wait for before it stops or pauses these tasks; None if none."""
+    """Return the unready replicas that an operation must wait for before it stops or pauses `tasks`, if any."""
     for service, stopping in serving_members(view, tasks):
         members = Members(lambda: view, service, now)
         held = sorted({task.slot for task in stopping if members.is_up(task)})

@@ -128,7 +128,7 @@ def _describe_refusal(other: Operation) -> str:
 def _drain(view: StoreView, node: Node) -> Operation | None:
     """Return the drain operation of a node that still has tasks.
 
-    A node that is down has none, because it cannot report that its tasks have stopped.
+    Return None for a node that is down, because such a node cannot report that its tasks have stopped.
     """
     if node.spec.availability is not Availability.DRAIN or node.state is NodeState.DOWN:
         return None

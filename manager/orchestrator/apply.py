@@ -63,9 +63,9 @@ class ServiceChangePlan:
         )
 
     def split(self) -> Iterator[ServiceChangePlan]:
-        """Split the decision into parts that are cheap to copy per transaction.
+        """Split the plan into smaller plans, because each transaction copies the part that it has yet to write.
 
-        The first part updates the service row.
+        Only the first plan updates the service row.
         """
         yield replace(self, groups=self.groups[:_GROUPS_PER_PART])
         for start in range(_GROUPS_PER_PART, len(self.groups), _GROUPS_PER_PART):
@@ -148,9 +148,9 @@ def _next_batch(groups: Iterable[SlotActions], capacity: int) -> list[SlotAction
 def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
     """Return the service rolled back to its previous spec, and store a copy of that template as a new version.
 
-    `previous_spec` is cleared, so that a manual rollback on top does not restore the failed spec. If a later change has
-    overwritten the previous spec, the update is paused instead. The status says where the result differs from that
-    spec; see `automatic_rollback_spec`.
+    `previous_spec` is cleared, so that a later manual rollback does not restore the failed spec. If there is no
+    previous spec to restore, the update is paused instead. The update status notes anything that could not be restored,
+    such as a route that another service now uses.
     """
     previous = find_rollback_version(service, tx.find(SERVICE_VERSIONS, "service_id", service.id))
     if service.previous_spec is None or previous is None or previous.number == service.spec_version:
@@ -205,7 +205,8 @@ def _starts_task(group: SlotActions) -> bool:
 def _is_still_valid(tx: Transaction, service_id: str, group: SlotActions) -> bool:
     """Return whether a slot's actions may still be applied.
 
-    They must not start a task if the slot has gained another task that is meant to run since they were chosen.
+    Actions that start a task are stale if the slot has gained another task that is meant to run since the actions were
+    planned.
     """
     existing = tasks_in_slot(tx, service_id, group.slot_id) if _starts_task(group) else ()
     return not existing or all(task.id in group.holders for task in existing if task.is_wanted)

@@ -87,7 +87,7 @@ class CanarySlots:
         return finding.due_at
 
     def resize(self, service: Service) -> tuple[list[SlotId], list[SlotId]]:
-        """Return the slots in which to start a canary, and those in which to stop one, to reach the policy's number."""
+        """Return the slots in which to start and to stop canaries, to reach the canary count that the service sets."""
         missing = canary_count(service.spec.release, len(self._all)) - len(self)
         if missing >= 0:
             return nsmallest(missing, self._vacant), []
@@ -126,8 +126,8 @@ class CanarySlots:
 def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
     """Return the first canary that exited since the rollout was last updated or resumed, however long it had run."""
     revision = max(service.spec_revision, service.retry_revision)
-    # A task that was restarted in place has earlier runs. Filter those by time, because they share the store version of
-    # the task's row, which keeps changing.
+    # A task that was restarted in place has earlier runs. Their `version` is that of the task's row, which keeps
+    # changing, so only their timestamps show whether they ended before the update.
     runs = (run for run in all_runs(canaries) if run in canaries or run.status_at >= service.updated_at)
     exited = (task for task in runs if exited_on_its_own(task) and not task.has_program_fault)
     return next((task for task in exited if task.version >= revision), None)

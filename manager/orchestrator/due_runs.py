@@ -23,7 +23,7 @@ RETRY_INTERVAL_S: Final = 3600.0
 def start_due_run(service: Service, now_s: float, tasks: Iterable[Task] = ()) -> Service | None:
     """Return the job with a new run started, or with the reason for skipping it recorded; None if nothing is due.
 
-    A next run time stored by a clock that was far ahead is corrected, since the job would otherwise not run until then.
+    If the next run time is too far ahead, because a clock was wrong, it is corrected so that the job keeps running.
 
     If several scheduled times passed without a leader, the job runs once and the rest count as missed. The next time is
     stored together with the run, so a leader change neither repeats nor loses a run.
@@ -38,7 +38,7 @@ def start_due_run(service: Service, now_s: float, tasks: Iterable[Task] = ()) ->
             return msgspec.structs.replace(service, timetable=table)
         times = find_due_runs(schedule, service.timetable.next_at, now_s) if schedule is not None else None
     except SwarmError as error:
-        # The time zone was known to another manager, but not to this one.
+        # This manager does not know the schedule's time zone, although the manager that accepted the schedule did.
         table = msgspec.structs.replace(service.timetable, next_at=now_s + RETRY_INTERVAL_S, message=error.message)
         return msgspec.structs.replace(service, timetable=table)
     if schedule is None or times is None:

@@ -300,8 +300,8 @@ def _cannot_run_its_command(context: ServiceContext, slot: JudgedSlot) -> Findin
 def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     """Judge a slot whose task exits soon after it starts.
 
-    A new service that replaces another service is judged bad after as few exits as an update. Other services get more
-    tries.
+    If the service is new and replaces another service, the stricter rule for updates applies. Otherwise the task must
+    keep crashing for `STEADY_S` before the slot is judged bad.
     """
     if is_taking_over(context.service):
         finding = find_update_failure(context, slot.tasks)
@@ -348,7 +348,8 @@ def _stays_up(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
 def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     """Judge a slot whose task is not ready.
 
-    The service's update deadline can extend the time limit but not shorten it, since more nodes may still join.
+    The service's own update deadline is added to the default time limit. It cannot shorten the limit, because the task
+    may be waiting for a node that has yet to join.
     """
     service, head = context.service, slot.head
     if slot.is_up and context.proof.is_working(head):
@@ -406,7 +407,10 @@ def _lacks_listener(context: ServiceContext, task: Task) -> bool:
 
 
 def _has_unused_ports(context: ServiceContext, task: Task) -> bool:
-    """Return whether a task's ports were closed before the service's last change too, as in a background worker."""
+    """Return whether a task's closed ports are normal for its service, as for a background worker.
+
+    They count as normal if nothing listened on them before the service's last change either.
+    """
     service = context.service
     if any(context.first_served_by.get(port, math.inf) < task.spec_version for port in task.closed_ports):
         return False

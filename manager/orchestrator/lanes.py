@@ -24,10 +24,10 @@ from swarmpy.model.task import Task
 
 
 class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than a frozen dataclass
-    """A slot's tasks: `all` of them, oldest first, and the same tasks by kind.
+    """A slot's tasks, divided into regular tasks, canaries and retired tasks.
 
-    `main` has the slot's regular tasks, in the order in which they succeed each other. It equals `all` unless the slot
-    has canaries, retired tasks or withdrawn replacements.
+    `all` has every task, oldest first. `main` has the regular tasks, in the order in which they replace each other. It
+    also leaves out replacements that were canceled in favor of an older task.
     """
 
     all: Sequence[Task]
@@ -54,7 +54,7 @@ def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
     retired: list[Task] = []
     for task in current:
         (canaries if is_canary(service, task) else retired if is_retired(service, task) else main).append(task)
-    # A promoted canary succeeds even an old task that was restarted after the canary's creation.
+    # Sort a promoted canary after the old version's tasks, even if one of those tasks was created later.
     approved = (
         rollout_status.spec_version if rollout_status.stage is RolloutStage.ROLLING else rollout_status.stable_version
     )

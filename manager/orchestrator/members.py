@@ -42,7 +42,7 @@ class MemberGuard:
 
     @property
     def wait(self) -> MemberWait | None:
-        """What the service waits for after this pass."""
+        """The replicas that are missing and those whose stop is delayed as a result; None if no stop is delayed."""
         if not self._held:
             return None
         since = self._stored.since or self._context.now
@@ -80,14 +80,16 @@ class MemberGuard:
         outdated, switching = rollout.slots(SlotUpdatePhase.OUTDATED), rollout.slots(SlotUpdatePhase.SWITCHING)
         if not outdated or not self._missing:
             return switch
-        # A member that has only just come back still counts as missing. Stop it only if no other is missing.
+        # A replica that has only just become ready still counts as missing. Stop it only if no other replica is
+        # missing.
         up = (
             {task.slot for task in self._members.tasks if self._members.is_up(task)}
             if len(self._missing) > 1
             else set()
         )
         absent = {slot for slot in outdated if slot.slot in self._missing and slot.slot not in up}
-        # A member may be unready only because its peer is being replaced. It then gets the time to recover.
+        # A replica may be unready only because a peer is being replaced. Let such a replica recover instead of updating
+        # it first.
         first = {slot for slot in absent if not switching or slot.slot not in self._previously_ready_slots}
         if not self._update_waits:
             return sorted({*switch, *first})

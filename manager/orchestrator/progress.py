@@ -126,8 +126,8 @@ class UpdateProgressTracker:
     def _plan_members(self, context: ServiceContext, members: MemberGuard) -> UpdatePlan:
         """Plan the update of a service whose replicas are members, each with its own volume.
 
-        A slot does not fail because it waits for a missing member, or because the user has chosen to continue without
-        it.
+        A slot is not counted as failed while it waits for another replica that is missing. Nor is a missing replica
+        that the user has chosen to skip.
         """
         rollout = self.rollout
         for slot in (*rollout.slots(SlotUpdatePhase.SWITCHING), *rollout.slots(SlotUpdatePhase.FAILED)):
@@ -153,7 +153,8 @@ class UpdateProgressTracker:
         for slot in plan.start_canaries:
             lanes = split_slot(context.service, get_tasks(slot))
             self._canaries.mark_started(slot, context.now)
-            if not is_free(lanes.main):  # otherwise its first task is being created, which triggers another pass
+            # A free slot is still getting its first regular task. That write triggers another reconcile pass.
+            if not is_free(lanes.main):
                 yield lanes.to_actions(slot, SlotPlan([StartTask(slot, context.service.spec_version)]))
         for slot in plan.stop_canaries:
             lanes = split_slot(context.service, get_tasks(slot))

@@ -56,7 +56,10 @@ _DEFAULT_MONITOR_S: Final = UpdateConfig().monitor_s
 
 
 class VersionProof:
-    """The evidence for a service's current version at one moment. Tasks are scanned only when it is needed."""
+    """Decides whether a service's new version has been shown to work, and which old task must serve until then.
+
+    An instance is valid for one moment. It scans the service's tasks lazily.
+    """
 
     def __init__(
         self,
@@ -202,7 +205,7 @@ class VersionProof:
         return self.listens_elsewhere(task) or (task.status_reason == Reason.SMOKE_TEST_FAILED and not task.ready)
 
     def prolongs_outage(self, task: Task) -> bool:
-        """Return whether a new task looks broken, while a rollback could end an outage."""
+        """Return whether a new task looks broken while no old task serves, so that a rollback could end the outage."""
         if not self._is_needed or not self.looks_broken(task):
             return False
         rolls_back = active_policy(self._service).failure_action is FailureAction.ROLLBACK
@@ -238,7 +241,7 @@ class VersionProof:
 
     @cached_property
     def _last_old_task_id(self) -> str:
-        """The id of the old task to keep, which is the most likely to work. A tie goes to the slot updated last."""
+        """The id of the serving old task that is most likely to work, and so is kept. On a tie, the last slot wins."""
         serving = (task for task in self._tasks() if task.is_endpoint and self._is_old(task))
         last = max(
             serving,
@@ -267,6 +270,9 @@ class VersionProof:
         )
 
     def _end(self, task: Task, started_at: float, duration_s: float) -> float:
-        """Return the end of a period that began at `started_at` by the clock of the task's node, which may be wrong."""
+        """Return the time `duration_s` after `started_at`, a time from the possibly wrong clock of the task's node.
+
+        If `started_at` is implausible, count from the task's creation. Return 0 if that is far in the future too.
+        """
         times = (max(started_at, task.created_at), task.created_at)
         return next((at + duration_s for at in times if at <= self._now + duration_s), 0.0)

@@ -32,9 +32,9 @@ class CronScheduler:
         await keep_watching("schedules", self._store, self._schedule_loop, SERVICES)
 
     async def _schedule_loop(self, watch: Watch) -> None:
-        """Run until the wall clock jumps.
+        """Start the runs of scheduled jobs as they become due, and return when the wall clock jumps.
 
-        Checks every job first, since a clock that was far ahead may have set its next time.
+        Every job is checked once at the start, because a wrong clock may have stored a next run time far in the future.
         """
         jump_detector = ClockJumpDetector(self._clock)
         self._next_at = {}

@@ -217,7 +217,10 @@ class ServiceContext:
         return self.disposition(task) is NodeEffectOnTask.LOST
 
     def moves_for_reboot(self, task: Task) -> bool:
-        """Return whether a task leaves its node only because the node is cordoned. A task with data there stays."""
+        """Return whether a task must move only because its node is cordoned, as for a reboot.
+
+        A task that is tied to volumes on that node does not move.
+        """
         node = self.node(task.node_id)
         if node is None or not node.is_cordoned or node.spec.availability is Availability.DRAIN or not task.slot:
             return False
@@ -269,7 +272,7 @@ class ServiceContext:
         return self._data[task.id]
 
     def _is_needed(self, task: Task) -> bool:
-        """Return whether to replace a task although its node is presumed to be only cut off."""
+        """Return whether to replace a task whose node is unreachable, but presumed to be still running."""
         is_unproven = not task.is_endpoint or is_canary(self.service, task)
         # A slot that is being updated follows the update's rules, and must count against the update's parallelism.
         is_being_updated = self.is_outdated(task) and not self.is_paused
@@ -288,7 +291,7 @@ class ServiceContext:
         )
 
     def _is_replica(self, task: Task) -> bool:
-        """Return whether a task is its slot's own, and neither a canary nor on standby."""
+        """Return whether a task is a regular replica, rather than a canary or a task that a rollout has retired."""
         return not is_canary(self.service, task) and not is_retired(self.service, task)
 
     @cached_property
@@ -420,7 +423,8 @@ class ServiceContext:
         """Return whether an outdated task must stop before its replacement starts."""
         if not prefers_start_first(self.service):
             return active_policy(self.service).order is UpdateOrder.STOP_FIRST
-        # A process that ignores `PORT` listens on its target port, which its successor on that node would need too.
+        # A process that ignores the `PORT` environment variable binds its target port on the host. A replacement on the
+        # same node could not bind that port too.
         is_process = self.service.spec.task.runtime is Runtime.PROCESS and not task.networks
         return is_process and any(port.port == port.target for port in task.host_ports)
 
@@ -431,7 +435,7 @@ class ServiceContext:
         return overlap.must_not_overlap(self.service, self._version(task.spec_version), task)
 
     def is_on_available_node(self, task: Task) -> bool:
-        """Return whether the task has or had a node that accepts new tasks."""
+        """Return whether the task, running or not, is assigned to a node that accepts new tasks."""
         node = self.node(task.node_id) if task.node_id else None
         return node is not None and _accepts_tasks(node) and not is_shutting_down(node)
 

@@ -149,7 +149,7 @@ def plan_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
 
 
 def has_result(task: Task) -> bool:
-    """Return whether a job's task has done its work, even if it was given up before it could report that."""
+    """Return whether a job's task completed its work, even if the swarm had already asked the task to stop."""
     return task.state is TaskState.COMPLETE and (exited_on_its_own(task) or task.status_reason != Reason.SIGNALLED)
 
 
@@ -186,7 +186,8 @@ def _plan_lost_tasks(context: ServiceContext, tasks: Sequence[Task], plan: SlotP
 def _takes_over_from_lost(context: ServiceContext, task: Task, lost: Task) -> bool:
     """Return whether `task` takes over the slot from `lost`, a task on a lost node.
 
-    It does once it works or has completed. If the two must not run at the same time, it does when it is about to start.
+    Normally `task` takes over once it works or has completed. If the two tasks must not run at the same time, `task`
+    takes over as soon as it is about to start.
     """
     if not task.node_id or context.is_on_down_node(task) or context.is_lost(task):
         return False
@@ -196,7 +197,7 @@ def _takes_over_from_lost(context: ServiceContext, task: Task, lost: Task) -> bo
 
 
 def _blocks_successor(context: ServiceContext, task: Task) -> bool:
-    """Return whether a task was given up, but has to be asked to stop before its successor may start."""
+    """Return whether a task on a lost node must be asked to stop before its replacement may start."""
     if not task.is_wanted or not context.is_lost(task):
         return False
     is_stop_first_update = context.is_outdated(task) and context.is_stop_first(task)
@@ -324,10 +325,10 @@ def _needs_successor(context: ServiceContext, task: Task, head: Task) -> bool:
 
 
 def _predates_return(context: ServiceContext, task: Task, head: Task) -> bool:
-    """Return whether an unprepared successor may have been created because the task's node was down.
+    """Return whether `head`, a replacement that is not prepared yet, may date from when the node of `task` was down.
 
-    All of that node's tasks got a successor at the same time. An update must handle those slots one by one again, or it
-    would stop all the tasks together.
+    All tasks on that node got their replacements at the same time. Now that the node is back, an update must replace
+    them one by one, or it would stop them all together.
     """
     node = context.node(task.node_id)
     if node is None or context.is_on_down_node(task) or head.state >= TaskState.READY or head.restarts:
@@ -496,9 +497,10 @@ def plan_replacement(context: ServiceContext, tasks: Sequence[Task], *, waits: b
 
 
 def _is_occupied(context: ServiceContext, tasks: Sequence[Task]) -> bool:
-    """Return whether a slot has a task that must stop before a successor that waits may start.
+    """Return whether a slot has a task that must stop before a waiting replacement may start.
 
-    An exclusive task counts even without a node, since the scheduler may place it before this plan is stored.
+    A task that needs exclusive access to its data counts even if it has no node yet, since the scheduler may place it
+    before this plan is stored.
     """
     if any(task.is_wanted and not task.node_id and context.is_exclusive(task) for task in tasks):
         return True

@@ -49,7 +49,7 @@ from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
 MAX_UNPROMOTED_VERSIONS: Final = 10
-"""How many abandoned versions are remembered. The canaries of earlier ones have long been stopped."""
+"""How many never-promoted versions are remembered, so that their canaries get stopped. Older canaries are long gone."""
 
 
 def plan_start(context: ServiceContext, slots: Sequence[Sequence[Task]]) -> UpdatePlan:
@@ -76,7 +76,8 @@ def plan_start(context: ServiceContext, slots: Sequence[Sequence[Task]]) -> Upda
     # Skip the stages for a return to the stable template, or a change of placement alone: there is nothing to test.
     if not (is_new or (stable and context.has_other_template(stable))) or not context.has_rollout_stages:
         return UpdatePlan(rollout_status=rollout_status, is_over=True)
-    if stable:  # new tasks will have this version, so it must not count as retired
+    # Until the promotion, new tasks run the stable version, so that version must not count as retired.
+    if stable:
         unpromoted = tuple(number for number in rollout_status.unpromoted_versions if number != stable)
         min_serving = min(rollout_status.min_serving_version, stable)
         rollout_status = replace(rollout_status, unpromoted_versions=unpromoted, min_serving_version=min_serving)
@@ -107,7 +108,8 @@ def plan_stage(context: ServiceContext, rollout: RollingUpdateSlots, canaries: C
 def _plan_rolling(context: ServiceContext, rollout: RollingUpdateSlots) -> UpdatePlan:
     """Plan the rolling update.
 
-    If rollback is only the default action and the old version never worked, pause instead.
+    A failed update pauses instead of rolling back if the old version never worked and the user did not explicitly ask
+    for a rollback.
     """
     service = context.service
     plan = plan_update(service, rollout, context.now)
@@ -157,13 +159,13 @@ def _plan_canaries(context: ServiceContext, canaries: CanarySlots) -> UpdatePlan
     if not policy.has_canary:
         return _promote(context)
     if failure := canaries.failure(service, context.now):
-        # A failed canary is never promoted, so the action `continue` pauses too.
+        # A failed canary is never promoted, so the failure action `continue` is treated as `pause`.
         rolls_back = service.update_policy.failure_action is FailureAction.ROLLBACK
         reason = Reason.CANARY_FAILED
         return _roll_back(context, failure, reason) if rolls_back else _pause(service, failure, reason)
     start, stop = canaries.resize(service)
     if start or stop or not canaries.are_ready:
-        # Also when canaries are added or replaced later: no promotion happens until they are ready.
+        # Promotion waits until all canaries are ready, including canaries that were added or replaced later.
         status = _in_progress(replace(service, release=replace(service.release, stage=RolloutStage.CANARY)))
         wake_at = canaries.next_deadline(service)
         return UpdatePlan(status=status, wake_at=wake_at, start_canaries=tuple(start), stop_canaries=tuple(stop))
@@ -212,7 +214,10 @@ def _plan_rollout(context: ServiceContext, rollout: RollingUpdateSlots) -> Updat
 
 
 def _first_batch(service: Service, rollout: RollingUpdateSlots, switch: Sequence[SlotId]) -> tuple[SlotId, ...]:
-    """Limit the slots to update to one batch in all, and to half of the slots, so that old tasks remain to compare."""
+    """Return the slots to update now, such that no more than one batch is updated in total.
+
+    The batch is at most half of the slots, so that old tasks remain to compare the new tasks with.
+    """
     half = max(1, rollout.total // 2)
     size = min(service.spec.update.parallelism or half, half)
     begun = (SlotUpdatePhase.SWITCHING, SlotUpdatePhase.DONE, SlotUpdatePhase.FAILED)
@@ -239,7 +244,7 @@ def _enter(context: ServiceContext, rollout_status: RolloutStatus, stage: Rollou
 
 
 def _rollout_status_after(context: ServiceContext, status: UpdateStatus) -> RolloutStatus | None:
-    """Return what the rollout must record when its update gets this status, if anything."""
+    """Return the `RolloutStatus` to store together with a new update status; None if it stays the same."""
     rollout_status = context.service.release
     if status.state in PAUSED and not rollout_status.paused_at:
         return replace(rollout_status, paused_at=context.now)

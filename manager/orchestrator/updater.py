@@ -122,7 +122,7 @@ def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> Up
 
 
 def _wait_for_nodes(service: Service, rollout: RollingUpdateSlots, overdue: set[SlotId], now: float) -> UpdatePlan:
-    """Continue an update that is complete except for tasks without a node. Failures no longer count against it."""
+    """Plan an update that only waits for nodes for its remaining tasks. Task failures no longer fail the update."""
     switching = rollout.slots(SlotUpdatePhase.SWITCHING) - overdue
     if switching or rollout.slots(SlotUpdatePhase.WAITING):
         deadline_s = progress_deadline_s(service)
@@ -219,8 +219,8 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     """
     plan = SlotPlan(waits=True)
     holders = [task for task in tasks if task.is_wanted and not context.is_lost(task)]
-    # If two tasks are serving, keep the older task: the newer has not proved itself, or the older would have been
-    # stopped. The exception is an older task that is leaving its node, since this same pass may be stopping it.
+    # If two tasks are serving, keep the older task. The newer task is not trusted yet, or the older task would already
+    # have been stopped. But do not prefer an older task that is leaving its node, since this pass may be stopping it.
     running = [task for task in holders if task.state is TaskState.RUNNING]
     serving = sorted((task for task in running if task.is_endpoint), key=context.is_leaving)
     kept = next(iter(serving), running[-1] if running else None)

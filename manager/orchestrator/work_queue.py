@@ -27,12 +27,14 @@ SlotKey = tuple[str, SlotId]
 class WorkQueue:
     """The services and individual slots that need reconciling, plus timers for later work.
 
-    Every task change is relevant in `waiting` (slots with a handover in progress) and `updating` (services being
-    updated). `global_services` holds the global services and `global_jobs` the global jobs. Services in `rebalancing`
-    are being rebalanced and are reconciled in full whenever a node changes. Those in `awaiting_members` are reconciled
-    on every change of their tasks, since any member may be the one that they wait for. Those in `judging` are
-    judged again on every change of their tasks, and those in `suspects` have a task that has failed.
-    The slots in `awaiting_data` have their data on a node that is down. Another node or a changed claim may free them.
+    Attributes:
+        waiting: slots in which a task is being replaced. Every change of their tasks queues the slot.
+        updating: services that are being updated. Every change of their tasks queues the task's slot.
+        awaiting_members: services that wait for a missing replica. Every change of their tasks queues the task's slot.
+        rebalancing: services that are being rebalanced. A node change queues the whole service.
+        judging: services whose verdict (good or bad version) is recomputed on every change of their tasks.
+        suspects: services with a task that has failed.
+        awaiting_data: slots whose data is on a node that is down. A change of a node or volume claim may unblock them.
     """
 
     def __init__(self) -> None:

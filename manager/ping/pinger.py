@@ -22,7 +22,7 @@ NODES_AT_ONCE: Final = 32
 MEASURE_TIMEOUT_S: Final = 60.0
 
 MeasurePaths = Callable[[str, str, Sequence[tuple[str, bool]]], Awaitable[Sequence[PathMeasurement]]]
-"""Takes a node ID, the source address, and each target's address and whether to test its MTU."""
+"""Has a node measure its paths to other nodes. Takes its ID, its source address and (address, test MTU) per target."""
 
 
 async def measure_through_tunnel(
@@ -46,7 +46,9 @@ class NodePinger:
     async def ping(
         self, nodes: Collection[Node], spec: ClusterSpec, *, on_mesh: bool, only_with: Node | None = None
     ) -> AsyncGenerator[list[PingResult], None]:
-        """Yield each node's results as it finishes. `only_with` leaves out the pairs without that node.
+        """Test the paths between nodes, and yield each source node's results as soon as that node finishes.
+
+        If `only_with` is given, only the paths to and from that node are tested.
 
         Raises:
             SwarmError: INVALID_ARGUMENT if there are too many nodes.

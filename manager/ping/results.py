@@ -25,7 +25,7 @@ def tested_address(node: Node, *, on_mesh: bool) -> str:
 
 
 def can_measure(node: Node) -> bool:
-    """Return whether the node's worker runs, and both sends and acknowledges test datagrams."""
+    """Return whether the node is ready and supports ping tests, in which it sends and acknowledges test datagrams."""
     return node.state is NodeState.READY and Capability.PING in node.description.capabilities
 
 

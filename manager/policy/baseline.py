@@ -48,11 +48,12 @@ def gets_baseline(spec: ServiceSpec) -> bool:
 
 
 def record_baseline(view: StoreView, service: Service, spec: ServiceSpec, now_s: float) -> Baseline | None:
-    """Return the baseline for a version that replaces the service's current one."""
+    """Return how the current tasks behave, such as their open ports, for comparison with the new version `spec`."""
     if not (service.has_safe_defaults and gets_baseline(spec)) or cluster_level(view) < features.BASELINES:
         return None
     if is_trying_new_version(service) and service.baseline is not None and not service.allows_regressions:
-        return service.baseline  # the current version has not proved itself, so the next one may be its fix
+        # The current version may be broken, and `spec` may be its fix. Keep comparing with the version before it.
+        return service.baseline
     ready = [task for task in view.find(TASKS, "service_id", service.id) if task.is_endpoint]
     is_steady = any(service.was_proven or task.ready_since + BACKOFF_RESET_S < now_s for task in ready)
     ports = {port.port for task in ready for port in served_by_task(task, {}) if port.transport is Transport.TCP}

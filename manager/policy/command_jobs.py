@@ -16,10 +16,10 @@ from swarmpy.template.scan import substitute
 def command_job(
     service: Service, name: str, command: Sequence[str], placement: Placement, *, slot: int = 0
 ) -> ServiceSpec:
-    """Return the spec of a job: the service's task with another command, and nothing that attracts traffic.
+    """Return the spec of a job that runs `command` with the service's task template, but no ports, routes or aliases.
 
     Args:
-        slot: the replica whose per-slot volumes the job mounts; 0 leaves that to the job's own slot.
+        slot: the replica whose per-slot volumes the job mounts; with 0, the job's own slot number selects them.
     """
     task = for_one_replica(service.effective_spec.task, slot) if service.image_volumes else service.spec.task
     container = replace(

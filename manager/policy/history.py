@@ -62,7 +62,7 @@ def earlier_versions(view: StoreView, service_id: str) -> list[HistoryEntry]:
 
 
 def kept_specs(view: StoreView) -> Iterator[ServiceSpec]:
-    """Yield the specs in all services' history and in deploys, whose images and data must be kept."""
+    """Yield the specs that service histories and deploys store. The images and data that they use must be kept."""
     yield from (entry.spec for entry in view.all(SERVICE_HISTORY))
     yield from (record.before for record in view.all(DEPLOY_RECORDS) if record.before is not None)
     for staged in view.all(STAGED_SERVICES):
@@ -116,10 +116,10 @@ def amend_history(tx: Transaction, service: Service, spec: ServiceSpec) -> None:
 
 
 def spec_to_restore(view: StoreView, service: Service, entry: HistoryEntry) -> ServiceSpec:
-    """Return an earlier version's spec, with the routes and ports that the versions right after it added or removed.
+    """Return the spec that a rollback to the earlier version `entry` restores.
 
-    Changing a target port creates a new version with the same task spec. A rollback undoes such a change only if the
-    service still has that task spec.
+    Changing a target port creates a new version with the same task spec. If such versions directly follow `entry`,
+    their changes to routes and ports are kept. They are undone only if the service still has the task spec of `entry`.
     """
     spec = entry.spec
     if spec.task != service.spec.task:
@@ -132,9 +132,10 @@ def spec_to_restore(view: StoreView, service: Service, entry: HistoryEntry) -> S
 
 
 def with_current_scale(spec: ServiceSpec, service: Service) -> ServiceSpec:
-    """Return an earlier spec with the service's present replica count and autoscaling, which follow today's load."""
+    """Return an earlier spec with the service's current replica count and autoscaling, since those depend on load."""
     current = service.spec
-    if current.mode.kind.is_job:  # a different counter would start a scheduled job at once
+    # A job keeps its `force_update` counter, because changing the counter would start a scheduled job at once.
+    if current.mode.kind.is_job:
         return msgspec.structs.replace(
             spec, task=msgspec.structs.replace(spec.task, force_update=current.task.force_update)
         )
@@ -175,9 +176,10 @@ def version_origin(
 
 
 def inherited_source(view: StoreView, service: Service, spec: ServiceSpec, restored_from: int) -> SourceRevision | None:
-    """Return the Git commit to record for a new version whose request names none.
+    """Return the Git commit to record for a new version if the request does not name a commit.
 
-    A rollback gets the restored version's commit. An update that keeps the same swarm image keeps the current commit.
+    A rollback gets the restored version's commit. An update keeps the current commit if it keeps the same image and
+    that image is stored in the swarm.
     """
     if restored_from:
         entry = view.get(SERVICE_HISTORY, version_id(service.id, restored_from))

@@ -15,7 +15,8 @@ _EXCEPTION: Final = re.compile(r"[\w.]*(Error|Exception)(: |$)|panic: ")
 def excerpt(lines: Sequence[str]) -> tuple[str, ...]:
     """Return the last lines of the output, preceded by the first exception if it is not among them.
 
-    The cause often scrolls away: gunicorn follows the application's traceback with one for each worker, and its own.
+    The cause often scrolls away. For example, after the application's traceback, gunicorn prints a traceback for each
+    worker and then its own.
     """
     start = max(0, len(lines) - LAST_LINES)
     found = next((number for number in range(start) if _EXCEPTION.match(lines[number])), None)

@@ -10,8 +10,9 @@ from swarmpy.model.task import Task
 
 
 def is_exclusive(service: Service, version: ServiceVersion | None) -> bool:
-    """Return whether a task of `version` must stop before its replacement starts: it has writable mounts and the order
-    is stop-first, or its service allows only one copy.
+    """Return whether a task of `version` must stop before its replacement starts.
+
+    That holds if the service allows only one copy, or if the task has writable mounts and the order is stop-first.
     """
     if service.spec.at_most_one:
         return True
@@ -24,8 +25,9 @@ def is_exclusive(service: Service, version: ServiceVersion | None) -> bool:
 def must_not_overlap(service: Service, version: ServiceVersion | None, task: Task) -> bool:
     """Return whether a task that leaves its node must stop before its replacement starts.
 
-    With the safe defaults, that holds if the user has chosen stop-first, and for a service that may be a scheduler:
-    a single replica that has no ports and has never listened.
+    Besides the cases of `is_exclusive`, two more apply if the service uses swarmpy's safe defaults rather than
+    Docker's. Either the user has chosen stop-first, or the service may be a cron-like scheduler: a single replica that
+    has no ports and has never listened.
     """
     spec = service.spec
     if is_exclusive(service, version):

@@ -24,7 +24,7 @@ from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.template import target_ports, task_template
 
 PortAliases: TypeAlias = Mapping[TargetPort, TargetPort]
-"""For a target port that load balancers look for, the task's own port that stands in for it."""
+"""Maps a target port that load balancers use to the port on which a task of another version listens instead."""
 
 
 def entry_points(spec: ServiceSpec) -> set[tuple[str, TargetPort]]:
@@ -65,7 +65,7 @@ def aliases_by_version(view: StoreView, service: Service) -> dict[int, PortAlias
     """
     if service.spec_version == 1 or not (current := entry_points(service.spec)):
         return {}
-    # In the order of age, newest first. The stable spec outlasts its history entry if many updates fail.
+    # Newest first. `previous_spec` is added too, because many failed updates can push it out of the history.
     specs = {service.spec_version: service.spec} | {
         version.number: version.spec for version in earlier_versions(view, service.id)
     }
@@ -96,10 +96,10 @@ def _own_spec(version: ServiceVersion, specs: Mapping[int, ServiceSpec]) -> Serv
 
 
 def _all_aliases(version: ServiceVersion, own: ServiceSpec, specs: Sequence[ServiceSpec]) -> PortAliases:
-    """Return a version's port aliases for the current spec, `specs[0]`, and for target ports of the earlier `specs`.
+    """Map the target ports of `specs`, newest first, to the ports on which tasks of `version` listen instead.
 
-    A keep-alive connection to a published port stays with the target that it was accepted for, and nodes learn of a
-    route's new port separately from the backends. So former target ports must be forwarded too.
+    The target ports of earlier specs must be forwarded too, for two reasons. A keep-alive connection to a published
+    port keeps its original target port. Also, nodes learn of a route's new port and of its backends at different times.
     """
     current, *earlier = specs
     ports = {TargetPort(port.target, port.transport) for port in version.ports}
@@ -110,7 +110,7 @@ def _all_aliases(version: ServiceVersion, own: ServiceSpec, specs: Sequence[Serv
 
 
 def with_aliases(backend: Backend, aliases: PortAliases) -> Backend:
-    """Return a backend that lists its ports under their aliases too."""
+    """Return a load balancer backend that also lists each of its ports under the target ports that map to it."""
     if not aliases:
         return backend
     ports = [port for port in backend.ports if port.target_port not in aliases]

@@ -30,8 +30,8 @@ from swarmpy.model.urls import NON_HTTP_PORTS, is_web_port
 
 MAX_PROBATION_S: Final = 5.0
 _MAX_TASKS: Final = 500
-"""Services with more tasks than this skip probation. One bad task gets few of their requests, and scanning all tasks
-for each new task would be slow."""
+"""In a service with more tasks than this, a new version's task gets traffic without a trial period (probation). One bad
+task would get only a small share of the requests, and scanning all tasks for each new task would be slow."""
 
 
 def with_probation(view: StoreView, service: Service, task: Task, history: PortHistory) -> PortHistory:
@@ -54,7 +54,7 @@ def with_probation(view: StoreView, service: Service, task: Task, history: PortH
     ):
         return history
     serving = (task for task in tasks if task.is_endpoint)
-    # Prefer the highest slot as the reference, since an update replaces it last.
+    # The smoke test compares the new task with a serving task. Prefer the highest slot, which is updated last.
     reference = max(serving, key=lambda task: (not task.serves_no_port, task.slot_id), default=None)
     probation_s = min(service.spec.update.monitor_s, MAX_PROBATION_S) if reference else 0.0
     return replace(history, probation_s=probation_s, smoke_test=_smoke_test(view, service, tasks, reference))

@@ -60,7 +60,10 @@ def affects_excluded_sources(view: StoreView, commit: Commit) -> bool:
 
 
 def unknown_addresses_problem(view: StoreView, sources: Sequence[str]) -> str:
-    """Return why a range in `sources` may contain a node's address that the managers do not know; empty if none can."""
+    """Return an error message if a trusted range in `sources` may include an unknown node address; otherwise empty.
+
+    Nodes that run an older release do not report their addresses.
+    """
     ranges = [cidr for cidr in sources if ip_network(cidr).num_addresses > 1]
     nodes = view.all(NODES) if ranges else ()
     if not (older := sorted(node.name for node in nodes if node.boot_id and not node.description.addresses)):

@@ -112,7 +112,7 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> V
 def _small_archive(data: bytes, max_bytes: int) -> list[TreeEntry]:
     try:
         return unpack_tree([data], max_bytes)
-    except SwarmError:  # too large, or malformed, in which case no task has the files
+    except SwarmError:  # too large or malformed; no task can have the files of a malformed archive
         return []
 
 

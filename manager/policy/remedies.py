@@ -114,6 +114,6 @@ def resume_backups(target: BackupTarget) -> Remedy:
 
 
 def node_ref(view: StoreView, node: Node) -> str:
-    """Return a node's name for a command, or its id if the command would not take the name for this node."""
+    """Return how to refer to a node in a command line: by name, or by id if the name is ambiguous or unusable."""
     is_usable = view.count(NODES, "name", node.name) == 1 and node.name != "self" and not node.name.startswith("-")
     return node.name if node.name and is_usable else node.id

@@ -39,7 +39,7 @@ def retried_point(view: StoreView, stack: str, names: Collection[str]) -> Restor
 
 
 def _has_recovered(view: StoreView, deploy: StackDeploy) -> bool:
-    """Return whether a failed deploy had made all its changes, and its versions have become good since."""
+    """Return whether a failed deploy applied all its changes, and all services that it deployed are now judged good."""
     if deploy.result is not DeployResult.FAILED or not deploy.is_submitted:
         return False
     verdicts = {service.name: service.verdict for service in view.find(SERVICES, "stack", deploy.stack)}
@@ -77,7 +77,10 @@ def holds_tasks(deploy: StackDeploy) -> bool:
 
 
 def is_held(deploys: Iterable[StackDeploy], task: Task) -> bool:
-    """Return whether a task must not run: its service is stopped, or the task is older than the restored version."""
+    """Return whether a rollback that restores a stack's data keeps this task from running.
+
+    It does while the task's service is stopped for the restore, or if the task is older than the restored version.
+    """
     for deploy in deploys:
         if deploy.run is not None and deploy.run.restore is not None and task.service_id in deploy.run.restore.held:
             name = next((event.name for event in deploy.run.events if event.service_id == task.service_id), "")

@@ -20,7 +20,7 @@ from swarmpy.model.validate.rollout import check_rollout_policy
 def automatic_rollback_spec(view: StoreView, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, list[str]]:
     """Return the spec that an abort or an automatic rollback restores, and notes for the user.
 
-    This cannot fail, so it leaves out a route that another service has claimed in the meantime.
+    A rollback must not fail, so any route that another service has claimed in the meantime is left out.
     """
     before, note = keep_safeguards(before, service.spec.release)
     notes = [note] if note else []
@@ -33,7 +33,7 @@ def automatic_rollback_spec(view: StoreView, service: Service, before: ServiceSp
 
 
 def undo_warnings(view: StoreView, present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
-    """Yield what restoring a spec changes for clients, and each earlier secret or config that it brings back."""
+    """Yield warnings about restoring `earlier`: changes that affect clients, and outdated secrets or configs."""
     yield from describe_undo(present, earlier)
     for noun, reference in file_references(earlier.task.container):
         is_outdated = newest_payload(view, reference) not in ("", reference.payload)

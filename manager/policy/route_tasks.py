@@ -18,7 +18,7 @@ from swarmpy.model.task import Task
 
 
 def with_ready_tasks(view: StoreView, routes: Iterable[RouteStatus]) -> Iterator[RouteStatus]:
-    """Yield each route with the tasks that get its requests and listen on their port for it."""
+    """Yield each route's status, with the number of ready tasks that listen for the route's requests filled in."""
     serving: dict[str, list[tuple[Task, PortAliases]]] = {}
     for route in routes:
         service = view.get(SERVICES, route.service_id)

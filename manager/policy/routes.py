@@ -31,13 +31,13 @@ def find_secret(view: StoreView, name_or_id: str) -> Secret | None:
 
 
 def find_dns_secret(view: StoreView) -> Secret | None:
-    """Return the secret with the credentials of the DNS provider, which never leaves the managers."""
+    """Return the secret that holds the DNS provider's credentials. This secret never leaves the managers."""
     name = edge_settings(view).acme_dns.secret
     return find_secret(view, name) if name else None
 
 
 def serves_routes(node: Node, settings: EdgeSpec) -> bool:
-    """Return whether a node may have the routes and their keys."""
+    """Return whether a node may serve routes, and so may receive their TLS private keys."""
     return (
         Capability.EDGE in node.description.capabilities
         and not node.is_off_mesh

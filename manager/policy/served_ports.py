@@ -21,9 +21,10 @@ def served_by_task(task: Task, aliases: PortAliases) -> list[TargetPort]:
 
 
 def required_ports(service: Service, ports: Iterable[TargetPort]) -> list[TargetPort]:
-    """Return those of a predecessor's ports that a task must serve, even if it serves others.
+    """Return which of the previous version's `ports` a new task must still listen on.
 
-    With the safe defaults, a version may drop a port that is neither routed nor published, such as one for metrics.
+    With Docker's defaults, all are required. With swarmpy's safe defaults, a version may drop a port that is neither
+    routed nor published, such as a metrics port.
     """
     spec = service.spec
     if not service.has_safe_defaults or spec.omitted is None:

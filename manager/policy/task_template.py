@@ -44,8 +44,8 @@ def find_rollback_version(service: Service, versions: Collection[ServiceVersion]
 
 
 def template_key(version: ServiceVersion) -> bytes:
-    """Return a digest that versions of a service share if they differ only in which nodes are eligible.
+    """Return a digest of a service version that ignores the settings which select eligible nodes.
 
-    An update from one of them to another leaves tasks where they are, if their nodes fit.
+    An update between two versions with the same digest does not replace tasks whose nodes are still eligible.
     """
     return sha256(_ENCODER.encode((version.service_id, *task_template(version.task, version.ports)))).digest()

@@ -31,7 +31,7 @@ def has_run_once(view: StoreView, service: Service) -> bool:
 
 
 def finished_tasks(view: StoreView, service: Service) -> Iterator[Task]:
-    """Yield the tasks that completed by themselves, except in versions judged bad, where the exit was the failure."""
+    """Yield the tasks that exited successfully. Versions judged bad are skipped: their exits were failures."""
     verdicts = filter(None, (entry.verdict for entry in earlier_versions(view, service.id)))
     bad = {verdict.spec_version for verdict in verdicts if verdict.state is VerdictState.BAD}
     for task in view.find(TASKS, "service_id", service.id):

@@ -70,7 +70,8 @@ def rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
     is_new_version = (spec.task, target_ports(spec)) != (service.spec.task, target_ports(service.spec))
     if is_new_version and service.release.min_serving_version == service.spec_version:
         return service.spec
-    if before.task == service.spec.task != spec.task:  # the unfinished update only changed ports, so they stay
+    # The unfinished update changed only ports. Keep those port changes in the rollback target.
+    if before.task == service.spec.task != spec.task:
         return apply_live_change(before, service.spec, before)
     return apply_live_change(service.spec, spec, before)
 
@@ -114,7 +115,10 @@ def _has_probe(version: ServiceVersion | None) -> bool:
 
 
 def prefers_start_first(service: Service) -> bool:
-    """Return whether the order is start-first only by default. Such an update falls back to stop-first if it has to."""
+    """Return whether the update order is start-first by default, rather than by the user's choice.
+
+    Such an update falls back to stop-first if the old and the new task cannot run at the same time.
+    """
     configured = service.spec.rollback if is_rollback(service) else service.spec.update
     return active_policy(service).order is not configured.order
 
@@ -131,5 +135,9 @@ def with_cluster_defaults(view: StoreView, service: Service) -> Service:
 
 
 def storable_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
-    """Return a spec without its `omitted` field while older managers lack that field. Docker's defaults then apply."""
+    """Return the spec in a form that all managers can store.
+
+    While some manager is too old to know the `omitted` field, that field is cleared. The service then gets Docker's
+    defaults instead of swarmpy's.
+    """
     return spec if cluster_level(view) >= features.SAFE_DEFAULTS else replace(spec, omitted=None)

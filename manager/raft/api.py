@@ -92,7 +92,11 @@ class ReplicatedLog(Protocol):
     def set_peers(
         self, peers: Mapping[int, RaftPeer], next_member_id: int | None = None, removed_nodes: Set[str] = frozenset()
     ) -> None:
-        """Replace the addresses of the other members. `check_caller` describes the other arguments."""
+        """Replace the addresses of the other members.
+
+        The other arguments decide which incoming connections are accepted. `next_member_id` is the lowest unused member
+        id, and `removed_nodes` has the node ids of former managers that were removed from the swarm.
+        """
 
     async def snapshot(self, index: int, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> SnapshotMark:
         """Store a snapshot of the state at `index` and compact the log.

@@ -37,7 +37,10 @@ class _PendingMembershipChange(NamedTuple):
 
 
 class PendingMembershipChanges:
-    """The pending membership changes proposed on this member. A change completes once no automatic joint stage remains.
+    """Tracks the membership changes that this member has proposed, and the callers that wait for them.
+
+    A change completes when it is applied. If it enters a joint configuration that Raft leaves automatically, it
+    completes only once that configuration has been left.
 
     Args:
         timeout_ticks: how long to wait for an outcome while not the leader.
