@@ -19,15 +19,15 @@ class RaftCoreConfig:
     """The core's timeouts, in ticks, and its size limits.
 
     Args:
-        uncommitted_bytes: max data of uncommitted proposals; one proposal is always accepted.
+        uncommitted_bytes: max total size of uncommitted proposals. A single proposal is accepted even if it is larger.
         apply_entries: max entries in one `RaftWorkBatch.committed`.
         apply_bytes: max data in one `RaftWorkBatch.committed`, which always holds at least one entry.
         election_ticks: a follower starts an election after a random 1 to 2 times this many ticks without a leader. A
             leader steps down after this long without a quorum.
         heartbeat_ticks: the heartbeat interval.
-        max_message_bytes: max size of one APPEND's entries, of which there is at least one.
+        max_message_bytes: max total size of the entries in one APPEND. A single entry is sent even if it is larger.
         max_inflight: max unacknowledged APPENDs per member.
-        max_inflight_bytes: max total size of their entries.
+        max_inflight_bytes: max total size of the entries in those unacknowledged APPENDs.
         max_reads: max pending ReadIndex requests on a leader; more are dropped.
         check_quorum: a leader must hear from a majority, and a member with a live leader grants no votes (thesis, 6.2).
         pre_vote: check that an election can be won before increasing the term (thesis, 9.6).

@@ -327,7 +327,7 @@ class RaftCore:
         self._role = Follower(self._member)
 
     def _start_election(self, *, forced: bool) -> None:
-        """Start an election. A forced one skips the pre-vote, because the leader itself requested it."""
+        """Start an election. `forced` skips the pre-vote, because the leader has asked this member to take over."""
         member = self._member
         if self._leader or not member.may_stand:
             return

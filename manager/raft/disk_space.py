@@ -77,7 +77,7 @@ class DiskSpaceReservations:
         self._framed_entries = self._framed_bytes = 0
 
     def recheck(self) -> None:
-        """Clear `full` if the rejected write would now fit."""
+        """Clear the disk-full state (`full`) if the largest write that was rejected would now fit."""
         if self.full is not None and self._try_reserve(*self._rejected, control=False) is None:
             _log.info("raft_log_space_available")
             self.full, self._rejected = None, (0, 0)

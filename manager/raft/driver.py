@@ -56,7 +56,8 @@ from swarmpy.manager.raft.types import (
 )
 
 _log: Final = structlog.get_logger()
-BACKLOG_THRESHOLD, BACKLOG_PAUSE_S = 16, 0.001  # deliveries, seconds
+# While more than this many batches wait to be applied, the main loop pauses between them for a busy Raft thread.
+BACKLOG_THRESHOLD, BACKLOG_PAUSE_S = 16, 0.001
 T = TypeVar("T")
 
 __all__ = ["RaftThread", "RaftThreadConfig", "bootstrap"]
@@ -233,7 +234,7 @@ class RaftThread:
         await self._call(RaftNode.resign)
 
     def release_reserve(self) -> None:
-        """Let the following proposals use a part of the space that the log keeps for a full disk."""
+        """Let later proposals use part of the log's emergency space, which is set aside in case the disk fills up."""
         if self._closed_error is None:
             self._engine.inbox.post(RaftNodeCommand(RaftNode.release_reserve))
 
@@ -323,7 +324,7 @@ class RaftThread:
         elif isinstance(item, RaftThreadExit):
             self._on_thread_exit(item)
         if len(self._to_main) > BACKLOG_THRESHOLD and self._engine.has_work:
-            # Pause briefly: a busy loop releases the GIL only for moments, which starves the Raft thread.
+            # Pause briefly. Otherwise this event loop would hold the GIL almost constantly and starve the Raft thread.
             self._to_main.pause(BACKLOG_PAUSE_S)
         else:
             self._to_main.reschedule()

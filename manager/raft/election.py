@@ -24,7 +24,7 @@ MAX_TERM: Final = 2**62
 EARLY_ELECTION_JITTER_S: Final = 0.015
 _DELAY_PER_RANK_S: Final = 0.04  # members with higher ids wait longer, so that lower ones can win first
 _RETRY_DELAY_S: Final = 0.1
-_FAST_ATTEMPTS: Final = 4  # attempts at the initial pace; then back off for members that respond slowly
+_FAST_ATTEMPTS: Final = 4  # election retries at a fixed interval; later retries back off, in case voters are slow
 _MAX_ATTEMPTS: Final = 24
 
 
@@ -105,7 +105,9 @@ def _respond(member: RaftMemberState, message: Message, *, granted: bool) -> Non
 
 
 def campaign_delays_s(rank: int) -> Iterator[float]:
-    """Yield the delay before each early election, without jitter. After about 25 s, only the timeout applies.
+    """Yield the delay, without jitter, before each attempt to elect a leader ahead of the election timeout.
+
+    The attempts end after about 25 s. From then on, only the regular election timeout starts an election.
 
     Args:
         rank: the number of voters with a lower id than this member's, excluding the lost leader.

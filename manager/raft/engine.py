@@ -152,7 +152,9 @@ class RaftEngine:
     def applied(self, index: int) -> None:
         """Record that all entries up to `index` are applied. Called on the main loop."""
         self._applied = index
-        if self._node.is_backlog_full:  # checked after setting the index; the Raft thread uses the opposite order
+        # A Raft thread whose apply backlog is full waits for this index, so wake it. No wake-up is lost: this thread
+        # sets the index before it checks the backlog, and the Raft thread fills the backlog before it reads the index.
+        if self._node.is_backlog_full:
             self.inbox.post(RaftNodeCommand(lambda node: None))
 
     def _start(self) -> None:
@@ -275,7 +277,8 @@ class RaftEngine:
 
         A snapshot is opened now, because it may be replaced before the main loop reads it.
         """
-        # Other status changes can wait for the next tick, but the caller of a membership change must see it.
+        # `status` is normally refreshed on each tick. Refresh it now after a membership change, so that the caller who
+        # requested the change sees the new membership.
         has_changed = any(entry.kind is EntryKind.CONF_CHANGE for entry in delivery.entries)
         if has_changed or delivery.leadership is not None or not delivery.entries:
             self.status = self._node.status()

@@ -85,9 +85,10 @@ class EntryLog:
         return (term, index) >= (self.last_term, self.last_index)
 
     def find_conflict_by_term(self, term: int, index: int) -> tuple[int, int]:
-        """Return (index, term) of the last entry up to `index` whose term is at most `term`. An unknown term is 0.
+        """Return (index, term) of the last entry up to `index` whose term is at most `term`.
 
-        Two logs that conflict at `index` cannot match after that entry, so a leader can skip whole terms.
+        This log cannot match another log, whose entry `index` has `term`, beyond the returned entry. A leader uses
+        this to skip whole terms. If the search reaches compacted entries, the returned term is 0.
         """
         index = min(index, self.last_index)
         while index >= self._before_index:

@@ -53,7 +53,7 @@ class Follower:
             self._restore(message)
 
     def _handle_append(self, message: Message) -> None:
-        """Append the entries if the logs match at the preceding index; otherwise reject them with a hint (5.3)."""
+        """Append the entries if the logs match at the preceding index; otherwise reject them (Raft paper, 5.3)."""
         member, log = self._member, self._member.log
         if not _are_in_order(message):
             member.ignore("entries out of order")
@@ -77,7 +77,10 @@ class Follower:
         member.respond(message, MessageKind.APPEND_RESPONSE, index=last)
 
     def _reject_append(self, message: Message) -> None:
-        """Reject an APPEND with a hint at where the logs may match, so the leader can skip terms (5.3; thesis, 3.5)."""
+        """Reject an APPEND, and report the last entry at which the two logs may still match.
+
+        With this hint, the leader can go back by whole terms instead of single entries (Raft paper, 5.3; thesis, 3.5).
+        """
         member = self._member
         hint, hint_term = member.log.find_conflict_by_term(message.log_term, message.index)
         member.send(
@@ -102,7 +105,10 @@ class Follower:
         member.respond(message, MessageKind.HEARTBEAT_RESPONSE, context=message.context)
 
     def _restore(self, message: Message) -> None:
-        """Replace the log and state with the leader's snapshot, unless the log already contains its index (7)."""
+        """Replace the log and state with the leader's snapshot (Raft paper, section 7).
+
+        The snapshot is not needed if the log already contains the last entry that the snapshot covers.
+        """
         member, mark = self._member, message.snapshot
         if mark is None or mark.term > message.term or (members := _snapshot_configuration(mark)) is None:
             member.ignore("invalid snapshot")

@@ -64,7 +64,7 @@ class InboundPeerHandler:
             leader_id=self._engine.status.leader_id,
             removed_nodes=self.removed_nodes,
         )
-        if hello.addr:  # record it now, so that a concurrent handshake already gets it
+        if hello.addr:  # record the address now, so that concurrent handshakes can pass it on to other members
             self._advertised[hello.member_id] = hello.addr
         return hello.member_id in self.peers
 
@@ -85,7 +85,10 @@ class InboundPeerHandler:
             self._engine.inbox.post(PeerRouterCommand(lambda streams: streams.closed(inbound)))
 
     async def close(self) -> None:
-        """Abort any incoming snapshot and wait until its file is released. `check` must already be raising."""
+        """Abort any incoming snapshot and wait until its file is released.
+
+        Call this only once the Raft member has failed or is stopping, so that no new transfer can start.
+        """
         if self._receive_timeout is not None and not self._receive_timeout.expired():
             self._receive_timeout.reschedule(0.0)
         async with self._receiving:

@@ -155,7 +155,7 @@ class Leader:
 
     def applied(self, entries: tuple[Entry, ...]) -> None:
         """Record that `entries` were committed and applied, up to `RaftMemberState.applied`."""
-        # Entries of earlier terms were never counted, so clamp at 0, as etcd does.
+        # Entries of earlier terms were never added to `_uncommitted_bytes`, so clamp it at 0, as etcd does.
         freed = sum(len(e.data) for e in entries if e.kind is EntryKind.NORMAL)
         self._uncommitted_bytes = max(0, self._uncommitted_bytes - freed)
         self._leave_joint()

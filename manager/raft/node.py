@@ -178,7 +178,11 @@ class RaftNode:
         self._storage.release_reserve()
 
     def step(self, messages: Iterable[Message]) -> None:
-        """Process messages from other members. Those that exceed the disk space or the apply backlog are dropped."""
+        """Process messages from other members, except SNAPSHOT messages, which go to `snapshot_received`.
+
+        A message is dropped if the disk has no space for it, or if it carries entries while too many earlier entries
+        are waiting to be applied.
+        """
         for message in messages:
             if message.kind is MessageKind.SNAPSHOT or (message.entries and self._backlog.is_full):
                 continue
@@ -189,7 +193,7 @@ class RaftNode:
         """Process a SNAPSHOT message whose file was stored by `snapshot_receiver`. An unneeded file is removed.
 
         Args:
-            stored: False if the file was skipped because its index is already committed here.
+            stored: False if no file was received, because this member has already committed all that the snapshot has.
         """
         assert message.snapshot is not None, "a SNAPSHOT message names its snapshot"
         assert stored or message.snapshot.index <= self._core.commit_index, "the file is needed"

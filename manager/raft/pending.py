@@ -75,7 +75,11 @@ class ReadBarrierBatcher:
         self._next: list[Future] = []
 
     async def wait(self) -> None:
-        """Wait for a round that starts after this call. Raises the error of `start_round` or of the round."""
+        """Wait for a read barrier request that starts after this call. Concurrent callers share one request.
+
+        Raises:
+            SwarmError: the request could not be started, or it failed.
+        """
         waiter: Future = asyncio.get_running_loop().create_future()
         self._next.append(waiter)
         if not self._current:

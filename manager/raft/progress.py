@@ -76,7 +76,7 @@ class FollowerProgress:
         return self.state is ReplicationMode.PROBE and not self.is_paused
 
     def wants_commit(self, commit: int) -> bool:
-        """Return whether sending `commit` would let the follower commit more of the entries already sent."""
+        """Return whether the commit index `commit` would let the follower commit more of the entries sent to it."""
         return (
             self.state is ReplicationMode.REPLICATE and commit > self.sent_commit and self.sent_commit < self.next - 1
         )

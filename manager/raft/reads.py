@@ -99,8 +99,8 @@ class PendingLinearizableReads:
     def tick(self, *, has_leader: bool, is_log_full: bool = False) -> Iterator[WaiterResult]:
         """Advance one tick: retry an unanswered request, and fail the reads that have timed out.
 
-        A read that has its index waits for the entries without a timeout, as long as there is a leader to send them
-        and space to store them.
+        Once the leader has returned a read's index, the read waits for the log to be applied up to that index. This
+        wait times out only if there is no leader to send the entries, or no disk space to store them.
         """
         self._ticks += 1
         is_blocked = is_log_full and bool(self._awaiting_apply)

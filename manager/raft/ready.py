@@ -29,7 +29,9 @@ _SEND_BEFORE_SYNC: Final = frozenset(
 
 
 class RaftWorkBatchBuilder:
-    """Builds a member's `RaftWorkBatch`s, one at a time. Methods take `leader`, the `Leader` role or None.
+    """Collects what a Raft member must store, send and apply into one `RaftWorkBatch` at a time.
+
+    The `leader` argument of the methods is the member's `Leader` role, or None if the member is not the leader.
 
     Args:
         stored: the persisted hard state.

@@ -93,7 +93,10 @@ class LogReplicator:
         self._peers[message.sender].silent_ticks = 0
 
     def heartbeat_answered(self, message: Message) -> None:
-        """Resume probing, since an unanswered probe was probably lost, and ask a lagging peer for its position."""
+        """Handle a heartbeat response. If the peer lags, schedule an APPEND to find out where its log ends.
+
+        The peer is reachable, so an earlier APPEND that is still unanswered was probably lost. Stop waiting for it.
+        """
         peer = self._peers[message.sender]
         peer.is_paused = False
         if peer.match < self._member.log.last_index or peer.state is ReplicationMode.PROBE:

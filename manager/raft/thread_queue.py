@@ -11,9 +11,10 @@ T = TypeVar("T")
 
 
 class ThreadQueue(Generic[T]):
-    """A queue into `loop`, where the callback `receive` takes the items with `pop()`.
+    """A queue from any thread to the event loop `loop`, on which the callback `receive` takes items with `pop()`.
 
-    It is unbounded, because its producers have limits: proposals are counted, and deliveries result from proposals.
+    The queue needs no size limit, because the number of Raft proposals in flight is limited, and the batches to apply
+    result from those proposals.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, receive: Callable[[], None]) -> None:
@@ -27,7 +28,8 @@ class ThreadQueue(Generic[T]):
     def post(self, item: T) -> None:
         """Add `item`, from any thread; raises RuntimeError if the loop is closed."""
         self._items.append(item)
-        # `_armed` is cleared before `receive` runs, so every item is either taken or causes another wake-up.
+        # `_armed` means that a call of `receive` is scheduled. It is cleared before that call, so a new item is either
+        # seen by that call or schedules another.
         if not self._armed:
             self._armed = True
             self._loop.call_soon_threadsafe(self._wake)

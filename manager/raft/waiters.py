@@ -76,7 +76,7 @@ class PendingRaftOperations:
 
     Args:
         timeout_ticks: how long a request waits for its outcome without a leader.
-        first_read: the random number of the first read index request.
+        first_read: a random starting value for the sequence numbers of read index requests.
     """
 
     def __init__(self, member_id: int, *, timeout_ticks: int, first_read: int) -> None:

@@ -24,7 +24,11 @@ from swarmpy.model.task import Task
 
 
 def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainImpact:
-    """Return the impact of a drain. With `moves_volumes`, the services whose volumes would move keep their data."""
+    """Return the impact of draining a node: warnings for the user, and the local volumes that are affected.
+
+    `moves_volumes` means that the drain moves volumes to other nodes. A service whose volumes can move then gets no
+    warning about leaving its data behind.
+    """
     claims = [claim for claim in only_copies(view, node.id) if not claim.is_directory and not claim.is_left_behind]
     with_data = {claim.service for claim in claims}
     stuck = {name for name in with_data if moves_volumes and _is_member_without_destination(view, name, node)}

@@ -77,7 +77,7 @@ class RebootRunner:
     async def _order(self, node: Node, reboot: NodeReboot) -> None:
         try:
             refusal = await self._send_order(node.id, reboot.boot_id)
-        except SwarmError as error:  # the node may be going down; the plan limits how long we try
+        except SwarmError as error:  # the node may already be rebooting; retries end after `plan.ORDER_TIMEOUT_S`
             _log.info("reboot_order_unconfirmed", node=node.id, reason=error.message)
             return
         _log.info("reboot_ordered", node=node.id, refusal=refusal)

@@ -59,7 +59,7 @@ NOT_ALLOWED: Final = (
 
 @dataclass(frozen=True)
 class SetReboot:
-    """Store a node's reboot; None ends it."""
+    """The action that sets a node's `reboot` field. Setting it to None ends the reboot."""
 
     node: Node
     reboot: NodeReboot | None
@@ -250,7 +250,11 @@ class NodeRebootPlanner:
         return ", and for `swarmpy swarm unlock` on it" if is_locked else ""
 
     def proceed(self, step: RebootStep | None, *obstacles: Iterable[str]) -> SetReboot | None:
-        """Take the next step (None: end the reboot), or else record the first obstacle."""
+        """Return the change that advances the reboot to `step`, or that ends the reboot if `step` is None.
+
+        `obstacles` are reasons to wait. If there are any, the step stays the same and the change only records the first
+        reason. Return None if that reason is already recorded.
+        """
         reboot = self.reboot
         if message := next((obstacle for kind in obstacles for obstacle in kind), ""):
             return None if message == reboot.message else SetReboot(self.node, replace(reboot, message=message))

@@ -26,7 +26,7 @@ from swarmpy.model.states import NodeState
 def check(view: StoreView, nodes: Sequence[Node], *, force: bool) -> None:
     """Raise FAILED_PRECONDITION unless all these nodes can be queued."""
     require_feature_level(get_cluster(view), "reboots", features.REBOOTS)
-    for node in nodes[:1]:  # an operation that conflicts with one reboot conflicts with all
+    for node in nodes[:1]:  # one node is enough: a cluster operation that blocks one reboot blocks every reboot
         _admit(view, node)
     new = [node for node in nodes if _starts_over(node)]
     problems = [f"node {node.name} cannot be rebooted: {why}" for node in new if (why := _problem(view, node, force))]
@@ -38,7 +38,7 @@ def check(view: StoreView, nodes: Sequence[Node], *, force: bool) -> None:
 
 
 def queued(node: Node, revision: int, now_s: float, *, force: bool) -> NodeReboot:
-    """Return a node's reboot after a request. A reboot in progress continues, and is not repeated."""
+    """Return a node's new `reboot` field when a reboot is requested. A reboot in progress just continues."""
     if node.reboot is not None and not _starts_over(node):
         return replace(node.reboot, is_forced=node.reboot.is_forced or force, is_canceled=False)
     return NodeReboot(boot_id=node.boot_id, revision=revision, since=now_s, is_forced=force)
@@ -67,7 +67,8 @@ def _admit(view: StoreView, node: Node) -> None:
     operations, activity = Operations(view), holds.of_reboot(view, node, NodeReboot(since=math.inf))
     operations.admit(activity)
     blocker = operations.blocker(activity)
-    # A leader of an earlier release would start a reboot that is queued behind a conversion.
+    # Do not queue a reboot during the conversion to the WireGuard mesh while a manager may run an earlier release. As
+    # leader, that manager would start the reboot without waiting for the conversion to end.
     if blocker is not None and blocker.kind is OperationKind.CONVERSION and cluster_level(view) < features.ARBITER:
         raise precondition(f"{blocker.operation.label} has not ended: follow it with `swarmpy swarm update --mesh`")
 

@@ -70,7 +70,7 @@ def force_new_cluster(
 
     Args:
         is_restore: the state is from a snapshot file.
-        is_drill: the original swarm is still running.
+        is_drill: this is a test restore, and the original swarm is still running.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, the state has no cluster, is from a newer release, or does not contain this
@@ -149,7 +149,7 @@ def _end_transfers(state: StoreState, revision: int) -> Iterator[codec.EncodedCh
 
 
 def _remove_receivers(state: StoreState) -> Iterator[codec.EncodedChange]:
-    """Delete the alert receivers in a restore drill.
+    """Delete the alert receivers in a restore drill, which restores a copy of a swarm that is still running.
 
     The copy's alerts would be false alarms, and its heartbeats would hide an outage of the original swarm.
     """

@@ -48,7 +48,9 @@ def recover(
     node_key: bytes = b"",
     disk: Disk | None = None,
 ) -> None:
-    """Execute the recovery order left by this node's worker, if any, or finish an interrupted one. Blocks until done.
+    """Run a requested restore or forced new cluster, or finish one that was interrupted. Blocks until done.
+
+    This node's worker requests a recovery by writing an order file to `directory`.
 
     Args:
         directory: the manager's state directory.

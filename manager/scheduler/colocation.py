@@ -57,9 +57,9 @@ class GroupPlacer:
         self._chosen: dict[str, str] = {}
 
     def place(self, tasks: Sequence[Task], affinities: Mapping[str, VolumeNodeAffinity]) -> PlacementResult:
-        """Place tasks that have no data of their own, or make them wait.
+        """Place tasks without data of their own next to the services that share their volumes, or make them wait.
 
-        Tasks that the result omits may go anywhere.
+        A task that is neither placed nor waiting in the result may run on any node.
         """
         if (node := self._group.awaited_node()) is not None and node.id in self._node_set.nodes:
             return PlacementResult({}, {self._waiting_for_node(self._node_set.nodes[node.id]): [t.id for t in tasks]})
@@ -78,7 +78,7 @@ class GroupPlacer:
         return PlacementResult(self._chosen, waiting)
 
     def obstacles(self) -> dict[str, str]:
-        """Return, by node id, why the group keeps a new replica off a node."""
+        """Return, by node id, why sharing a volume with other services rules out that node for a new replica."""
         if self._group.missing_data:
             return dict.fromkeys(self._node_set.nodes, self._waiting_for_leader().message)
         for node_ids in self._candidates():
@@ -90,7 +90,7 @@ class GroupPlacer:
         return {}
 
     def _candidates(self) -> Iterator[set[str]]:
-        """Yield the sets of nodes to try in order: first the nodes that the group already uses, then a new node."""
+        """Yield the sets of nodes to try: first the nodes of the services that share the volumes, then a new node."""
         tried: set[str] = set()
         for home in self._group.homes():
             if node_ids := {node_id for node_id in home - tried if node_id in self._node_set.nodes}:
@@ -128,7 +128,11 @@ class GroupPlacer:
         self._chosen.update(place_on_predecessor_nodes(self._requirements, placement, predecessors).nodes)
 
     def _blocked_node(self, node_ids: Collection[str], tasks: Sequence[Task]) -> NodeInfo | None:
-        """Return a node that would take one of these tasks if it were available and ran nothing but the group."""
+        """Return a node that is worth waiting for, or None.
+
+        Such a node would accept one of these tasks if it were available and ran only the services that share the
+        tasks' volumes.
+        """
         alone = {node_id: _emptied(self._node_set.nodes[node_id]) for node_id in sorted(node_ids)}
         counted = {task.slot_key for task in tasks}
         for task in self._group.placed_tasks:

@@ -175,8 +175,9 @@ class _NodesWithPlannedTasks:
     def last_writer_is_stopping(self, task: Task, claims: Sequence[VolumeClaim]) -> bool:
         """Return whether a stop-first task must wait for the previous writer of its volumes to leave the node.
 
-        The orchestrator already orders the tasks within a slot. This covers a task of a renamed service, and one that
-        the orchestrator gave up on while its node was down.
+        The orchestrator normally stops a replica's old task before it starts the new task. This check covers two other
+        cases: the writer belongs to a service that was since renamed, or the orchestrator stopped waiting for the
+        writer while the node was down.
         """
         info = self._node_set.nodes.get(claims[0].node_id)
         if self._requirements.is_start_first or info is None or unavailable_reason(info):

@@ -37,7 +37,7 @@ def explain_nodes(
     Args:
         now_s: wall-clock seconds, as for `place_tasks`.
         on_each_node: whether the service runs on every eligible node, so that no single node is chosen.
-        excluded: by node id, an obstacle that the filters do not know.
+        excluded: nodes that are ruled out before the scheduler's filters run. Maps a node id to the reason.
     """
     allowed = {node_id: info for node_id, info in nodes.items() if node_id not in excluded}
     chosen = (
@@ -98,4 +98,4 @@ _DETAILS: Final[Mapping[Filter, Callable[[NodeRequirements, NodeInfo], str]]] = 
     check_constraints: _describe_constraints,
     check_resources: _describe_resources,
 }
-"""Extra detail for these filters, beyond the node counts that `service ps` shows."""
+"""Functions that describe in detail why a node fails a filter. `service ps` shows only how many nodes fail it."""

@@ -126,7 +126,11 @@ def check_programs(requirements: NodeRequirements, info: NodeInfo) -> PendingRea
 
 
 def check_resources(requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:
-    """Check only the resources that the task reserves; a shrunken node may briefly have negative free capacity."""
+    """Check that the node has enough free resources for the task's reservations.
+
+    Resources that the task does not reserve are ignored, because the free amount may briefly be negative after a node
+    has lost CPUs or memory.
+    """
     reserved = requirements.need.reservations
     lacks = info.nano_cpus < reserved.nano_cpus > 0 or info.memory_bytes < reserved.memory_bytes > 0
     lacks = lacks or any(info.lacks_resource(kind, amount) for kind, amount in reserved.generic.items())
@@ -144,9 +148,9 @@ def check_max_replicas(requirements: NodeRequirements, info: NodeInfo) -> Pendin
 
 
 def _counted_replicas(requirements: NodeRequirements, info: NodeInfo) -> int:
-    """Return how many tasks count toward `check_max_replicas`.
+    """Return how many of the service's tasks on this node count toward its limit of replicas per node.
 
-    In a start-first update, old tasks must not block new ones.
+    In a start-first update, only tasks with the new task template count, so that old tasks do not block new ones.
     """
     footprint = requirements.need
     return (

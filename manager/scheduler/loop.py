@@ -71,7 +71,7 @@ BATCH_SIZE: Final = 1000
 MAX_CONSECUTIVE_BATCHES: Final = 10
 """How many batches of one service version's tasks are placed before other versions get their turn."""
 RANKING_TTL_S: Final = 5.0
-"""How long a cached node ranking may be reused for a group's tasks. It expires because node failures age out."""
+"""How long a cached node ranking may be reused. It must expire, because a node's penalty for failed tasks does."""
 
 Item = TypeVar("Item")
 
@@ -82,7 +82,10 @@ def is_waiting(task: Task) -> bool:
 
 
 class _CachedNodeRanking(NamedTuple):
-    """A cached node ranking, valid while `NodeSet.changes` equals `changes` and until monotonic `until_s`."""
+    """A cached ranking of the nodes for one service version's tasks.
+
+    It is valid until the monotonic time `until_s`, provided that the counter `NodeSet.changes` still equals `changes`.
+    """
 
     placer: TaskPlacer
     demand: NodeRequirements
@@ -109,11 +112,12 @@ class Scheduler:
         self._throttle = throttle
         self._clock = clock
         self._node_set = NodeSet()
-        self._groups: dict[str, OrderedDict[str, None]] = {}  # consumed from the front, which is slow with a plain dict
+        # Pending task ids by service version. They are removed from the front, which is slow with a plain dict.
+        self._groups: dict[str, OrderedDict[str, None]] = {}
         self._due: dict[str, None] = {}
         self._requirements: dict[str, NodeRequirements] = {}
         self._versions_with_affinity: set[str] = set()  # versions with an affinity for another service
-        self._waiting_members: set[str] = set()  # versions in a volume group whose tasks found no node
+        self._waiting_members: set[str] = set()  # service versions that share local volumes and have unplaced tasks
         self._capacity_freed = False
         self._ranking: _CachedNodeRanking | None = None
 
@@ -205,7 +209,7 @@ class Scheduler:
             self._handle_task_change(task_change)
         # A volume claim that was released, or whose volume is gone, no longer keeps a task waiting.
         self._capacity_freed |= any(change.before is not None for change in commit.changes_to(VOLUME_CLAIMS))
-        # A transfer that has ended, or has released its tasks, no longer keeps tasks waiting.
+        # A volume transfer can keep tasks waiting. Retry waiting tasks when such a transfer changes or ends.
         transfers = (change.before for change in commit.changes_to(VOLUME_TRANSFERS) if change.before is not None)
         self._capacity_freed |= any(transfer.holds_tasks or transfer.stopped for transfer in transfers)
         deploys = (change.before for change in commit.changes_to(STACK_DEPLOYS) if change.before)
@@ -245,7 +249,7 @@ class Scheduler:
             await self._throttle()
             self._handle_pending_commits(watch)
             if self._capacity_freed:
-                # Any waiting group may fit now.
+                # Any waiting task may fit now, so retry every service version that has pending tasks.
                 self._capacity_freed = False
                 self._due.update(dict.fromkeys(self._groups))
                 continue
@@ -297,9 +301,9 @@ class Scheduler:
         affinities: Mapping[str, VolumeNodeAffinity],
         sharers: VolumeGroup | None,
     ) -> PlacementResult:
-        """Return nodes for the tasks that wait for neither a volume transfer nor another copy of their service.
+        """Choose nodes for tasks, except those that must wait for a volume transfer or for another copy of the service.
 
-        Tasks that a transfer has stopped stay with its data.
+        A replica that was stopped for a volume transfer is placed on the node that has the transferred data.
         """
         view, now_s = self._store.view(), self._clock.now()
         held = tasks_behind_other_copy(view, self._node_set, requirements, tasks) or held_tasks(view, tasks)
@@ -365,14 +369,15 @@ class Scheduler:
         """Choose nodes by the service's placement strategy or, for a global service, use each task's pinned node.
 
         Args:
-            is_whole_group: do not extend the pending reason of these tasks to the version's other waiting tasks.
+            is_whole_group: report only on `tasks`. If False and a task finds no node, all other pending tasks of the
+                service version are reported as waiting for the same reason.
         """
         if tasks[0].pinned_to:
             placement = place_pinned(requirements, {task.id: task.pinned_to for task in tasks}, self._node_set.nodes)
         else:
             placement = self._get_placer(requirements).assign([task.id for task in tasks])
             if placement.waiting and not is_whole_group:
-                # A group's tasks are identical: if one finds no node, neither will the rest.
+                # The tasks of a service version are identical: if one finds no node, neither will the rest.
                 (reason,) = placement.waiting
                 tasks = self._waiting_tasks(requirements.version.id)
                 waiting = [task.id for task in tasks if task.id not in placement.nodes]
@@ -392,7 +397,7 @@ class Scheduler:
         return [task for task in tasks if has_fallen_back(service, task)]
 
     def _get_placer(self, requirements: NodeRequirements) -> TaskPlacer:
-        """Return the `TaskPlacer` for a group's next tasks, reusing the cached one if nothing has changed since."""
+        """Return a `TaskPlacer` for these requirements. Reuse the cached placer unless it is stale or has expired."""
         ranking, changes, now_s = self._ranking, self._node_set.changes, self._clock.monotonic()
         if (
             ranking is None
@@ -432,7 +437,7 @@ class Scheduler:
             if any(item.sign == "==" for item in known.neighbours):
                 self._versions_with_affinity.add(version_id)
         is_start_first = self._is_start_first(known.version)
-        if known.is_start_first is not is_start_first:  # a service may change that without a new version
+        if known.is_start_first is not is_start_first:  # the update order can change without a new service version
             known = self._requirements[version_id] = replace(known, is_start_first=is_start_first)
         return known
 
@@ -441,7 +446,10 @@ class Scheduler:
         return NodeRequirements.from_version(version, needs, is_start_first=self._is_start_first(version))
 
     def _is_start_first(self, version: ServiceVersion) -> bool:
-        """Return whether new tasks run next to those that they replace, as canaries do under any update order."""
+        """Return whether a service's new tasks start before its old tasks stop.
+
+        That is the case with the start-first update order, and in a rollout with canaries whatever the order.
+        """
         service = self._store.view().get(SERVICES, version.service_id)
         if service is None:
             return False

@@ -89,8 +89,8 @@ def compute_moves(
             candidate = RebalanceNode(node_id, tuple(order), ranked.step, ranked.load[1], len(current), left)
             candidates.append((candidate, spread_values(requirements, info)))
     steps = list(islice(build_balance_tree(candidates).moves(), limit))
-    # Move the newest tasks, which have the least to lose. Sort by slot, the order in which they are replaced and
-    # scheduled.
+    # Move each node's newest tasks, since restarting them loses the least. Sort the tasks by slot, because they are
+    # replaced and scheduled in that order.
     moving = sorted(
         (
             task
@@ -146,7 +146,7 @@ def _can_move_from(node: Node) -> bool:
 
 
 def describe_local_data(task: TaskSpec) -> str:
-    """Return the first local volume or directory that the template writes to, as a phrase; empty if there is none."""
+    """Return the first local volume or directory that a task writes to, such as "the volume db"; empty if none."""
     for mount in local_mounts(task):
         return f"the {'directory' if mount.type is MountType.BIND else 'volume'} {mount.source}"
     return ""

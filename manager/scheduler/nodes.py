@@ -26,7 +26,7 @@ HostPortKey = tuple[int, Transport, str]
 
 @dataclass(frozen=True, slots=True)
 class TaskFootprint:
-    """The resources and host ports that one task uses on its node. `template` is its version's `template_key`."""
+    """The resources and host ports that one task uses on its node. `template` identifies the task's template."""
 
     service_id: str
     template: bytes
@@ -85,8 +85,9 @@ class NodeInfo:
         times = self.failures.get(version_id)
         if not times:
             return 0
-        # Failures from before this leader's term have their nodes' timestamps, and may be out of order. A timestamp in
-        # the future means that our clock was set back, so that failure's age is unknown and it is ignored.
+        # Check every timestamp: failures from before this manager became leader were timed by the node's clock, and
+        # may be out of order. A timestamp in the future means that our clock was set back. Such a failure is ignored,
+        # because its age is unknown.
         recent = [rejected for at, rejected in times if now_s - FAILURE_WINDOW_S <= at <= now_s]
         return len(recent) if len(recent) >= FAILURE_THRESHOLD else sum(recent)
 

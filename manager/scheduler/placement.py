@@ -123,11 +123,11 @@ def place_pinned(
 def place_on_predecessor_nodes(
     requirements: NodeRequirements, placement: PlacementResult, predecessors: Mapping[str, TaskAllocation]
 ) -> PlacementResult:
-    """Place tasks that found no capacity on their predecessors' nodes, if they will fit once the predecessors stop.
+    """Put each unplaced task on the node of the task that it replaces, if it will fit once that predecessor stops.
 
     Args:
-        predecessors: the node and resources of each task's predecessor. Processed in turn, so that no capacity is used
-            twice.
+        predecessors: by task id, the node and resources of the task's predecessor. The tasks are placed one at a time,
+            so that no capacity is used twice.
     """
     nodes = {allocation.info.node.id: allocation.info.copy() for allocation in predecessors.values()}
     for node_id in placement.nodes.values():  # count the tasks just placed, which `nodes` does not include yet

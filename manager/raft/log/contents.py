@@ -97,7 +97,7 @@ class LogStateRebuilder:
         self.last_index = index
 
     def on_mark(self, mark: SnapshotMark, *, restarts: bool) -> None:
-        """Record a snapshot's metadata. Unless it replaces the log, earlier entries are kept for slow followers."""
+        """Record a snapshot's metadata. `restarts` drops all entries; otherwise they are kept for slow followers."""
         if restarts:
             self.entries.clear()
             self.last_index = mark.index

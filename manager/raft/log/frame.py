@@ -58,9 +58,10 @@ class WalSegmentHeader:
 
 @dataclass(frozen=True, slots=True)
 class WalFrame:
-    """A frame with a valid checksum. `size_bytes` includes header and padding; `crc` is the next frame's chain.
+    """A WAL frame (a batch of records that was written at once) whose checksum has been verified.
 
-    `payload` is encoded with `codec`, using `head` as associated data.
+    `size_bytes` includes the header and padding. `crc` is this frame's checksum, which seeds the next frame's checksum.
+    `payload` is encoded with `codec`; if that encrypts, the header bytes in `head` are the associated data.
     """
 
     codec: int

@@ -41,8 +41,9 @@ _NAME: Final = re.compile(r"([0-9a-f]{16})-[0-9a-f]{16}\.wal")
 class WalSegment:
     """A WAL segment file.
 
-    `first_index` is the next entry index at the time the segment was created, or the log restarted in it. Every valid
-    entry from that index on is in this segment or a later one.
+    `first_index` is the index of the next entry at the time the segment was created. If a snapshot recorded in this
+    segment replaced the whole log, it is the index after that snapshot instead. Every valid entry from `first_index` on
+    is in this segment or a later one.
     """
 
     path: Path
@@ -205,7 +206,8 @@ class _SegmentReader:
     def _read_frames(self, data: bytes, path: Path, first_index: int) -> int:
         """Read frames up to the first invalid one, and record its position in `_end` and the reason in `_stop_reason`.
 
-        Return the segment's first index: `first_index`, or the index at which the log restarted.
+        Return `first_index`, unless a snapshot in this segment replaced the whole log. In that case, return the index
+        after that snapshot.
         """
         view, contents, restarts = memoryview(data), self._contents, self._contents.restarts
         offset, number, chain = self._end.offset, self._end.next_frame, self._end.chain

@@ -25,9 +25,11 @@ from swarmpy.manager.raft.types import NO_MEMBER, Entry, LogMetadata, Persistent
 from swarmpy.suppress import suppress_code
 
 DEFAULT_SEGMENT_BYTES: Final = 16 * 1024 * 1024
-CONTROL_RESERVE_BYTES: Final = 8 * fr.SECTOR_BYTES  # reserved for snapshot marks and votes when the disk is full
-_MARK_RESERVE_BYTES: Final = 4 * fr.SECTOR_BYTES  # the part only for snapshot marks, which free segments
-_RESERVE_DIVISOR: Final = 8  # the last eighth of a segment is for the writes that free a full disk
+# Space that is set aside so that votes and snapshot records can be written even when the disk is full.
+CONTROL_RESERVE_BYTES: Final = 8 * fr.SECTOR_BYTES
+# The part of that space that only snapshot records may use. Recording a snapshot lets old segments be deleted.
+_MARK_RESERVE_BYTES: Final = 4 * fr.SECTOR_BYTES
+_RESERVE_DIVISOR: Final = 8  # on a full disk, 1/8 of a segment is kept for writes such as removing a service
 _SPARE: Final = "next.tmp"
 _log: Final = structlog.get_logger()
 
@@ -76,7 +78,7 @@ class WriteAheadLog:
         head, crc = encode_segment_start(
             metadata, WalEndState(mark.index, hard, mark), salt=salt, number=1, first_frame=1, chain=0, sealer=sealer
         )
-        # Write a second frame, so that the metadata survives even if the last frame is found torn.
+        # Replay drops a damaged last frame as a torn write. Add a second frame, so that the metadata is never dropped.
         second, _ = fr.encode_frame(
             rec.encode_hard_state(hard), records=1, salt=salt, number=2, chain=crc, sealer=sealer
         )
@@ -154,7 +156,7 @@ class WriteAheadLog:
         Args:
             entries: the number of entries in the frame.
             data_bytes: the total size of their data.
-            control: the frame holds control records, such as a vote, and may use the reserved space.
+            control: the frame holds control records, such as a vote, and may use space set aside for a full disk.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if the disk is full; nothing was changed.
@@ -172,7 +174,10 @@ class WriteAheadLog:
         self._held_bytes = max(CONTROL_RESERVE_BYTES, min(self._reserve_bytes, free_bytes // 2))
 
     def reserve_for_mark(self, mark: SnapshotMark) -> None:
-        """Reserve WAL space for the two frames that record a new snapshot. They may use the whole reserve."""
+        """Reserve WAL space for the two frames that record a new snapshot.
+
+        These frames may use all of the space that is set aside for a full disk.
+        """
         with_mark = self._frame_bytes(rec.HARD_STATE_BYTES + len(rec.encode_mark(mark)))
         self._ensure_space(with_mark + self._frame_bytes(rec.HARD_STATE_BYTES), 0)
 
@@ -218,7 +223,7 @@ class WriteAheadLog:
         return fr.frame_bytes(payload_bytes + self._sealer.overhead_bytes)
 
     def _ensure_space(self, size_bytes: int, reserve_bytes: int) -> None:
-        """Start a new segment unless `size_bytes` plus the reserve fit in the current one."""
+        """Start a new segment unless the current segment has `size_bytes` plus `reserve_bytes` free."""
         self._check()
         if size_bytes + reserve_bytes > self._segments[-1].size_bytes - self._end.offset:
             self._next_segment(size_bytes)

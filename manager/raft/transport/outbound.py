@@ -105,7 +105,7 @@ class TransportConfig:
         identity: returns this node's current key and certificate.
         feature_level: this member's feature level, advertised to peers.
         addr: this member's `host:port`, advertised to peers.
-        contact_addr: the `host:port` of some member, for when all of them have moved.
+        contact_addr: the `host:port` of any one member. It is tried in case every member's stored address is outdated.
         hello_s: the handshake timeout.
         retry_s: the initial reconnect delay, which doubles after each failure.
         max_retry_s: the max reconnect delay.

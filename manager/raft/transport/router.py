@@ -158,7 +158,8 @@ class PeerRouter:
 
     def decode_inbound(self, inbound: InboundPeerStream, data: bytes) -> list[Message]:
         """Decode an inbound batch, dropping it if invalid and skipping messages with a wrong sender or recipient."""
-        # Prefer the stream that carries data: a dead one may have been registered later if its hello was delayed.
+        # Register this stream again, since it is evidently alive. An older, dead stream from the same member may have
+        # replaced it, if that stream's handshake arrived late.
         self._inbound[inbound.member_id] = inbound
         inbound.consumed_bytes += len(data)
         if inbound.is_waiting:

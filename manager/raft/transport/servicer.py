@@ -119,15 +119,15 @@ class RaftServicer:
     ) -> AsyncIterator[bytes]:
         """Yield the message batches of a member that this manager does not know yet.
 
-        Until the member is known, its admission is checked again for each batch. If a leader has appeared in the
-        meantime, an unknown member must wait.
+        A manager that is in contact with a leader accepts no other unknown member. A leader may appear at any time, so
+        the caller is checked again for each batch until it is known. The stream ends if the check fails.
         """
         is_known = False
         async for data in requests:
             try:
                 is_known = is_known or self._admit(hello, context)
             except SwarmError:
-                return  # the caller redials, and gets the reason then
+                return  # the caller reconnects, and gets the error in the new handshake
             yield data
 
     async def _read(self, inbound: InboundPeerStream, requests: AsyncIterator[bytes]) -> None:
