@@ -63,7 +63,7 @@ class LogCompactor:
             try:
                 mark = await self._raft.snapshot(snapshot.index, self._count_bytes(snapshot))
             except SwarmError as error:
-                # A failed log stops the manager, but that is reported by the log itself.
+                # Just retry later. If the Raft log itself has failed, the log reports that and stops the manager.
                 self.problem = error.message
                 log.warning("snapshot_failed", reason=error.message)
                 await self._clock.sleep(RETRY_DELAY_S)

@@ -357,7 +357,9 @@ class Manager:
         self._leader_tracker.set_leadership(leadership)
         self._supervisor.set_leadership(leadership)
         if leadership.is_leader or leadership.leader_id == NO_MEMBER:
-            self._dispatcher.election.start()  # new sessions wait; on the leader, until its dispatcher runs
+            # Make new worker sessions wait until there is a leader. If this manager is the leader, they wait until its
+            # dispatcher is running.
+            self._dispatcher.election.start()
         else:
             self._dispatcher.election.end()
 
@@ -530,8 +532,8 @@ class Manager:
         )
 
     def _health(self) -> node_pb2.HealthResponse:
-        # A nonzero revision shows that the first leader has created the cluster. Becoming a voter is the last step of a
-        # join.
+        # A manager is serving once it knows the leader, the cluster has been created (the store's revision is above 0),
+        # and the manager has finished joining (it is a Raft voter).
         status, addr = self._raft.status(), self._leader_tracker.leader_addr
         return node_pb2.HealthResponse(
             serving=bool(addr) and self._store.revision > 0 and status.member_id in status.conf.voters,

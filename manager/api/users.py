@@ -122,7 +122,9 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
 
         created = await self._store.update(change, request_id=checked_request_id(request))
         response = pb.TokenResponse(token=token_to_proto(self._store.view(), created))
-        if request.csr_pem:  # a retry signs again, which is harmless: the row identifies the key, not the certificate
+        # A retried request gets a second certificate. That is harmless, since the stored token identifies the client's
+        # key and not a particular certificate.
+        if request.csr_pem:
             root_ca = get_cluster(self._store.view()).root_ca
             root = RootCaKeyPair(root_ca.cert_pem.encode(), root_ca.key_pem.encode())
             response.root_pem = root.cert_pem
@@ -182,10 +184,11 @@ def check_digest(digest: str) -> None:
 
 
 def add_token(tx: Transaction, token: Token) -> Token:
-    """Store a token, replacing an expired one of the same name. Only sessions may share a name.
+    """Store a token, replacing an expired token of the same name. Names must be unique, except for session tokens.
 
     Raises:
-        SwarmError: ALREADY_EXISTS for its name; FAILED_PRECONDITION at a limit, or while a manager is too old.
+        SwarmError: ALREADY_EXISTS if the name is taken; FAILED_PRECONDITION if there are too many tokens, or if a
+            manager is too old.
     """
     require_feature_level(get_cluster(tx), "tokens", features.USERS)
     require_grant_features(tx, token.grants)

@@ -20,7 +20,7 @@ from swarmpy.units import format_duration
 TOLERANCE: Final = 0.1
 """How far the load may exceed the target before replicas are added."""
 SATURATION: Final = 0.9
-"""The share of their CPU limit from which tasks count as throttled, so that their use understates the load."""
+"""Tasks that use at least this fraction of their CPU limit count as throttled: their CPU use understates the load."""
 _ROUNDING_ERROR: Final = 1e-9
 
 

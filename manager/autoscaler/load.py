@@ -38,7 +38,7 @@ class CpuLoad:
 
 @dataclass(frozen=True, slots=True)
 class ServiceLoad:
-    """What is known about a service's load. It may be `period_s` old, and lacks the nodes without a report."""
+    """A service's measured load. The figures may be up to `period_s` old, and omit nodes that have not reported."""
 
     traffic: TrafficLoad
     cpu: CpuLoad
@@ -86,7 +86,8 @@ class CpuMeter:
             age_s = sample.received_s - self._ready_since_s[task.id]
             if age_s >= WARM_UP_S:
                 warm.append(usage.cpu_cores)
-            # Skip a sample that began before the task was ready: other tasks' samples may include the same load.
+            # Count a sample only if its whole period came after the task became ready. Before that, other tasks served
+            # this task's share of the load, which could then be counted twice.
             elif age_s >= sample.report.period_s:
                 warming.append(usage.cpu_cores)
         if not warm:

@@ -65,7 +65,10 @@ class BackupCalls(Protocol):
     async def verify(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, *, prune: bool, part: int
     ) -> None:
-        """Make a trial restore on a node, or on this manager if `node_id` is empty. `part` 0 reads all data."""
+        """Test a backup by restoring it on a node, or on this manager if `node_id` is empty.
+
+        `part` selects which part of the backup's data is read; 0 reads all of it.
+        """
 
     async def create_empty(self, node_id: str, volume: str, labels: Mapping[str, str]) -> None:
         """Create an empty staging volume for a restore, replacing any that an earlier attempt left."""

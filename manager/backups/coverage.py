@@ -48,7 +48,10 @@ class BackupSubject:
 
     @property
     def is_confined(self) -> bool:
-        """Whether the service may use the volume only because its name has the stack's prefix, as for a deployer."""
+        """Whether the service is confined to its own stack's volumes, because a user with the deployer role made it.
+
+        Such a service may use this volume only because the volume's name starts with the stack's name.
+        """
         return OWNER_LABEL in self.labels
 
     @property
@@ -110,9 +113,10 @@ def _barred_if_foreign(view: StoreView, covered: BackupSubject) -> BackupSubject
 
 
 def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
-    """Return the claim on each replica's newest data in each volume or directory, with its mount, in order of slot.
+    """Return where each replica's newest data is, as a map from volume claim to mount, ordered by replica slot.
 
-    Slots that were scaled away are left out, since their data no longer changes, unless the service has no other.
+    A claim records which node has a replica's data in one volume or directory. Replicas that were removed by scaling
+    down are left out, since their data no longer changes. They are included only if the service has no replicas left.
     """
     name = service.name.casefold()
     if not (claimed := {claim.slot for claim in claims_by(view, "service", name)}):

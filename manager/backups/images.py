@@ -59,7 +59,10 @@ def bundles_by_digest(bundles: Sequence[Bundle]) -> dict[str, Bundle]:
 
 
 async def save_images(repository: Repository, images: Sequence[HeldImage], connect: Connect) -> tuple[set[Bundle], str]:
-    """Save the blobs that a repository lacks. Return the bundles that the images need, and why any is incomplete."""
+    """Save the image blobs that a backup repository lacks.
+
+    Return the bundles (tar files of blobs) that the images need, and an error message that is empty if all were saved.
+    """
     if not images:
         return set(), ""
     stored, problems = bundles_by_digest(await repository.bundles()), []
@@ -70,7 +73,7 @@ async def save_images(repository: Repository, images: Sequence[HeldImage], conne
             stored |= bundles_by_digest([await _save_bundle(repository, blobs, held.holders, connect)])
         except _HolderError as error:
             problems.append(f"{held.image.id}: {error}; bring a holder back, or upload the image again")
-        except SwarmError as error:  # the other images would fail in the same way, but the much smaller state may not
+        except SwarmError as error:  # the other images would fail too; the much smaller state backup may succeed
             problems.insert(0, f"{held.image.id}: {error.message}")
             break
     needed = {stored[blob.digest] for held in images for blob in held.image.blobs if blob.digest in stored}

@@ -129,7 +129,8 @@ def loader_ids(view: StoreView, transfer: VolumeTransfer) -> set[str]:
 def writers(view: StoreView, volume: str) -> list[Service]:
     """Return the services that have written to a volume, or would if they had replicas."""
     names = {claim.service for claim in current_claims(view, (volume,))}
-    if (status := view.get(BACKUPS, volume)) is not None:  # a per-slot volume that was removed with its stack
+    # The backup status still names the service after a per-replica volume was removed along with its stack.
+    if (status := view.get(BACKUPS, volume)) is not None:
         names.add(status.service.casefold())
     return [
         service

@@ -144,11 +144,11 @@ class BackupRunner:
 
         def record_end(tx: Transaction) -> None:
             if error and plan.must_wait(tx, Operations(tx), job, self._clock.now()):
-                return  # another operation has interrupted it, so it stays due
+                return  # another operation interrupted the job, so record nothing and leave the job due
             for before in statuses:
                 status, now = tx.get(BACKUPS, before.id), self._clock.now()
                 if status is None or not status.work(job.work).running_since:
-                    continue  # its settings were changed meanwhile
+                    continue  # the backup settings were changed while the job ran
                 # The run has ended, so any request to cancel it counts as handled.
                 served = max(before.work(job.work).requested, status.work(job.work).canceled)
                 status = plan.ended(status, job.work, served, error, now, is_transient=is_transient)

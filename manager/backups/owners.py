@@ -127,10 +127,10 @@ class OwnerChecks:
             self._target_checked_at_s[target.id] = started_at_s
 
     async def check_stack(self, covered: BackupSubject, status: BackupStatus, repository: RepositoryAccess) -> None:
-        """Raise if another stack owns the volume's repository. Otherwise record this stack as the owner.
+        """Raise if another stack owns the volume's backup repository. Otherwise record this stack as the owner.
 
-        A volume without the stack's name prefix is not checked: an admin has allowed its use, and the stack never owns
-        it.
+        A volume whose name does not start with the stack's name is skipped. An admin has allowed the stack to use such
+        a volume, but the stack never becomes its owner.
         """
         volume, stack, target = status.volume, status.stack, covered.target
         if target is None or not is_named_after(volume, stack):
@@ -142,7 +142,8 @@ class OwnerChecks:
             points = await self._calls.list_points(repository)
             if points and owner:
                 await self._store.update(partial(self._return_status, status, owner, points[-1]))
-            # Release 0.4.0 recorded no owner. Without an earlier status either, the backups may be any stack's.
+            # Backups made by swarmpy 0.4.0 have no recorded owner. If this swarm has no record of an earlier backup of
+            # the volume either, they could belong to any stack.
             if points and (owner or (status.latest is None and covered.is_confined)):
                 raise precondition(foreign_repository_problem(volume, owner, target.name))
             await self._calls.save_record(repository, next_record(records, stack))

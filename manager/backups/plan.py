@@ -41,7 +41,7 @@ SLOW_DUMP_S: Final = 300.0
 TRIAL_INTERVAL_S: Final = 7 * 86400.0
 FIRST_RETRY_S: Final = {BackupWork.BACKUP: 300.0, BackupWork.TRIAL: 3600.0}
 OVERDUE_AFTER_S: Final = 3600.0
-"""How long after its scheduled time a backup may still be missing, in addition to the time that the last one took."""
+"""A missing backup is overdue this long after its scheduled time, plus the duration of the previous backup."""
 FORGET_AFTER_S: Final = 90 * 86400.0
 """How long the status of a volume is kept once no more backups are scheduled. The backups themselves stay."""
 
@@ -152,7 +152,7 @@ def with_cancel_request(status: BackupStatus, work: BackupWork) -> BackupStatus:
 
 
 def canceled(status: BackupStatus, work: BackupWork, now: float) -> BackupStatus:
-    """Return a status after a canceled run. It counts as failed, but is not retried before the next regular one."""
+    """Return the status after a canceled run. The run counts as failed, but is not retried ahead of the schedule."""
     regular = ended(status, work, status.work(work).canceled, "", now)
     return with_work(regular, work, error="it was canceled", failures=status.work(work).failures)
 
@@ -188,7 +188,8 @@ def is_obsolete(view: StoreView, job: Job, covered: Mapping[str, BackupSubject],
     if any(status.work(job.work).is_canceled for status_id in job.ids if (status := view.get(BACKUPS, status_id))):
         return True
     has_changed = any(settings(subject) != settings(covered.get(subject.id)) for subject in job.covered)
-    # Such a job could delete the backup that is being restored. It is restarted with deletion turned off.
+    # A job that deletes old backups could delete one that is being restored. Stop the job, so that it is restarted with
+    # deletion turned off.
     could_delete_source = job.may_delete and _is_restored(view, job.ids)
     return has_changed or could_delete_source or must_wait(view, Operations(view), job, now)
 

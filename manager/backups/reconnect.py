@@ -12,8 +12,11 @@ from swarmpy.errors import SwarmError
 from swarmpy.reasons import Reason
 
 DELAYS_S: Final = (5.0, 10.0, 20.0, 30.0)
-"""The delays between attempts. Their sum is about the longest outage that restic survives with other kinds of target,
-and the attempts stay below the usual rate limits for SSH logins."""
+"""The delays between attempts to reach an SFTP backup target.
+
+They add up to about the longest outage that restic survives with other kinds of storage. They are also long enough to
+stay below the usual rate limits for SSH logins.
+"""
 
 _T = TypeVar("_T")
 _log: Final = structlog.get_logger()

@@ -148,7 +148,11 @@ def _backed_up_nodes(view: StoreView, volume: str, covered: BackupSubject | None
 
 
 def _completed(view: StoreView, backup: RestoredBackup, volume: str) -> RestoredBackup:
-    """Return a backup with the labels of the new volume and, for a dump, the service that loads it, if any."""
+    """Return `backup` with two fields filled in: the labels for the restored volume, and `service_id`.
+
+    `service_id` names the service that will load a database dump. It is empty for other backups, or if no such service
+    is deployed yet.
+    """
     status = view.get(BACKUPS, volume)
     backup = replace(backup, labels={} if status is None else status.labels)
     if not backup.point.is_stream:

@@ -28,8 +28,9 @@ from swarmpy.security.x509 import validity
 
 @dataclass(frozen=True)
 class IssuedNodeCertificate:
-    """A newly issued PEM certificate and its node, with the root CA to trust and the digest of the
-    CA that signed it.
+    """A certificate that was just issued to a node.
+
+    `root_pem` is the root CA that the node must trust. `issuer` is the digest of the CA that signed the certificate.
     """
 
     name: CertificateSubject

@@ -177,7 +177,10 @@ def _request_id(request: pb.IssueCertificateRequest) -> str:
 
 
 async def listen(address: Address, clients: str) -> socket.socket:
-    """Return a non-blocking socket that listens at `address`, whose host may be a name. Errors mention `clients`."""
+    """Return a non-blocking socket that listens at `address`, whose host may be a DNS name.
+
+    `clients` says who the port is for, such as "joining nodes". It is used only in the error message.
+    """
     try:
         found = await asyncio.get_running_loop().getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
         family, _, _, _, sockaddr = found[0]

@@ -8,7 +8,11 @@ from typing import Protocol
 
 @dataclass(frozen=True)
 class AcmeSettings:
-    """The CA and the account. `ca_pem` has additional roots for the CA's server, and `eab_key` is base64url."""
+    """The settings for an account at an ACME CA.
+
+    `ca_pem` has extra root certificates for verifying the CA's HTTPS server. `eab_key` is the key for external account
+    binding, encoded as base64url.
+    """
 
     directory: str
     email: str
@@ -27,7 +31,10 @@ class OrderProgress:
 
 @dataclass(frozen=True)
 class RenewalWindow:
-    """The Unix times between which a CA wants a certificate renewed, and the delay until it should be asked again."""
+    """The period in which a CA wants a certificate renewed, in Unix times.
+
+    `retry_after_s` is how long to wait before asking the CA for this period again.
+    """
 
     start: float
     end: float

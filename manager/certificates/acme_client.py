@@ -193,7 +193,8 @@ class AcmeClient:
             )
             return acme.new_account(registration).uri
         if account.body.contact and account.body.contact != contact:  # some CAs do not store contacts
-            # Not `update_registration`, which fails on the binding that a CA may have returned with the account.
+            # Post the update directly. The library's `update_registration` fails if the CA has returned an external
+            # account binding with the account.
             self._post(account.uri, messages.UpdateRegistration(contact=contact))
         return account.uri
 

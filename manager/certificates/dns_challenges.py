@@ -190,7 +190,11 @@ def _is_check_due(view: StoreView, now: float) -> bool:
 
 
 def _obsolete(view: StoreView) -> Iterator[tuple[str, ChallengeRecord | None]]:
-    """Yield each TXT value to remove, with its zone. None means that a former zone's empty row is to be deleted."""
+    """Yield (zone, record) for each TXT record that should be removed.
+
+    The record is None for a zone that is no longer configured and has no records left. That zone's row should be
+    deleted.
+    """
     for row in view.all(DNS_ZONES):
         is_current = row.id == edge_settings(view).acme_dns.zone
         yield from ((row.id, record) for record in row.records if not (is_current and _has_open_order(view, record)))

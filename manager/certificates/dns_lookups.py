@@ -117,7 +117,10 @@ class Zone:
         return False
 
     def wait_for(self, name: str, value: str, timeout_s: float) -> None:
-        """Return once every responding server of one copy of the zone has a TXT value."""
+        """Wait until every responding name server of the zone has the TXT value.
+
+        With split DNS, it is enough that either the private or the public servers have it.
+        """
         started_s, delay_s, is_blind = time.monotonic(), 0.25, self._public_servers is None
         deadline_s = started_s + (min(timeout_s, BLIND_WAIT_S) if is_blind else timeout_s)
         while all(behind := [_servers_without(servers, name, value) for servers in self._copies]):

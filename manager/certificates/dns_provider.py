@@ -27,7 +27,10 @@ _INHERITED: Final = re.compile(r"SSL_CERT_(FILE|DIR)|REQUESTS_CA_BUNDLE|(HTTPS?|
 _NO_SUFFIX_LIST: Final = dict.fromkeys(
     ("TLDEXTRACT_PUBLIC_SUFFIX_LIST_URLS", "TLDEXTRACT_CACHE", "TLDEXTRACT_CACHE_PATH"), ""
 )
-"""Keeps the provider library from downloading and caching the public suffix list. The zone is known."""
+"""Environment variables that keep dns-lexicon from downloading and caching the public suffix list.
+
+The list only serves to guess the DNS zone, and the zone is already configured.
+"""
 
 
 class DnsAction(enum.Enum):

@@ -200,7 +200,10 @@ def _has_valid_root(view: StoreView, now: float) -> bool:
 
 
 def _settings_digest(view: StoreView, blocked: Sequence[str]) -> str:
-    """Return a digest of the settings that could fix a failed order. `blocked` nodes could not open the HTTP port."""
+    """Return a digest of everything that a user could change to fix a failed ACME order.
+
+    `blocked` lists the nodes that could not open the HTTP port.
+    """
     settings = edge_settings(view)
     secrets = (find_secret(view, settings.acme_eab_secret), find_dns_secret(view))
     payloads = [secret and secret.payload for secret in secrets]

@@ -74,7 +74,10 @@ class EdgeNodes(Protocol):
         """Return a revision that includes everything in the store now."""
 
     def edge_nodes(self, revision: int) -> list[EdgeNodeStatus]:
-        """Return the serving nodes that are not down; `is_current` is whether they have applied `revision`."""
+        """Return the status of each node that serves routes and is not down.
+
+        A status has `is_current` set if its node has applied `revision`.
+        """
 
 
 def connect(settings: AcmeSettings, account_key_pem: bytes) -> AcmeApi:
@@ -116,7 +119,7 @@ class AcmeOrders:
         self._account_urls: dict[AcmeSettings, str] = {}
 
     async def attempt(self, host: str, source: str, settings: AcmeSettings, settings_digest: str) -> None:
-        """Try once to get a certificate, and store it or the failure. Raises SwarmError only if the store does."""
+        """Try once to get a certificate, and store the outcome. Raises SwarmError only if a store write fails."""
         last = last_failure(self._store.view(), host, source, settings_digest)
         try:
             issued = await self._obtain(host, source, settings, last)

@@ -58,7 +58,10 @@ def start_requested_renewal(tx: Transaction, host: str) -> None:
 
 
 def store_failure(tx: Transaction, host: str, source: str, error: IssuanceError, settings: str, now: float) -> None:
-    """Record a failure and its back-off. For `settings`, see `IssuanceFailure`."""
+    """Record a failed attempt to get a certificate, and when to retry.
+
+    `settings` is a digest of the settings that the attempt used.
+    """
     row = tx.get(CERTIFICATES, host) or Certificate(id=host)
     failure = next_failure(row.failure, source, error, settings, now)
     ends_order = error.ends_order or (row.order is not None and is_order_stuck(row.order, failure, now))

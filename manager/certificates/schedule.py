@@ -30,7 +30,7 @@ def due_at(row: Certificate | None, need: NeededCertificate, settings: str, now:
     """Return when to request a host's next certificate: 0 for at once, infinity for never.
 
     Args:
-        settings: see `IssuanceFailure.settings`.
+        settings: a digest of the current settings. Changing the settings ends the back-off after a failure.
     """
     if not need.source:
         return math.inf

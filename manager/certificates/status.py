@@ -83,7 +83,7 @@ def _status(certificates: HostCertificates, route: RouteSpec, host: str, now: fl
 
 
 def _current_problem(row: Certificate, need: NeededCertificate, now: float) -> tuple[str, str]:
-    """Return the problem and fix of a host without a failed attempt, or empty strings."""
+    """Return (problem, fix) for a host that has no failed issuance attempt. Both are empty if nothing is wrong."""
     if not need.source and need.tls is TlsMode.ACME:
         return "ACME is off", "have an admin run `swarmpy swarm update --acme-email ADDRESS`, or use `--tls internal`"
     if not need.source:

@@ -39,9 +39,9 @@ def set_phase(tx: Transaction, stack: str, phase: AttemptPhase, problem: str = "
 
 
 def check_not_given_up(view: StoreView, deploy: StackDeploy) -> None:
-    """Raise OUT_OF_SEQUENCE if the leader has given up the stack's adoption since this deploy's command started.
+    """Raise OUT_OF_SEQUENCE if the leader gave up adopting the Compose project after the deploy command started.
 
-    Also raise while the Compose project is being restarted, unless an issue reports that the restart has failed.
+    Also raise while the leader is restarting that Compose project, unless the restart has failed.
     """
     attempt = attempt_of(view, deploy.stack)
     is_returning = attempt.phase is AttemptPhase.RETURNING and not attempt.problem

@@ -161,7 +161,8 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
     if step.action is DeployAction.KEEP:
         assert step.service is not None
         baseline = regressions.ALLOWED if regressions.is_waived(state, step.service) else None
-        # The spec is unchanged. This write only stores the baseline or the registry credentials.
+        # The spec is unchanged. This write only stores new registry credentials or, with `--allow-regressions`, a
+        # baseline that requires nothing of the running version.
         return Write(event, step.service.spec, baseline=baseline)
     if (first := _wait_for_dependencies(state, step) or _make_way(state, step.name, step.spec)) is not None:
         return first
@@ -256,7 +257,7 @@ def _make_way(state: DeployState, name: str, spec: ServiceSpec) -> Step | None:
 
 
 def _refuse_second_copy(state: DeployState, holder: Service, spec: ServiceSpec) -> StackDeploy | None:
-    """Undo a deploy that renames an at-most-one service while the service's task is on an unreachable node.
+    """Undo a deploy that renames a service that must never run twice, if the service's task is on an unreachable node.
 
     Removing the old service would drop the record of that task, so a second copy could start.
     """

@@ -73,7 +73,11 @@ def _gets_new_image(state: DeployState, name: str) -> bool:
 
 
 def _saved(state: DeployState, service: Service) -> SavedService:
-    """Return a service's version, or the last good version with its image if its update has not finished."""
+    """Return the version of a service to record for a later rollback.
+
+    This is normally the current version. If the service's update has not finished, it is the last completed version
+    that has the same image, if there is one.
+    """
     number, image = service.spec_version, service.spec.task.container.image
     if not is_rollback_target(service):
         good = (

@@ -99,7 +99,10 @@ def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None
 
 
 def _check_no_restore(view: StoreView, stack: str) -> None:
-    """Refuse a deploy while a rollback with data has not yet restored the images that match the restored data."""
+    """Refuse a deploy while `stack rollback --with-data` is still returning the services to their earlier specs.
+
+    The restored data needs the images of those specs.
+    """
     for deploy in stack_deploys(view, stack):
         if deploy.restore is not None and deploy.is_active and not all(entry.is_changed for entry in deploy.services):
             raise precondition(

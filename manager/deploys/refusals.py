@@ -35,7 +35,7 @@ def after_refusal(state: DeployState, write: Write, error: SwarmError) -> Step:
     detail = error.message[:MAX_MESSAGE_LENGTH]
     refused = DeployEvent(DeployEventKind.REFUSED, event.name, note=detail)
     cause = detail if error.code is Code.UNAUTHENTICATED else "the managers refused the change"
-    if event.kind is DeployEventKind.PRUNED:  # another service may still use the object that was to be pruned
+    if event.kind is DeployEventKind.PRUNED:  # a failed prune is only a warning: the object may be in use
         warnings = [] if error.code is Code.NOT_FOUND else [DeployEvent(DeployEventKind.WARNING, "", note=detail)]
         return with_events(deploy, now_s, event, *warnings)
     if state.run.phase is DeployPhase.RESTORING:  # the write is retried once, after the other services

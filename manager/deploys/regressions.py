@@ -282,7 +282,10 @@ def _is_down(view: StoreView, node_id: str) -> bool:
 
 
 def _entry_points(state: DeployState) -> Iterator[tuple[str, Service, SmokeTest]]:
-    """Yield the name, the service and the request of each entry point of the stack that should have a task."""
+    """Yield (name, service, test request) for each route and published TCP port of the stack.
+
+    Jobs, and services that are scaled to zero, are skipped.
+    """
     for service in stack_services(state.view, state.deploy.stack):
         kind = service.spec.mode.kind
         if not kind.is_job and (kind.is_global or service.desired_replicas):

@@ -24,11 +24,11 @@ from swarmpy.model.urls import site_urls
 from swarmpy.model.verdict import RECOVERY_WAIT_S, VerdictState
 
 SILENCE_S: Final = 60.0
-"""After this time without a change, a deploy that has nothing to wait for has lost its client."""
+"""A deploy's client is presumed gone if the deploy makes no progress for this long and waits for no service."""
 STAGING_TIMEOUT_S: Final = 600.0
 """After this time without a write, a deploy that has not been committed is given up."""
 ABANDONED_S: Final = 86_400.0
-"""After this time without a change, a client that makes a deploy's changes is no longer expected to continue."""
+"""When the client applies a deploy's changes itself, a failure becomes final after this long without a change."""
 MAX_URLS: Final = 10
 MAX_MESSAGE_LENGTH: Final = 1000
 

@@ -40,8 +40,11 @@ from swarmpy.stack.plan import STOP_MARGIN_S, takes_data
 
 _RETURNED: Final = (DeployEventKind.ROLLED_BACK, DeployEventKind.RECREATED)
 _UNMOVED: Final = (DeployEventKind.KEPT, DeployEventKind.RETRIED, DeployEventKind.RELEASED)
-"""Events that replace no tasks. Such a service already ran beside any removed service, so it does not prevent that
-service from being recreated."""
+"""The deploy events that leave a service's tasks as they are.
+
+A service with such an event was already running beside the services that the deploy removed. It therefore cannot
+prevent an undo from recreating them.
+"""
 _SETTLED: Final = (*_RETURNED, DeployEventKind.DISCARDED, DeployEventKind.STAYED, DeployEventKind.REAPPLIED)
 
 
@@ -84,7 +87,7 @@ def _ended(state: DeployState, returned: Sequence[DeployEvent], failing: Sequenc
 
 
 def reason_to_stay(state: DeployState, service: Service) -> str:
-    """Return why an undo leaves a service as the deploy made it; empty if it does not."""
+    """Return why a service must not be rolled back when its deploy is undone, or an empty string if it may be."""
     spec, before = service.spec, _replaced_spec(state, service)
     if before is not None and (reason := rerun_reason(state.view, service, before)):
         return reason
@@ -202,7 +205,8 @@ def _replaced_spec(state: DeployState, service: Service) -> ServiceSpec | None:
     For a newly created service, return the spec of the service that it replaced.
     """
     if service.spec_version == 1 and (predecessors := _predecessors(state, service.name)):
-        # Prefer the predecessor whose data it took, since that spec shows whether the new image may have migrated it.
+        # If the service replaced several others, prefer the one whose data it took over. That spec shows whether the
+        # image has changed, and so whether the data may have been migrated.
         return max(predecessors.values(), key=lambda before: takes_data(service.spec, before))
     return state.staged[service.name].before or superseded_spec(state.view, state.deploy, service)
 

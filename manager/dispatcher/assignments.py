@@ -90,7 +90,8 @@ class AssignmentTracker:
         self._dirty: dict[str, None] = {}
         self._complete_due = True
         self._is_sending_templates = False  # templates are being sent ahead of the complete set
-        self._versions: dict[str, bool] = {}  # versions sent, and whether with their template
+        # The service versions that the worker was sent. The value is True if the worker has the current task template.
+        self._versions: dict[str, bool] = {}
         self._removed_versions: list[str] = []
         self._networks: set[str] = set()
         self._removed_networks: list[str] = []
@@ -309,7 +310,7 @@ def _for_worker(view: StoreView, version: ServiceVersion) -> ServiceVersion:
 
 
 def _first_start_s(view: StoreView, task: Task) -> float:
-    """Return the time limit for a task's first start on empty volumes; 0 if that start gets no special treatment."""
+    """Return the time limit for a task's first start on empty volumes, or 0 if no separate limit applies."""
     service = view.get(SERVICES, task.service_id)
     if service is None or not service.has_safe_defaults or service.spec.mode.kind.is_job:
         return 0.0

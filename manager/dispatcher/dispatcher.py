@@ -63,7 +63,7 @@ STALL_THRESHOLD_S: Final = 1.0  # a check this late means that the process stall
 
 
 async def _assume_quorum() -> None:
-    """Stand in for the read barrier of a store that has no replicas."""
+    """Do nothing. This is the default `read_barrier`, for an unreplicated store that has no quorum to confirm."""
 
 
 class Dispatcher:
@@ -239,8 +239,9 @@ class Dispatcher:
         self._wake_draining_sessions(self.watermark.report(node_id, revision, busy), before)
 
     def remove_from_watermark(self, node_id: str) -> None:
-        """Stop waiting for a node to apply endpoint updates before tasks are stopped, because it is gone or has no data
-        plane.
+        """Stop waiting for a node that is gone or has no data plane.
+
+        A task is normally stopped only after every node has applied the endpoint update that removes the task.
         """
         before = self.watermark.min_revision(self.endpoints.revision)
         self._wake_draining_sessions(self.watermark.remove(node_id), before)
@@ -547,10 +548,10 @@ class Dispatcher:
                 await self._mark_down(self._heartbeats.pop_expired(now_s, managers))
 
     async def _has_quorum(self) -> bool:
-        """Return whether this manager still leads.
+        """Return whether a quorum confirms that this manager is still the leader.
 
-        A leader that is cut off gets no heartbeats. If it proposed to mark the nodes down, and was elected again after
-        the partition, that log entry would be committed.
+        Check this before marking nodes down. A partitioned leader gets no heartbeats, so it would append log entries
+        that mark healthy nodes down. Those entries would be committed if it were re-elected after the partition.
         """
         try:
             await self._read_barrier()

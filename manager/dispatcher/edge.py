@@ -22,9 +22,9 @@ from swarmpy.model.route import DEFAULT_EDGE, RouteSpec, TlsMode
 from swarmpy.rpc.convert import to_proto
 
 MAX_REMOVALS: Final = 10_000
-"""A session that is further behind than this many removals gets a complete update."""
+"""After this many removals of routes or certificates, the change history is reset and nodes get the complete set."""
 ENTRY_BYTES: Final = 2048
-"""The rough average of a route's and a certificate's size."""
+"""The approximate average size of one route or certificate in an update."""
 MAX_ADDRESSES: Final = 32
 MAX_PROBLEMS: Final = 10
 MAX_PROBLEM_LENGTH: Final = 1000
@@ -78,7 +78,7 @@ class EdgeSet:
         return bool(self._entries) and node is not None and serves_routes(node, self.settings)
 
     def release_problems(self, node: Node) -> tuple[str, ...]:
-        """Return the problems that a serving node has because its release, or another node's, is too old."""
+        """Return the routing problems that a node has because it, or another node, runs an old swarmpy version."""
         problems = () if _knows_route_options(node) else self._older_node_problems
         if self.settings.proxy_protocol.sources and not node.description.addresses:
             return (*problems, _NO_PROXY_PROTOCOL)

@@ -311,7 +311,7 @@ class EndpointSet:
         return changed
 
     def _reachable_node(self, node_id: str) -> Node | None:
-        """Return a node, unless traffic to it would go outside the mesh."""
+        """Return a node, or None if it is unknown or has not joined the WireGuard mesh that its traffic must use."""
         node = self._nodes.get(node_id)
         return None if node is None or node.is_off_mesh else node
 

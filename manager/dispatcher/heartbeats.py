@@ -110,7 +110,10 @@ class HeartbeatTracker:
         self._expected[node_id] = _Expectation(heard_s, period_s, due_s, max(deadline_s, earliest_s))
 
     def expect_first_heartbeat(self, node_id: str, now_s: float, period_s: float) -> None:
-        """Give a node that returns from a partition time to repeat a handshake, which may time out on a busy leader."""
+        """Set a long deadline for the first heartbeat of a node that returns from a partition.
+
+        The node's handshake may time out on a busy leader, and the node then needs time to repeat it.
+        """
         deadline_s = now_s + MAX_MISSED_IN_PARTITION * period_s
         self._expected[node_id] = _Expectation(now_s, period_s, deadline_s, deadline_s)
 

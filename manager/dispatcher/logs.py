@@ -26,7 +26,10 @@ from swarmpy.model.states import NodeState
 MAX_QUEUED_CHUNKS: Final = 64
 READER_TIMEOUT_S: Final = 2.0
 STALLED_READER_TIMEOUT_S: Final = 0.1
-"""Timeout for a reader that has stalled before. It is probably a pager, and the node has other messages to deliver."""
+"""How long to wait for a log client that has stalled before.
+
+It is short because such a client is probably a pager, and the wait blocks all other messages from the node.
+"""
 
 
 class ClientLogSubscription:

@@ -59,7 +59,9 @@ def with_mesh_session(cluster: Cluster | None, before: Node, node: Node, source:
     if node.mesh is None and cluster.mesh_status.phase is not MeshPhase.PREPARING:
         node = replace(node, mesh=NodeMesh().as_required())
     own = _reported_endpoints(node)
-    # A leader in the node's own network does not see its public address, which other nodes may still need.
+    # If the node connects from one of its own addresses, the leader may be on the same network and cannot see the
+    # node's public address. Keep the public address seen earlier, since other nodes may need it, unless the node's own
+    # addresses have changed.
     is_direct = not source or source in own or ip_address(source).is_loopback
     if not is_direct:
         return replace(node, observed_addr=source)

@@ -53,5 +53,5 @@ class MoveAnnouncer:
         try:
             with socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sock:
                 sock.sendto(self._datagram, (address, ECHO_PORT))
-        except OSError as error:  # no route, as while the mesh is starting
+        except OSError as error:  # there may be no route, for example while the WireGuard mesh is starting
             _log.debug("move_notice_not_sent", address=address, error=str(error))

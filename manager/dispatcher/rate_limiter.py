@@ -1,4 +1,4 @@
-"""Rate limiting of assignment messages, each of which costs the manager several times as much as a task does.
+"""Rate limiting of the messages that assign tasks to workers. A message costs several times as much as a task in it.
 
 Tasks spread over thousands of nodes would otherwise be sent one per message and starve the control loops. Above a
 certain rate sessions are queued, and tasks assigned to them meanwhile join the same message. The rate drops as more
@@ -30,9 +30,9 @@ _SMOOTHING: Final = 0.2  # tasks arrive in bursts of thousands, with empty round
 
 
 def is_urgent(task: Task, view: StoreView) -> bool:
-    """Return whether a task is part of an update, restart or move.
+    """Return whether a task's assignment must be sent at once, because it is part of an update, restart or move.
 
-    Only tasks of services that are scaling may be delayed.
+    Only the assignments that come from scaling a service may be delayed.
     """
     if task.desired_state is TaskState.REMOVE:
         return False

@@ -15,7 +15,7 @@ from swarmpy.clock import Clock
 MAX_UNTHROTTLED_NODES: Final = 100
 """This many nodes can reconnect without pausing other work."""
 IDLE_TIMEOUT_S: Final = 1.0
-"""If no node has connected for this long, none is assumed to be waiting."""
+"""After this long without a new connection, assume that no more nodes are trying to reconnect."""
 _POLL_INTERVAL_S: Final = 0.1
 
 

@@ -23,7 +23,10 @@ from swarmpy.model.task import Task
 TOGETHER_S: Final = 30.0
 """Nodes that were marked down within this time of each other probably have the same problem."""
 RETURN_WAIT_S: Final = 15.0
-"""How long after one node's return the next is expected. It covers a worker's backoff and two connection timeouts."""
+"""After a node reconnects, how long to wait for the next of the nodes that went down with it.
+
+This covers a worker's backoff and two connection timeouts.
+"""
 
 
 class ReturnTracker:

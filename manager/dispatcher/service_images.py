@@ -47,7 +47,10 @@ class ServiceImagesServicer(service_images_pb2_grpc.ServiceImagesServicer):
 
 
 def service_images(view: StoreView) -> set[str]:
-    """Return the short names of the images of all services, of their stored versions and of their history."""
+    """Return every image that a service uses now or used in a version that is still stored.
+
+    The names are in Docker's short form, such as `nginx:latest`.
+    """
     specs = (spec for service in view.all(SERVICES) for spec in (service.spec, service.previous_spec) if spec)
     tasks = (
         *(spec.task for spec in (*specs, *kept_specs(view))),

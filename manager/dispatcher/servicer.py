@@ -44,9 +44,9 @@ MAX_FAULT_USES: Final = 16
 MAX_NODE_ADDRESSES: Final = 1024
 LARGE_UPDATE_BYTES: Final = 1024 * 1024
 MAX_CONCURRENT_LARGE_UPDATES: Final = 16
-"""Maximum sessions sending large updates of endpoints or routes at once.
+"""How many sessions may send a large update of endpoints or routes at the same time.
 
-Each holds a copy, and a new leader sends full sets to all nodes.
+This bounds memory: each session holds its own copy of the update, and a new leader sends the full set to every node.
 """
 
 Context: TypeAlias = "grpc.aio.ServicerContext[pb.WorkerMessage, pb.ManagerMessage]"

@@ -350,7 +350,10 @@ class WorkerSession:
             yield pb.ManagerMessage(log_settings=cast(types_pb2.LogSettings, to_proto(cluster.spec.logs)))
 
     def _firewall_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
-        """Yield changed firewall settings. A manager's ports are open from its promotion until it has left Raft."""
+        """Yield the node's firewall settings if they have changed.
+
+        The manager ports stay open from the moment a node is promoted until it has left the Raft group.
+        """
         cluster, node = find_cluster(view), view.get(NODES, self.node_id)
         if cluster is None or node is None or (spec := cluster.spec).firewall is None:
             return

@@ -27,7 +27,7 @@ from swarmpy.model.task import Task, TaskStatus
 log = structlog.get_logger()
 
 MAX_QUEUED_BYTES: Final = 32 << 20
-"""Limit on queued reports. Beyond it, each worker can have one more batch waiting."""
+"""The size limit of the queue of task status reports. When it is full, each worker's next batch waits outside it."""
 
 MAX_IN_FLIGHT: Final = 4
 
@@ -79,7 +79,7 @@ class TaskStatusWriter:
         self._queue.put_nowait(batch)
 
     async def run(self) -> None:
-        """Write queued batches until cancelled. A failed transaction ends leadership."""
+        """Write queued batches until cancelled. A failed transaction raises, which makes this manager step down."""
         async with asyncio.TaskGroup() as group:
             while True:
                 batches = [await self._queue.get()]
@@ -94,8 +94,8 @@ class TaskStatusWriter:
 
     async def write(self, reports: Sequence[tuple[str, TaskStatusReport]]) -> None:
         """Store reports now, each with the id of its node, and return once they are committed."""
-        # Go through the store even if nothing seems to change: the matching state may still be uncommitted, and the
-        # store then waits for it, so that the acknowledgement is never early.
+        # Use a transaction even if a report seems to change nothing. An earlier write of the same status may still be
+        # uncommitted. The store waits for that write, so the worker is never acknowledged too early.
         await self._store.update_each(reports, partial(_write_status, self._quotes, self._clock.now()))
         for node_id, (task_id, status) in reports:
             if status.image_volumes:

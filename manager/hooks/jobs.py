@@ -25,7 +25,7 @@ from swarmpy.units import format_duration
 
 
 def is_running(service: Service) -> bool:
-    """Return whether a hook of the service is running, even one of a version that has been replaced."""
+    """Return whether a service's before-update hook is running. The hook may belong to an older service version."""
     return service.hook_run is not None and service.hook_run.state is HookState.RUNNING
 
 
@@ -39,7 +39,8 @@ def can_start(view: StoreView, service: Service, now_s: float) -> bool:
     """Return whether to start the hook now. A hook waits for the previous hook, so migrations never overlap."""
     if not is_due(service) or is_running(service) or service.update_status.state in PAUSED:
         return False
-    if requested_action(service) in (RolloutAction.PAUSE, RolloutAction.ABORT):  # the orchestrator has yet to act
+    # A pause or abort was requested, but the orchestrator has not carried it out yet.
+    if requested_action(service) in (RolloutAction.PAUSE, RolloutAction.ABORT):
         return False
     if service.hook_run is None or (job := view.get(SERVICES, service.hook_run.job_id)) is None:
         return True
@@ -50,7 +51,8 @@ def can_start(view: StoreView, service: Service, now_s: float) -> bool:
 def job_spec(service: Service, hook: UpdateHook) -> ServiceSpec:
     """Return the spec of the job that runs a service's hook."""
     placement = service.spec.task.placement
-    if placement.volume_affinity is not VolumeAffinity.NONE:  # a migration of an empty volume must not succeed
+    # The hook must run on the node that has the data. Elsewhere, a migration could succeed on an empty volume.
+    if placement.volume_affinity is not VolumeAffinity.NONE:
         placement = replace(placement, volume_affinity=VolumeAffinity.REQUIRE)
     spec = command_job(service, hook_job_name(service.name), hook.command, placement)
     # With stop-first, the hook's job would wait for the service's old task to stop using the volume.

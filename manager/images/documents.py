@@ -18,7 +18,7 @@ MAX_DOCUMENT_BYTES: Final = 3 << 20
 MAX_PLATFORMS: Final = 16
 MAX_BLOBS: Final = 600
 MAX_TEXT_LENGTH: Final = 100
-"""The limit of each text that an uploader chooses, such as a media type, since rows are replicated."""
+"""The maximum length of an uploaded string such as a media type. It is small because every manager stores a copy."""
 
 
 class _RootFs(msgspec.Struct):

@@ -60,10 +60,11 @@ class ImageReplicator:
         await self._copy_ended.wait()
 
     async def _reconcile(self) -> None:
-        uses_at: Callable[[Any], Container[str]] = cache(image_uses)  # once for each view or transaction
+        uses_at: Callable[[Any], Container[str]] = cache(image_uses)  # cached, so it runs once per store view
 
         def desired(view: StoreView, image: SwarmImage) -> SwarmImage | None:
-            if image.id not in self._copying.values():  # any copy in progress was an earlier leader's
+            # This leader is not copying the image, so any `new_holder` was left behind by an earlier leader.
+            if image.id not in self._copying.values():
                 image = replace(image, new_holder="")
             return plan.reconciled(view, image, is_used=image.id in uses_at(view), now_s=self._clock.now())
 
@@ -130,7 +131,8 @@ class ImageReplicator:
     async def _change(self, image: SwarmImage, fields: Callable[[SwarmImage], dict[str, Any]]) -> None:
         def write(tx: Transaction) -> None:
             stored = tx.get(SWARM_IMAGES, image.id)
-            if stored is not None and stored.is_complete:  # it may have been removed, and its upload begun again
+            # The image may have been removed meanwhile, and a new upload of it may have started.
+            if stored is not None and stored.is_complete:
                 tx.update(SWARM_IMAGES, replace(stored, **fields(stored)))
 
         await self._store.update(write)

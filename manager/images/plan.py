@@ -28,7 +28,7 @@ NEW_IMAGE_GRACE_S: Final = 24 * 3600.0
 UNUSED_GRACE_S: Final = 3600.0
 """How long an image is kept after the last version that needed it is gone."""
 MAX_ATTEMPTS: Final = 3
-"""How many nodes are tried in a row for one copy."""
+"""How many nodes are tried, one after another, to find a node that can store a new copy of an image."""
 
 
 def rank_nodes(view: StoreView, image: SwarmImage) -> list[Node]:

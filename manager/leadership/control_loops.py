@@ -28,7 +28,10 @@ RECOVERY_S: Final = 360.0
 """How long a restarted loop must run to count as recovered. The rollout analysis can take five minutes to fail
 again."""
 MAX_UNREPORTED_RETRIES: Final = 10
-"""How many failed writes in a row are not reported. A leadership transfer rejects writes, and may then be aborted."""
+"""How many times in a row a loop is restarted after a leadership error before the failure is reported.
+
+Such errors can be harmless: writes are rejected during a leadership transfer, even if the transfer is then aborted.
+"""
 
 
 class ControlLoop(Protocol):
@@ -120,8 +123,9 @@ class AuxiliaryLoops:
     """Runs loops side by side, and restarts each with backoff when it fails. It never fails itself.
 
     Args:
-        loops: returns the loop to run, for each start. A loop that is reused must reset its state when `run` ends.
-        failures: kept current for these loops while they run; see `LoopFailures`.
+        loops: a factory for each loop, called at every start. If a factory returns the same object again, that object
+            must reset its state when its `run` ends.
+        failures: a shared dict in which this class records each loop's current failure.
     """
 
     def __init__(
@@ -190,7 +194,8 @@ async def _run_loop(name: str, loop: ControlLoop) -> None:
     except Exception as error:
         _log_failure(name, error)
         if isinstance(error, SwarmError) and error.code is not Code.CORRUPT:
-            # A loop's error does not mean that this manager is misconfigured, so the process may be restarted.
+            # Re-raise as INTERNAL, so that the process may be restarted. The original error code could be mistaken for
+            # a misconfiguration of this manager.
             raise SwarmError(Code.INTERNAL, f"the {name} loop failed: {error.message}") from error
         raise
     raise AssertionError(f"the {name} loop returned: it must run until it is cancelled")

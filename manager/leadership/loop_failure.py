@@ -53,7 +53,7 @@ class LoopFailureHandler:
         return True
 
     async def wait_for_disk_space(self) -> bool:
-        """Return whether the log is full, pausing first if it is. The manager still serves reads meanwhile."""
+        """If the Raft log is full, sleep for a while and return True. The manager keeps serving reads meanwhile."""
         reason = self._raft.status().log_full
         if reason is not None:
             log.warning("leader_log_full", reason=reason)

@@ -21,7 +21,7 @@ MAX_MISSED_CHECKS: Final = 3
 """Consecutive checks without a Raft tick that count as a stall. A suspended machine misses only one."""
 
 MIN_VOTERS: Final = 3
-"""With fewer voters the others have no majority, so they cannot elect a new leader."""
+"""The fewest voters at which a stalled leader can be replaced. With fewer, the other managers have no majority."""
 
 
 class RaftLog(Protocol):

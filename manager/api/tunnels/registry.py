@@ -101,7 +101,7 @@ class TunnelsServicer(tunnels_pb2_grpc.TunnelsServicer):
         finally:
             tunnel.disconnected.set()
 
-    async def ReceiveRequests(self, request: pb.ReceiveRequestsRequest, context: Any) -> None:  # type: ignore[override]  # noqa: N802  # the same
+    async def ReceiveRequests(self, request: pb.ReceiveRequestsRequest, context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler
         tunnel = self._claim(context, "ReceiveRequests")
 
         async def send() -> None:

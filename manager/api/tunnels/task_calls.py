@@ -29,7 +29,10 @@ _TARGETS: Final[Mapping[str, tuple[Any, str, str]]] = {
     f"{PACKAGE}Containers/CopyOut": (containers_pb2.CopyOutRequest, "", "ref"),
     f"{PACKAGE}Containers/Get": (containers_pb2.GetContainerRequest, "", "ref"),
 }
-"""For each method: its request's type, the part of the first request that names the task, and the field in it."""
+"""Where each method's first request names the task, as (request type, submessage, field).
+
+The submessage is empty if the field is in the request itself.
+"""
 
 
 def authorize_task_call(view: StoreView, method: str, data: bytes, node_id: str) -> tuple[Task, bytes]:

@@ -22,7 +22,7 @@ _REQUESTS: Final[Mapping[str, Any]] = {
     f"{PACKAGE}VolumeData/Export": transfers_pb2.ExportVolumeRequest,
     f"{PACKAGE}VolumeData/Import": transfers_pb2.VolumeChunk,
 }
-"""The type of each call's first request, which has the volume's `name`."""
+"""The message type of each method's first request. Its `name` field names the volume."""
 
 
 def authorize_stack_volume_call(method: str, data: bytes) -> bytes:
