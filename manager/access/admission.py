@@ -85,7 +85,7 @@ def review(
     is_new_data: bool = False,
     changes: Sequence[RowChange[Any]] = (),
 ) -> list[NeededException]:
-    """Return why the caller may not store a spec, either as a new object or in place of the row `before`.
+    """Return the permissions that the caller lacks to store a spec, as a new object or in place of `before`.
 
     Args:
         is_new_data: the data of a secret or config changes.
@@ -176,10 +176,11 @@ def confine_rollback(view: StoreView, spec: ServiceSpec, service: Service) -> Se
 
 
 def confine_rollback_target(view: StoreView, target: ServiceSpec, service: Service, spec: ServiceSpec) -> ServiceSpec:
-    """Return what an automatic rollback may restore after the current caller has stored `spec`.
+    """Return the spec that an automatic rollback may restore after the current caller has stored `spec`.
 
-    `target` is older than the current spec while an update is unfinished. If that update removes access, the caller
-    could get it back with an update that is meant to fail, so the current spec becomes the target.
+    That is normally `target`, which is older than the service's current spec while an update is unfinished. If `target`
+    needs a permission that the caller lacks and the current spec does not need, return the current spec. Otherwise the
+    caller could regain that permission with an update that is meant to fail.
     """
     caller = current_caller()
     if caller.is_admin or target is service.spec or is_scaling(service.spec, spec):
@@ -353,9 +354,9 @@ def _dependent_needs(view: StoreView, access: StackAccess, row: Row) -> Iterator
 
 
 class _StoredNeighbors:
-    """Answers the allow-list's questions about other stacks from the store.
+    """Looks up which stack owns an object or a name, for the check of what a deployer may use.
 
-    A stack that the caller may deploy too does not count as the owner of a name.
+    Another stack does not count as the owner of a name if the caller may also deploy that stack.
     """
 
     def __init__(self, view: StoreView, caller: Principal, stack: str) -> None:

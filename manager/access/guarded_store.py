@@ -45,11 +45,11 @@ WriteHook: TypeAlias = Callable[[Transaction, Principal, Sequence[RowChange[Any]
 
 
 class GuardedStore:
-    """An `ApiStore` that acts for the current caller.
+    """A wrapper of the store that filters reads and checks writes according to the current caller's permissions.
 
     Args:
-        checks: run in order, for callers other than admins.
-        recorders: run after the checks, for every caller.
+        checks: hooks that may reject a transaction. They run in order, for callers other than admins.
+        recorders: hooks that record a transaction, as in the audit log. They run after the checks, for every caller.
     """
 
     def __init__(self, store: Store, checks: Sequence[WriteHook], recorders: Sequence[WriteHook]) -> None:

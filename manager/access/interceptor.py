@@ -135,8 +135,8 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
     async def _stream(self, inner: Any, caller: Principal, request: Any, context: Any) -> None:
         if caller.token_id:
             if inspect.isasyncgenfunction(inner):
-                # The first write includes the headers. If it were cancelled, gRPC would send them again with the
-                # status, and the status would never reach the client.
+                # Send the headers now, not with the first response. If that write were cancelled, gRPC would send the
+                # headers again with the final status, and the status would never reach the client.
                 await context.send_initial_metadata(())
             serve = self._write_responses(inner, caller, request, context)
             await race(serve, self._raise_when_changed(caller), self._raise_when_cut_off())

@@ -159,7 +159,7 @@ def require_role(view: StoreView, table: Table[T], row: T) -> T:
     caller = current_caller()
     policy = policy_of(caller.method)
     if caller.is_admin or policy.role in (None, Role.VIEWER):
-        return row  # to find the row, the caller had to be able to see it
+        return row  # the viewer role needs no check, since the caller could not have found the row without it
     stack = owning_stack(unfiltered(view), table, row)
     if stack is not None and not caller.may(policy.role, stack):
         raise caller.denied(policy.action, policy.role, stack)
@@ -167,9 +167,10 @@ def require_role(view: StoreView, table: Table[T], row: T) -> T:
 
 
 class CommitFilter:
-    """Reduces the commits of one watch to the changes that a caller may see. It must get all changes of services.
+    """Filters the commits of a store watch down to the changes that a caller may see.
 
-    An object that leaves the caller's stacks appears to be removed, and one that enters them appears to be created.
+    The watch must include the services table, even if `wanted` does not. An object that leaves the caller's stacks
+    appears to be removed, and an object that enters those stacks appears to be created.
     """
 
     def __init__(self, store: Store, caller: Principal, wanted: Iterable[Table[Any]], since: int | None) -> None:

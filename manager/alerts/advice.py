@@ -180,7 +180,7 @@ def for_exited_service(service: Service, task: Task) -> IssueAdvice:
 
 
 def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> IssueAdvice:
-    """Explain why a slot has no stable task. `down` has the nodes that are down, by id."""
+    """Explain why a replica has no task that stays ready. `down` has the nodes that are down, by id."""
     task, name = slot.task, service.name
     restart = f"`swarmpy service update --force {name}`"
     if task.is_wanted and task.node_id in down:
@@ -276,9 +276,10 @@ def for_task_without_data(
     *,
     waits: bool,
 ) -> IssueAdvice:
-    """Return advice for a task that cannot run on the node with its data.
+    """Return advice for a task that cannot run on the node that has its data.
 
-    It replaces the fix in `found`, because the usual fixes would start the task elsewhere, without its data.
+    The advice keeps the cause in `found` but replaces the fix, because the usual fixes would start the task on another
+    node, without its data.
 
     Args:
         node: the node with the data; None if it was removed.

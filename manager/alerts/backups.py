@@ -89,7 +89,8 @@ def _problems(view: StoreView, status: BackupStatus, now: float) -> Iterator[tup
 def _retry(view: StoreView, status: BackupStatus) -> tuple[str, tuple[Remedy, ...]]:
     """Return advice on how to get the next backup made, and the commands that the advice quotes.
 
-    No command takes over a target from an unrelated or a newer swarm: only a person can know which swarm should own it.
+    The advice never suggests taking over a backup target that an unrelated or a newer swarm owns, because only a person
+    can know which swarm should own the target.
     """
     if status.is_barred:
         accept = remedies.accept_backups(status.volume)

@@ -13,7 +13,9 @@ from swarmpy.model.node import Node
 
 
 def clock_issues(view: StoreView, offsets_s: Mapping[str, float]) -> Iterator[ClusterIssue]:
-    """Yield an issue for each node whose clock differs from most nodes' or, in a swarm of two, from the leader's.
+    """Yield an issue for each node whose clock is too far from the median of all nodes' clocks.
+
+    With only two nodes there is no majority, so the leader's clock is the reference.
 
     Args:
         offsets_s: how far each node's clock is ahead of the leader's, by node id.

@@ -117,12 +117,13 @@ class AlertDelivery:
 
 
 class AlertSender:
-    """Sends to one receiver, one request at a time, and remembers the last outcome.
+    """Sends alerts or heartbeats to one receiver, one request at a time, and remembers the last outcome.
 
-    Each of the receiver's queues is retried by itself, so a recipient that the mail server refuses delays no other.
+    Each email recipient has its own queue and retries, so a recipient that the mail server refuses does not delay the
+    other recipients.
 
     Args:
-        check_health: raises DeliveryError if the cluster may be unable to alert, which withholds a heartbeat.
+        check_health: raises DeliveryError if the cluster may be unable to send alerts. No heartbeat is sent then.
     """
 
     def __init__(

@@ -65,7 +65,10 @@ _CRITICAL: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class LoopFailure:
-    """A loop's failures since it last ran well. `since` is the Unix time of the first, `error` describes the last."""
+    """A series of consecutive failures of a control loop.
+
+    `since` is the Unix time of the first failure, and `error` describes the latest failure.
+    """
 
     node_id: str
     since: float

@@ -342,7 +342,8 @@ def _check_tasks(
     if (unconfirmed := find_unconfirmed(waits)) is not None:
         summary, absence = "waits for its silent node", node_absence(unconfirmed.node)
         found, since = for_unconfirmed(view, unconfirmed), absence.since if absence else 0.0
-        # Do not set `awaited_node`: the node's alert would then replace this alert, whose command the admin needs.
+        # Do not link this issue to the node with `awaited_node`. The alert about the node would then replace this
+        # alert, and the admin would not see the command that confirms that the node is off.
         yield _IssueDetails(Condition.CONFIRMATION_AWAITED, Severity.CRITICAL, summary, found, since)
     if service.spec.mode.kind.is_job:
         yield from _check_job(view, service, now)
@@ -455,9 +456,10 @@ def _check_starts(view: StoreView, service: Service) -> _Checks:
 
 
 def _check_awaited_loop(service: Service, failures: LoopFailures) -> _Checks:
-    """Report a service that a failing control loop holds up.
+    """Yield an issue if a service depends on a control loop that is failing.
 
-    The loop's own issue belongs to a node, so users with a role on only the service's stack do not see it.
+    The failing loop has an issue too, but that issue is attached to a node. Users who have a role only on the service's
+    stack cannot see it.
     """
     for loop, is_needed, summary in (
         (AuxiliaryLoop.AUTOSCALER, service.is_idle, "is idle, and may not start for its clients"),

@@ -19,10 +19,10 @@ UNFINALIZED_UPGRADE_S: Final = 3600.0
 
 
 def operation_issues(view: StoreView, others: Collection[ClusterIssue], now: float) -> Iterator[ClusterIssue]:
-    """Yield an issue for each operation that has waited for long, unless an issue in `others` already reports it.
+    """Yield an issue for each operation, such as an upgrade or a reboot, that has been waiting for too long.
 
-    Another issue counts as reporting the wait if it offers one of the operation's own remedies. If several operations
-    wait in a chain, only the first in the chain is reported.
+    An operation is skipped if an issue in `others` already suggests one of the commands that would unblock it. It is
+    also skipped if it waits for another waiting operation, so that only the root cause is reported.
     """
     offered = {remedy.command for issue in others for remedy in issue.remedies}
     operations = list_operations(view, now)

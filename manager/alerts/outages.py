@@ -70,7 +70,10 @@ def with_services(issue: ClusterIssue, services: Collection[Service]) -> Cluster
 
 
 def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | None:
-    """Return the node, down or not active, whose return would let a stuck task run; None if it has another problem."""
+    """Return the down, paused or drained node whose return would let a stuck task run.
+
+    Return None if the task is stuck for another reason.
+    """
     if task.node_id:
         node = view.get(NODES, task.node_id)
         is_lost = node is not None and node.state is NodeState.DOWN and task.occupies_node
@@ -85,7 +88,8 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
     earlier = [other for other in view.find(TASKS, "slot", task.slot_key) if other.node_id]
     last = max(earlier, key=lambda other: other.created_at, default=None)
     left = view.get(NODES, last.node_id) if last is not None and last.desired_reason else None
-    return left if left is not None and _is_away(left) else None  # no other node has the capacity
+    # The replica was evicted from this node and is still pending, so no other node has the capacity for it.
+    return left if left is not None and _is_away(left) else None
 
 
 def only_eligible_nodes(view: StoreView, service: Service) -> list[Node]:

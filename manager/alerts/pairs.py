@@ -53,15 +53,18 @@ class _BrokenPath:
 
 
 def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float) -> tuple[list[ClusterIssue], set[str]]:
-    """Return the issues of broken network paths, and the keys of the issues that can be neither raised nor ended yet.
+    """Return the issues of broken network paths, and the keys of the issues whose state is not known yet.
+
+    An issue whose state is not known must neither start nor end an alert.
 
     Args:
-        reports: by node ID. A new leader has none yet, and a new worker sends none at first.
+        reports: each node's latest fault report, by node ID. Reports are missing for a while after a leader election
+            or a worker's start.
     """
     spec, nodes = cluster_spec(view), {node.id: node for node in view.all(NODES)}
     present = {node.id: node for node in nodes.values() if _is_present(node)}
     paths = list(_broken_paths(present, reports, spec, now))
-    # Any node's report may be the one that keeps another node's issue open.
+    # An issue about one node may rest on the report of any other node, so no issue ends while a report is missing.
     is_complete = all(
         node.id in reports for node in present.values() if Capability.PING in node.description.capabilities
     )

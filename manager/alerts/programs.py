@@ -67,7 +67,7 @@ def find_awaited_repair(view: StoreView, service: Service, task: Task) -> tuple[
 
 
 def _uses_on(view: StoreView, node: Node) -> set[str]:
-    """Return what the swarm needs a node's programs for."""
+    """Return the features, such as routes or backups, for which this node needs external programs."""
     services, has_data = view.all(SERVICES), bool(claims_by(view, "node_id", node.id))
     has_routes = any(service.spec.routes for service in services)
     is_used = {

@@ -46,16 +46,16 @@ class ReplicaCount:
 
 
 def count_replicas(service: Service, tasks: Collection[Task], down: Container[str], now: float) -> ReplicaCount:
-    """Count the replicas of a service that is not a job.
+    """Count the desired and the ready replicas of a service that is not a job.
 
-    A slot whose task completed and is not restarted is not desired. Neither is a global service's task on a node that
-    is down, because no other node could run it.
+    A replica whose task has completed and will not be restarted does not count as desired. Nor does a global service's
+    task on a node that is down, because no other node could run that task.
 
     Args:
         down: the ids of the nodes that are down.
     """
     mode, replicas, running = service.spec.mode, service.desired_replicas, TaskState.RUNNING
-    # `Task.is_endpoint`, inlined: for a healthy cluster, this loop is most of the work.
+    # This repeats the test in `Task.is_endpoint` for speed: in a healthy cluster, this loop is most of the work.
     serving = [t for t in tasks if t.ready and t.state is running is t.desired_state and t.node_id not in down]
     serving = [task for task in serving if not (task.closed_ports and task.serves_no_port)]
     if service.release.unpromoted_versions or service.release.min_serving_version:
@@ -102,7 +102,8 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
         return StuckSlot(task, unhealthy, task.attempts_since)
     if task.serves_no_port:
         return StuckSlot(task, None, task.created_at) if is_overdue else None
-    if task.ready_since and not task.state.is_stopped:  # it was ready, and the row does not show when that ended
+    # A task that was ready earlier does not record when it stopped being ready, so the time is given as 0.
+    if task.ready_since and not task.state.is_stopped:
         return StuckSlot(task, None, 0.0)
     if is_overdue or (task.pending_reason and not task.node_id):
         return StuckSlot(task, None, task.created_at)
@@ -130,7 +131,7 @@ def _was_abandoned(task: Task) -> bool:
 
 
 def _was_evicted(service: Service, task: Task) -> bool:
-    """Return whether a replica's newest task was stopped with its node, and the restart policy does not replace it."""
+    """Return whether a task was evicted from its node, and the restart policy does not replace it."""
     never_restarts = service.spec.restart.condition is RestartCondition.NONE
     return never_restarts and bool(task.desired_reason) and not service.spec.mode.kind.is_global
 

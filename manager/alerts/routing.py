@@ -16,7 +16,7 @@ from swarmpy.model.node import Node
 
 
 def apply_mutes(view: StoreView, findings: DetectedIssues, now: float) -> list[ClusterIssue]:
-    """Return the issues, each with the end of the longest mute that covers it."""
+    """Return the issues with `muted_until` set to the latest end time of the mutes that apply to each issue."""
     if not len(view.all(ALERT_MUTES)):
         return findings.issues
     return [

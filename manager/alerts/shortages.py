@@ -33,7 +33,10 @@ class Shortage(NamedTuple):
 
 
 def find_shortages(view: StoreView, node: Node, report: StatsReport) -> Iterator[Shortage | Condition]:
-    """Yield a node's shortages. A bare `Condition` means that it is not known whether that shortage exists."""
+    """Yield a node's shortages of disk space, inodes and memory.
+
+    If it is not known whether a shortage exists, yield its `Condition` in place of a `Shortage`.
+    """
     yield from _check_disk(view, node, report)
     yield from _check_memory(view, node, report)
 

@@ -48,7 +48,11 @@ def network_issues(view: StoreView, waits: Iterable[TaskWait]) -> Iterator[Clust
 
 
 def find_unconfirmed(waits: Iterable[TaskWait]) -> TaskWait | None:
-    """Return the wait of an at-most-one task whose node must be confirmed off, unless its service is scaled to 0."""
+    """Return the first entry of `waits` that needs an admin to confirm that a node is powered off, or None.
+
+    Tasks that must never run twice need this confirmation before they are replaced. Services that are scaled to 0 are
+    ignored.
+    """
     unconfirmed = (wait for wait in waits if wait.ruling.fate is TaskFate.AWAITS_CONFIRMATION)
     return next((wait for wait in unconfirmed if wait.service.desired_replicas), None)
 

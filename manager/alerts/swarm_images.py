@@ -13,9 +13,10 @@ from swarmpy.model.swarm_image import COPIES, SwarmImage
 
 
 def image_issues(view: StoreView) -> Iterator[ClusterIssue]:
-    """Yield one issue for each service whose swarm images have too few copies, about the worst-affected image.
+    """Yield an issue for each service that uses an image that is stored in the swarm on too few nodes.
 
-    A swarm of one node needs only one copy.
+    If a service has several such images, the issue names the worst-affected image. A swarm of one node needs only one
+    copy.
     """
     images = view.all(SWARM_IMAGES)
     wanted = min(COPIES, max(1, sum(map(can_hold, view.all(NODES))))) if images else 0

@@ -26,7 +26,7 @@ class DeliveryFailure(NamedTuple):
 def undelivered_issue(
     view: StoreView, receiver: AlertReceiver, failure: DeliveryFailure, now: float
 ) -> ClusterIssue | None:
-    """Return an issue if one of a receiver's messages has waited a minute, or was dropped that long ago."""
+    """Return an issue if a message to a receiver has been queued for a minute, or was dropped over a minute ago."""
     queued = (alert for alert in view.find(ALERTS, "receiver_id", receiver.id) if alert.queued_messages)
     since = min((alert.ended_at if alert.is_start_sent else alert.started_at for alert in queued), default=now)
     if failure.dropped_at is not None:

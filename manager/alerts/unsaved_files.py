@@ -44,9 +44,10 @@ def unacknowledged_paths(service: Service, reported: Sequence[ReportedFiles]) ->
 
 
 def unsaved_databases(view: StoreView, reports: Mapping[str, StatsReport], stack: str) -> list[UnsavedDatabase]:
-    """Return the unacknowledged databases that a stack's visible services have written outside any volume.
+    """Return the databases that a stack's services have written outside any volume.
 
-    The databases of running tasks come first.
+    Paths that the user has acknowledged are left out, as are services that `view` hides. The databases of running tasks
+    come first.
     """
     reported = reported_by_service(view, reports)
     databases = {

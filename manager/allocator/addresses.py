@@ -104,8 +104,8 @@ class AddressPool:
     def is_in_initial_cooldown(self, now_s: float) -> bool:
         """Return whether allocation must still wait after a leader change.
 
-        Once the allocation cursor has wrapped around, it may reach addresses that were just released under an earlier
-        leader.
+        A new leader does not know which addresses its predecessor had just released. Addresses are allocated in order,
+        so such an address can come up only after `cursor` has gone through the whole range once.
         """
         return self.cursor >= self._size and now_s < self._initial_cooldown_end_s
 

@@ -149,7 +149,7 @@ class Allocator:
             self._containers[after.id] = None
 
     def _deadline_s(self) -> float | None:
-        """Return the monotonic time at which the next awaited cooldown ends; None if there is none."""
+        """Return the monotonic time at which a released address or subnet is next free for a waiter, or None."""
         now_s = self._clock.monotonic()
         times = [self._transactions.addresses.next_free_s(n, now_s) for n in self._transactions.waiting.networks]
         if self._without_subnet:

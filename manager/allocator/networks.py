@@ -41,7 +41,7 @@ class AddressShortage:
 
 
 class NetworkPools:
-    """A pool for each allocated network, rebuilt from rows whenever a leader starts."""
+    """The IP address pools of all networks that have a subnet. Each new leader rebuilds them from the store."""
 
     def __init__(self) -> None:
         self._pools: dict[str, AddressPool] = {}
@@ -187,9 +187,10 @@ class NetworkPools:
         now_s: float,
         chosen: RequestedAddresses = NO_REQUESTED_ADDRESSES,
     ) -> Addresses | AddressShortage:
-        """Replace `current` with one address on each of the given networks, keeping those that still apply.
+        """Replace the `current` addresses with one address on each of the given networks.
 
-        On failure, change nothing and return an `AddressShortage`.
+        A current address is kept if its network is still listed and `chosen` requests no other address there. On
+        failure, change nothing and return an `AddressShortage`.
         """
         fits = (item for item in current if chosen.get(item.network_id, item.address) == item.address)
         kept = {item.network_id: item for item in fits if item.network_id in network_ids}

@@ -23,11 +23,11 @@ from swarmpy.manager.allocator.addresses import COOLDOWN_S
 SHARE_RATIO: Final = 8
 _ADDRESSES_PER_SPARE: Final = 32
 _ADDRESSES_PER_POOLED_SPARE: Final = 8
-"""With many stacks, the spares are pooled, so that they take at most an eighth of the network."""
+"""The spare addresses of all stacks together take at most an eighth of a network, however many stacks use it."""
 
 
 class AddressUser(NamedTuple):
-    """What an address is for. `slot` identifies a task's slot, a service's VIP or a standalone container."""
+    """The owner of an IP address. `slot` is a key that identifies a replica, a VIP or a standalone container."""
 
     stack: str
     service: str
@@ -47,7 +47,10 @@ class _StackUsage:
 
 
 class NetworkShares:
-    """The users of one network's addresses. An address counts for its user until its cooldown has ended."""
+    """Counts the addresses that each stack holds on one network, so that no stack can take them all.
+
+    A released address still counts for its last user until it may be reused, which is after `COOLDOWN_S`.
+    """
 
     def __init__(self, size: int, own_stack: str) -> None:
         self._own_stack = own_stack

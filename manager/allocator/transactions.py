@@ -63,7 +63,8 @@ class AllocationTransactions:
         def change(tx: Transaction) -> list[str]:
             spec = cluster_spec(tx)
             pools = spec.default_addr_pools or (DEFAULT_ADDR_POOL,)
-            # With user-configured pools, avoid only the nodes' own addresses: the user knows what else is in them.
+            # The default pool avoids a whole range around each node's address. Pools that the user configured avoid
+            # only the address itself, since the user knows which other hosts are in those pools.
             bits = 32 if spec.default_addr_pools else CLOUD_PREFIX_LENGTH
             taken = self.addresses.reserved_ranges(list(tx.all(NETWORKS)), tx.all(NODES), bits, spec.mesh)
             for position, network_id in enumerate(network_ids):
@@ -214,7 +215,7 @@ class AllocationTransactions:
         )
 
     def _can_serve(self, network_id: str, request: AddressRequest) -> bool:
-        """Return whether a request can get an address, if necessary from tasks that have no node."""
+        """Return whether a request can get an address, either a free one or one taken from an unscheduled task."""
         may_reclaim = request.is_replacement or not self.unplaced.has_version(request.version_id)
         return self._permits(network_id, request, self.unplaced.reclaimable(network_id) if may_reclaim else 0)
 

@@ -61,7 +61,8 @@ class AddressWaitQueues:
         woken: list[AddressRequest] = []
         for key in sorted(queues, key=lambda waiter: not waiter.is_replacement) if count else ():
             queue = queues[key]
-            # A version's requests for new slots are all alike, so stop at the first that cannot be served.
+            # The requests of one service version for additional replicas are all alike, so stop at the first request
+            # that cannot be served. Requests for replacement tasks are each checked.
             servable = (filter if key.is_replacement else takewhile)(can_serve, queue.values())
             first = list(islice(servable, count - len(woken)))
             woken += (queue.pop(request.row_id) for request in first)
@@ -94,7 +95,7 @@ def container_request(container: ContainerAttachment) -> AddressRequest:
 
 
 def is_replacement(view: StoreView, task: Task) -> bool:
-    """Return whether an earlier task of the same slot has had a node."""
+    """Return whether a task replaces an earlier task of the same replica that had been assigned to a node."""
     return task.restarts > 0 or any(other.node_id for other in view.find(TASKS, "slot", task.slot_key))
 
 
@@ -137,9 +138,10 @@ class UnplacedTasks:
         return self._reclaimable[network_id]
 
     def pop(self, network_id: str) -> str:
-        """Remove and return the last unplaced task of the service version that has the most of them on a network.
+        """Remove and return the id of an unscheduled task that can give up its address on a network.
 
-        Call this only if `reclaimable(network_id)` is above 0.
+        The task is the last one of the service version that has the most unscheduled tasks there. Call this only if
+        `reclaimable(network_id)` is above 0.
         """
         on_network = (version_id for version_id, networks in self._networks.items() if network_id in networks)
         version_id = max(on_network, key=lambda key: len(self._versions[key]))

@@ -63,11 +63,11 @@ class Proportion(Model, frozen=True):
 
 
 class Window(Model, frozen=True):
-    """The requests since `start_s`.
+    """The request counts of the new and the old version since `start_s`. A bad request is a failed or slow one.
 
     Attributes:
-        expected: about how many of the bad requests are the new version's if the versions are equally good.
-        worst: the new version's requests in the `GLITCH_S` seconds in which most were bad.
+        expected: how many of all bad requests the new version would have had if both versions were equally good.
+        worst: the new version's counts for each of its `GLITCH_S` worst seconds.
     """
 
     start_s: float = 0.0
@@ -82,7 +82,10 @@ class Window(Model, frozen=True):
 
     @property
     def is_worse(self) -> bool:
-        """Whether the new version has `MIN_FACTOR` times the old one's bad requests, relative to their shares."""
+        """Whether the new version has at least `MIN_FACTOR` times as many bad requests as the old version.
+
+        The counts are adjusted for each version's share of the traffic.
+        """
         expected_of_old = self.new.bad + self.old.bad - self.expected
         return self.new.bad * expected_of_old >= MIN_FACTOR * self.old.bad * self.expected
 
@@ -92,7 +95,10 @@ def _worst(seconds: Iterable[Proportion]) -> tuple[Proportion, ...]:
 
 
 def evidence_above(observed: Proportion, probability: float) -> float:
-    """Return the evidence that each request is bad with more than this probability."""
+    """Return how strongly the counts suggest that the true rate of bad requests is above `probability`.
+
+    The result is the exponent of the Chernoff bound: a value of e occurs by chance with a probability below exp(-e).
+    """
     ratio = observed.ratio
     if ratio <= probability:
         return 0.0
@@ -155,7 +161,11 @@ class Comparison:
         return Window(found.start_s, found.new, self.baseline) if found is not None and self._is_alone else found
 
     def is_doubtful(self, limit: float) -> bool:
-        """Return whether the requests suggest a regression, or an outage would hide one."""
+        """Return whether the new version is above `limit`, and a regression cannot be ruled out.
+
+        That is the case if the new version looks worse than the old version, or if so many requests are bad that an
+        outage could be hiding a regression.
+        """
         window = reduce(Window.extend_back, self._strata, Window())
         is_worse = window.new.ratio > self._effective_limit(limit) if self._is_alone else window.is_worse
         return window.new.ratio > limit and (is_worse or window.new.ratio > _OUTAGE_RATIO)
@@ -196,7 +206,7 @@ class Comparison:
 
 
 def _may_be_glitch(window: Window, limit: float, now_s: float) -> bool:
-    """Return whether the new version may be good apart from its worst seconds."""
+    """Return whether the evidence against the new version is too weak once its worst few seconds are left out."""
     worst = sum(window.worst, Proportion())
     rest = window.new - worst
     if rest.total < worst.total and now_s - window.start_s >= MIN_WINDOW_S:

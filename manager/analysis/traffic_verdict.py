@@ -76,11 +76,11 @@ class _Metric(NamedTuple):
 
 
 class TrafficJudge:
-    """Accumulates the requests of one rollout. Times are monotonic.
+    """Decides from request counts whether the new version in a rollout passes or fails. Times are monotonic.
 
     Args:
         errors_before: the service's last requests before the rollout. They are the baseline if the old version stops
-            before any were counted by version, as with a single replica.
+            before any requests were counted per version, as happens with a single replica.
     """
 
     def __init__(self, errors_before: Proportion = _NO_REQUESTS) -> None:

@@ -98,8 +98,8 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
     def _copies(self, adoption: Adoption) -> dict[str, VolumeCopy]:
         """Return the node's report on each adopted volume.
 
-        The volumes must be reported before they are claimed, because a report from before the adoption would invalidate
-        the claims.
+        Wait for these reports before recording that the volumes hold the stack's data. Otherwise a report from before
+        the adoption would invalidate those records.
 
         Raises:
             SwarmError: UNAVAILABLE, which clients retry, until the node has reported all of them.
@@ -171,10 +171,10 @@ def _confined(view: StoreView, query: SurveyQuery) -> SurveyQuery:
 
 
 def _for_caller(view: StoreView, query: SurveyQuery, survey: NodeSurvey) -> NodeSurvey:
-    """Return a node's survey as the caller may see it.
+    """Return a node's report on the containers that use a stack's data, reduced to what the caller may see.
 
-    The stack's own tasks are omitted, since the managers order their starts and stops. Only admins get the names of
-    objects outside the stack.
+    The stack's own tasks are omitted, since the managers already control when those tasks start and stop. Only admins
+    get the names of containers and projects outside the stack.
     """
     is_admin = current_caller().is_admin
 

@@ -223,7 +223,10 @@ async def _check_ca(url: str, ca_pem: str) -> None:
 
 
 def _find_mute_target(view: StoreView, kind: MuteKind, ref: str) -> tuple[str, str]:
-    """Return the name and the stack of what is to be muted. It must exist, so that a typo does not mute nothing."""
+    """Return the name and the stack of the object whose alerts are to be muted.
+
+    The object must exist, so that a typo raises an error and does not create a useless mute.
+    """
     match kind:
         case MuteKind.CLUSTER:
             return "", ""

@@ -42,7 +42,7 @@ def caller_node_id(context: Any, local_node_id: str) -> str:
 
 
 def caller_name(context: Any) -> CertificateSubject:
-    """Return `peer_name` with the id of the node that made the call, which differs if a manager has relayed it."""
+    """Return the peer certificate's identity. For a relayed call, its node id is that of the original caller."""
     peer = peer_name(context)
     return replace(peer, node_id=caller_node_id(context, peer.node_id))
 

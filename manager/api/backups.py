@@ -64,7 +64,7 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         access, request_id = _checked(from_proto(request.access, TargetAccess)), checked_request_id(request)
         view = self._store.view()
         if any(target.name == request.name and unseal_access(view, target) == access for target in all_targets(view)):
-            return pb.BackupsResponse()  # a retry
+            return pb.BackupsResponse()  # this request is a retry, and the target is already stored
         # Check now as well as in the transaction. Opening the target may create a repository, whose key would be lost
         # if the transaction then refused the target.
         _check_new_target(view, request.name, access.url)

@@ -26,7 +26,8 @@ class RedactionInterceptor(grpc.aio.ServerInterceptor):
 
         async def call(request: Any, context: Any) -> Any:
             if "page" in request.DESCRIPTOR.fields_by_name:
-                # Packed rows cannot be redacted, especially by an older manager that only relays them.
+                # Ask for rows as protobuf messages. Rows that are packed into opaque bytes cannot be redacted, least of
+                # all by an older manager that only relays the response.
                 request.page.ClearField("packed")
             response = await handler.unary_unary(request, context)
             return redact(response) if peer_name(context).role is NodeRole.WORKER else response

@@ -53,7 +53,8 @@ def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str
     if slot > 1 and slot not in {*(task.slot for task in tasks), *(claim.slot for claim in claims)}:
         raise precondition(f"service {service.name} has no replica {slot}: see `swarmpy service ps {service.name}`")
     placement = service.spec.task.placement
-    # The job is another service, so constraints on services could keep it away from the replica.
+    # Drop the constraints that refer to other services. The job is a separate service, so such a constraint could keep
+    # the job off the replica's node.
     rules = [text for text in placement.constraints if constraints.parse(text).key != constraints.SERVICE]
     if (node := _data_node(view, service, slot, tasks)) is not None:
         rules.append(f"node.id=={node.id}")

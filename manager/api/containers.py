@@ -108,7 +108,7 @@ class ContainerAttachments:
     async def sync(
         self, node_id: str, attachments: Iterable[ContainerAttachment], revision: int
     ) -> AttachmentSyncResult:
-        """Sync a node's attachments with its report: delete those that it omits and update the rest.
+        """Update a node's stored container attachments from its report, and delete the attachments that it omits.
 
         Args:
             attachments: all of the node's attached containers, with the addresses that they use.

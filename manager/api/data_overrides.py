@@ -27,13 +27,13 @@ from swarmpy.model.unsaved_files import MAX_ACKNOWLEDGED
 
 
 def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
-    """Let the slots that wait for the node with their volume data start without it, and return their numbers.
+    """Let replicas that wait for the node with their data start elsewhere without the data. Return their slots.
 
-    This releases the volume claims that tie them to a node, as many as fit in the transaction. The replicas that share
-    one of those volumes are released too, so that they all keep seeing the same files.
+    This releases the volume claims that tie the replicas to that node, as many claims as fit in the transaction. Other
+    replicas that share one of the volumes are released too, so that all keep seeing the same files.
 
     Args:
-        slot: the slot to release; 0 for all that wait.
+        slot: the slot to release; 0 for all waiting slots.
 
     Raises:
         SwarmError: NOT_FOUND; FAILED_PRECONDITION if no such task waits, or a manager is of an earlier release.
@@ -98,10 +98,10 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
 
 
 def _accept_half_initialized(tx: Transaction, service: Service) -> list[str]:
-    """Mark the tasks with half-initialized volumes as accepted, and return descriptions of those volumes.
+    """Accept the volumes that a failed first start left half-initialized. Return their descriptions.
 
-    The nodes then forget that the first start failed. The slot's next task is marked too, since it would otherwise
-    report the volumes again when it starts.
+    The task that reported the volumes gets `accepts_data`, so that its node forgets the failed start. The replica's
+    next task gets the flag too, since it would otherwise report the volumes again when it starts.
     """
     tasks = tx.find(TASKS, "service_id", service.id)
     found = half_initialized_tasks(tasks)[: MAX_CHANGES // 8]

@@ -18,7 +18,9 @@ _MAX_NAMES_SHOWN: Final = 5
 
 
 def dependent_services(view: StoreView, uses: Callable[[TaskSpec], bool]) -> list[str]:
-    """Return the names of the services that use an object, noting which of them need it only until their update ends.
+    """Return the names of the services that use a network, config or secret.
+
+    A name has a note if the service needs the object only until its current update ends.
 
     Args:
         uses: returns whether a task template uses the object.

@@ -92,9 +92,10 @@ def _unless_too_large(spec: ServiceSpec | None) -> ServiceSpec | None:
 
 
 def forget_service(tx: Transaction, service: Service) -> None:
-    """Delete the record of a service that a user removes, and those of its stack's removed services.
+    """Delete the deploy record of a service that a user removes.
 
-    Nothing is therefore left once the stack is gone.
+    Also delete the records of services that deploys have removed from the same stack, so that no records remain once
+    the whole stack is gone.
     """
     removed = [
         record.id for record in tx.find(DEPLOY_RECORDS, "stack", service.stack) if record.change is DeployChange.REMOVED

@@ -142,13 +142,17 @@ def _keep_for_undo(
     auth: RegistryAuth | None = None,
     baseline: Baseline | None = None,
 ) -> None:
-    """Store what an undo needs: the service's spec before the deploy first changed it, and its current digest."""
+    """Store what is needed to undo a deploy's change to a service.
+
+    That includes the spec from before the deploy first changed the service, and the digest of the current spec.
+    """
     if (service := new or old) is None:
         return
     row = tx.get(STAGED_SERVICES, staged_id(deploy.id, service.name))
     staged = row or StagedService(staged_id(deploy.id, service.name), deploy.id, deploy.stack, service.name)
     if old is not None and not staged.digest:
-        # Prefer `previous_spec` to the spec that was just replaced, because it is never a spec whose update failed.
+        # Prefer `new.previous_spec` to `old.spec`: the update to `old.spec` may have failed, whereas `previous_spec`
+        # never holds a failed spec.
         before = old.spec if new is None else superseded_spec(tx, deploy, old) or new.previous_spec
         staged = replace(staged, before=before)
     staged = replace(

@@ -170,7 +170,11 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
 
 
 def shown_deploy(deploy: StackDeploy) -> StackDeploy:
-    """Return a deploy without its client's identity and, for viewers, without the messages that may quote a spec."""
+    """Return a deploy as the current caller may see it.
+
+    The token id and the address of the client that started the deploy are always removed. Callers below the operator
+    role also get no warnings or rejection messages, since those may quote a spec.
+    """
     if deploy.run is None:
         return deploy
     hidden = (

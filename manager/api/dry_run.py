@@ -66,7 +66,8 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
             response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
             response.notes.extend(renamed_stack_notes(visible, spec) if before is None else ())
             response.warnings.extend(backup_warnings(view, None if before is None else before.spec, spec))
-        # A deployer cannot read volume claims. From this field it learns only the digest of an image in its own stack.
+        # `data_image` comes from volume records that a deployer may not read. That is safe: the field gives a deployer
+        # only the digest of an image in the deployer's own stack.
         if not named:
             response.data_image = data_image(view, spec, "" if caller.is_admin else f"{stack}_")
     if not caller.is_admin:

@@ -25,9 +25,10 @@ _MAX_NAMES: Final = 10
 
 
 def check_dumps_are_complete(view: StoreView, transfer: VolumeTransfer) -> None:
-    """Raise if a restore would load an incomplete dump into a new image that has never worked.
+    """Raise if a restore would load an incomplete database dump into a new image that has never run successfully.
 
-    Such a restore is an upgrade. The old files are intact, so the earlier image can still make a complete dump.
+    Such a restore is really a database upgrade. The old data files are still intact, so the user can go back to the
+    earlier image and make a complete dump.
     """
     if cluster_level(view) < features.UPDATE_BACKUPS or is_lost(view.get(NODES, transfer.old_node_id)):
         return

@@ -21,7 +21,7 @@ from swarmpy.model.states import NodeState
 
 REPLY_TIMEOUT_S: Final = 10.0
 RECONNECT_TIMEOUT_S: Final = 5.0
-"""How long to wait for a ready node that has no session, like all nodes just after a leader election."""
+"""How long to wait for a ready node to reconnect to the leader. All nodes must reconnect after an election."""
 MAX_LAST_BYTES: Final = 32 << 20
 _POLL_S: Final = 0.1
 _TIME: Final = attrgetter("at")
@@ -65,7 +65,7 @@ class NodeResult:
     async def start(
         self, request: pb.LogRequest, get_requests: Callable[[str], NodeLogRequests | None], stack: ExitStack
     ) -> None:
-        """Send the request, which `stack` will close, and wait for the first result."""
+        """Send the log request to the node, and wait for the first result. The request is closed when `stack` exits."""
         if not self.is_supported:
             self.problem = "runs a release that cannot search or keep logs: upgrade it"
             return

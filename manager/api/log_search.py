@@ -91,8 +91,8 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                     async for response in responses:
                         yield response
             searched = {result.node.id: result.searched_at for result in results if result.searched_at}
-            # A node that is too old to search counts as missing only with `grep`. Otherwise the subscription below
-            # reads the logs of its current tasks.
+            # A node whose release cannot search logs is reported as missing only if the request has `grep`. Without
+            # `grep`, the subscription below still reads the logs of that node's current tasks.
             yield pb.SearchLogsResponse(
                 missing=_missing(result for result in results if result.is_supported or request.grep)
             )
@@ -165,11 +165,13 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
     async def _subscribe(
         self, tracker: TaskTracker, query: LogQuery, searched: Mapping[str, float], *, follow: bool
     ) -> AsyncGenerator[pb.SearchLogsResponse]:
-        """Yield the lines that the search did not cover. `searched` has the time up to which each node was searched.
+        """Yield the log lines that the search of stored logs did not cover, by subscribing to the tasks' logs.
+
+        `searched` maps each node's id to the time up to which its stored logs were searched.
 
         Raises:
             SwarmError: UNAVAILABLE if the tracker has lost tasks. The client then resumes with a search, which finds
-                them on the nodes.
+                those tasks on the nodes.
         """
 
         def is_wanted(task: LoggedTask) -> bool:

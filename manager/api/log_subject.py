@@ -20,9 +20,10 @@ from swarmpy.model.task import Task
 
 @dataclass(frozen=True, slots=True)
 class LogSubject:
-    """What a request names: every service that has the `name` or is in the `stack`, one service, or one task.
+    """The target of a log request: the services with a `name` or in a `stack`, one service, or one task.
 
-    `ref` is what the nodes match against their removed tasks. `exists` is whether the store has the subject.
+    `ref` is the name or id in the request; nodes use it to find the logs of removed tasks. `exists` is whether the
+    target is still in the store.
     """
 
     ref: str = ""

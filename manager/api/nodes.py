@@ -33,7 +33,7 @@ from swarmpy.model.validate import validate_node_spec
 from swarmpy.model.volume import OWNER_LABEL
 
 DemotionCheck = Callable[[Node, StoreView], SwarmError | None]
-"""Returns why the cluster cannot lose a node's manager, given the current state; None if it can."""
+"""Returns the error that prevents demoting a manager node in the current state; None if it can be demoted."""
 
 
 class NodesApi:
@@ -81,8 +81,9 @@ class NodesApi:
         """Replace a node's spec.
 
         Raises:
-            SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`; FAILED_PRECONDITION if demoting it would
-                leave too few managers, or promoting it would part a deployer's service from its data.
+            SwarmError: OUT_OF_SEQUENCE if the spec changed since `version`; FAILED_PRECONDITION if demoting the node
+                would leave too few managers, or if the node is promoted while it has the data of a deployer's service
+                that may run only on workers.
         """
         problems = validate_node_spec(spec)
         if problems:
@@ -169,10 +170,11 @@ def _check_promotion(view: StoreView, node: Node) -> None:
 
 
 def _is_confined(service: Service) -> bool:
-    """Return whether a service probably got its workers-only constraint because a deployer deployed it.
+    """Return whether a service probably got its workers-only constraint because a non-admin user deployed it.
 
-    The spec does not record who wrote a constraint, so there are two signs: a user deployed the current version, or a
-    mount has the owner label that deployers' volumes get, which outlasts an update by an admin.
+    The spec does not record who wrote a constraint, so either of two signs counts. The first is that a remote user
+    deployed the current version. The second is that a mount has `OWNER_LABEL`, which non-admins' volumes get and keep
+    even after an admin updates the service.
     """
     task = service.spec.task
     by_user = service.origin is not None and service.origin.user not in ("", LOCAL_USER)

@@ -112,7 +112,8 @@ def _cancel(tx: Transaction, operation: Operation, now: float) -> None:
             deploy = tx.get(STACK_DEPLOYS, operation.object_id)
             assert deploy is not None, "the operation is derived from it"
             message = f"{current_caller().user} canceled it"
-            ended = finished(deploy, DeployResult.FAILED, message, now)  # a rollback with data has changed nothing yet
+            # A deploy that restores volume data has changed nothing yet at this point, so it ends without an undo.
+            ended = finished(deploy, DeployResult.FAILED, message, now)
             tx.update(STACK_DEPLOYS, undoing(deploy, message, now) if deploy.restore is None else ended)
         case OperationKind.BACKUP | OperationKind.TRIAL:
             require_feature_level(get_cluster(tx), "canceled backups", features.CANCELED_BACKUPS)

@@ -19,7 +19,7 @@ from swarmpy.manager.store.view import cluster_spec
 
 
 class PingServicer(ping_pb2_grpc.PingServicer):
-    """Selects the nodes of a request and encodes the results."""
+    """Serves requests to test the network between nodes, and streams the results."""
 
     def __init__(self, pinger: NodePinger, store: ApiStore) -> None:
         self._pinger, self._store = pinger, store

@@ -14,7 +14,8 @@ def checked_request_id(request: Any) -> str:
         raise invalid("request_id is missing: every write needs one, generated once and reused for retries")
     if len(request_id) > 64:
         raise invalid("request_id is longer than 64 characters")
-    # A caller that uses one id for two calls must not be answered with the other call's result.
+    # Prefix the request's type, so that a caller that reuses an id for another kind of call does not get the stored
+    # result of the first call.
     return f"{type(request).__name__}/{request_id}"
 
 

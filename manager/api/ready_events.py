@@ -41,7 +41,10 @@ class ReadyEventFilter:
         return shown
 
     def release(self, now: float) -> list[NodeEvent]:
-        """Return the held events that have waited long enough, or are from before the clock was set back."""
+        """Remove and return the events that have been held for `CONFIRM_AFTER_S`.
+
+        Events dated in the future are returned too, since they mean that the clock was set back.
+        """
         due = [event for event in self._held.values() if not event.at <= now < event.at + CONFIRM_AFTER_S]
         return [self._held.pop(event.id) for event in due]
 

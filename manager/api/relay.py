@@ -27,7 +27,9 @@ from swarmpy.rpc.tunnel import TUNNEL_KEY
 
 
 class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
-    """Relays the calls of `Runs.HERE_OR_RELAYED` that ask for the current leader. All others run on this manager.
+    """A gRPC interceptor that relays a node's call to the leader if the node asks for that in the call's metadata.
+
+    Only methods marked `Runs.HERE_OR_RELAYED` can be relayed. All other calls run on this manager.
 
     Args:
         node_id: this manager's node id, sent to the leader.

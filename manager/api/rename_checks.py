@@ -87,7 +87,7 @@ def _empty_starts(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> It
 
 
 def _data_in(view: StoreView, spec: ServiceSpec, mount: Mount) -> VolumeClaim | None:
-    """Return a claim on the data that a replica would find through one of its mounts."""
+    """Return the record of the existing data that a replica would find in `mount`; None if there is no such data."""
     task = replace(spec.task, container=replace(spec.task.container, mounts=(mount,)))
     only = replace(spec, task=task)
     implied = {other.source for other in with_known_volumes(view, only).task.container.mounts if other != mount}

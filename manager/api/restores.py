@@ -151,9 +151,9 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         return transfer
 
     async def _select_backups(self, request: pb.RestoreVolumesRequest, named: Sequence[str]) -> list[RestoredBackup]:
-        """Choose a backup for each named volume, and for the lost volumes that must be restored with it.
+        """Choose a backup for each volume in `named`, and for any lost volumes that must be restored along with them.
 
-        Backups that were made in the same run are preferred.
+        Where possible, all chosen backups come from the same backup run.
         """
         view = self._store.view()
         volumes = named if request.new_name else restores.with_lost_companions(view, named)

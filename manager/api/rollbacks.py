@@ -102,8 +102,8 @@ class RollbacksApi:
     async def undo_deploy(self, stack: str, request_id: str, *, force: bool) -> list[StackRollbackStep]:
         """Restore the specs that the stack's latest deploy replaced. No service is created or removed.
 
-        A large stack takes several transactions. Each first checks all remaining services, and marks those that it
-        handled, so that a repeated call continues.
+        A large stack takes several transactions. Each transaction first checks that all remaining services can be
+        restored. It marks the services that it has handled, so that a repeated call continues with the rest.
 
         Args:
             force: also restore services that were changed after the deploy.
@@ -138,7 +138,9 @@ def _find_entry(view: StoreView, service: Service, number: int) -> HistoryEntry:
 
 
 def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s: float) -> tuple[int, Any]:
-    """Undo a part of a deploy. Return its revision if more remains, or else 0, and the steps as plain data.
+    """Undo a deploy's changes to as many services as fit in one transaction.
+
+    Return the deploy's revision, or 0 if no services remain, together with the steps taken as plain data.
 
     Args:
         revision: the deploy that an earlier transaction started to undo; 0 for the latest.

@@ -53,10 +53,11 @@ def promotion_warnings(service: Service) -> list[str]:
 
 
 def _endpoint_move(service: Service, spec: ServiceSpec) -> str:
-    """Describe how the spec sends clients to a port or network that the stable tasks lack; empty if it does not.
+    """Describe how `spec` would move clients to a port or network that the old tasks lack; "" if it would not.
 
-    Ports and DNS names change at once: only the task template waits for a hook or a promotion. The exception is a
-    route or a fixed published port, which reaches each task on the port of its own version.
+    Changes to ports and DNS names apply at once, even while the new tasks wait for a hook or for a canary's promotion.
+    Routes and fixed published ports are exempt, because they reach each task on the port that the task's own version
+    defines.
     """
     if (spec.effective_endpoint, spec.routes, spec.task.networks) == (
         service.spec.effective_endpoint,

@@ -60,7 +60,8 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
                 raise not_found(f"route {route.address}: secret {name} not found: create it first")
     for name in {route.basic_auth for route in changed if route.basic_auth}:
         _check_htpasswd(name, read_secret(view, name))
-    # A certificate that has expired in use must not block other changes to its routes.
+    # Check a certificate only for the hosts that did not use it before. Otherwise a certificate that has since expired
+    # would block unrelated changes to its routes.
     checked = {(route.tls_secret, host) for route in before for host in route.hosts}
     for name in {route.tls_secret for route in changed if route.tls is TlsMode.SECRET}:
         hosts = [host for route in changed if route.tls_secret == name for host in route.hosts]

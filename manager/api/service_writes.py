@@ -109,7 +109,8 @@ def update_service(
 ) -> tuple[Service, list[str]]:
     """Update a service to an already validated spec, and return the service with any warnings."""
     auth, deploy_id = options.auth, options.deploy_id
-    # A secret rotation may have skipped a job, so unpin a job's secrets and configs to get their latest versions.
+    # Updating a secret or config does not always update the jobs that use it, since that would run them. So drop a
+    # job's pinned versions here, to give the job the latest data.
     wanted = storable_spec(tx, unpin_payloads(spec) if spec.mode.kind.is_job else spec)
     check_spec(tx, wanted, service)
     check_credentials(tx, wanted, auth)
@@ -186,7 +187,7 @@ def _check_update(tx: Transaction, service: Service, spec: ServiceSpec, deploy_i
 
 
 def _release_routes(tx: Transaction, spec: ServiceSpec, deploy_id: str, now_s: float) -> None:
-    """Remove the routes that conflict with those of `spec` from the other services of its stack."""
+    """Remove from the stack's other services every route that conflicts with a route in `spec`."""
     stack, claims = spec.labels.get(STACK_LABEL), RouteClaims()
     claims.add(f"service {spec.name}", spec.routes)
     for holder in [

@@ -76,7 +76,8 @@ class SsoLogins:
         check_digest(request.digest)
         if bool(request.jwt) == bool(request.code):
             raise invalid("a login needs either a JWT or an authorization code")
-        # A retry finds its session by the digest, since a code cannot be redeemed twice.
+        # An authorization code can be redeemed only once, so a retried login looks up the session that its first
+        # attempt stored under the same token digest.
         token = find_session(self._store.view(), request.digest)
         if token is None:
             issuer, claims = await (self._verify_job(request.jwt) if request.jwt else self._verify_browser(request))

@@ -73,7 +73,11 @@ def find_session(view: StoreView, digest: str) -> Token | None:
 
 
 def _enforce_session_limits(tx: Transaction, token: Token, spec: IssuerSpec) -> None:
-    """Delete the oldest session of the same identity or, if the issuer has too many, an expired one."""
+    """Delete a login session if that is needed to make room for `token`.
+
+    If the identity is at its session limit, delete its oldest session. Otherwise, if the issuer is at its limit, delete
+    an expired session, or raise FAILED_PRECONDITION if none has expired.
+    """
     sessions = sorted(
         tx.find(TOKENS, "issuer_id", token.issuer_id), key=lambda token: (token.expires_at, token.version)
     )

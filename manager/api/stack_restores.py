@@ -163,10 +163,10 @@ class StackRestore:
         return None if lasting_template(spec) == lasting_template(service.spec) else spec
 
     def _find_spec(self, service: Service, saved: SavedService) -> ServiceSpec:
-        """Return the spec of a saved version.
+        """Return the spec that a service had at the restore point.
 
-        After many retries, the version may no longer be in the history. The oldest later version with the same image is
-        then used instead.
+        After many retried deploys, that version may have left the service's history. The oldest later version with the
+        same image is then used.
         """
         entries = reversed(kept_versions(self._view, service))
         specs = [spec_to_restore(self._view, service, entry) for entry in entries if entry.number >= saved.spec_version]
@@ -204,8 +204,8 @@ class StackRestore:
     def _is_restarted(self, service: Service) -> bool:
         """Return whether the rollback starts a service again.
 
-        A job or another run-once service is started again only if the rollback changes its spec. Otherwise retries of
-        its newer version would migrate the restored data.
+        A job or another run-once service is started again only if the rollback changes its spec. Starting it with the
+        newer spec could run that version's migration on the restored data.
         """
         return service.name in self._earlier or not (service.spec.mode.kind.is_job or has_run_once(self._view, service))
 

@@ -140,7 +140,8 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
                 f"no node has a copy of image {image_id} any more: upload the image again",
                 retryable=False,
             )
-        if node_id:  # a new copy is a new source, so the problem of an earlier attempt to add a holder may be over
+        # Clear the error of an earlier attempt to copy the image, since other nodes can now copy from this node.
+        if node_id:
             stored = replace(stored, problem="", upload_node="" if is_verified else node_id)
         tx.update(SWARM_IMAGES, replace(stored, pushed_at=self._clock.now(), holders=with_node))
 
@@ -183,9 +184,9 @@ def _parse_upload(view: StoreView, request: pb.BeginUploadRequest) -> SwarmImage
 
 
 def _may_unpack(view: StoreView, image: SwarmImage) -> bool:
-    """Return whether the node that received part of an image may unpack it now.
+    """Return whether the node that received a partial upload of an image may unpack the layers now.
 
-    It may only if the caller could run a task on that node.
+    The node may unpack them only if the caller could run a task on that node.
     """
     node = view.get(NODES, image.upload_node)
     if not image.is_part or node is None or node.spec.availability is not Availability.ACTIVE:
@@ -199,7 +200,9 @@ def _delete_parts(image: SwarmImage, tx: Transaction) -> None:
 
 
 def _status(view: StoreView, image: SwarmImage, uses: Collection[ImageUse]) -> SwarmImageStatus:
-    if image.is_part:  # Show a part as an unfinished upload, which users and older clients can remove but not deploy.
+    # A row that holds only part of an image is shown as an unfinished upload. Users and older clients can then remove
+    # the row, but cannot deploy it.
+    if image.is_part:
         return SwarmImageStatus(image=replace(image, pushed_at=0.0, holders=(), new_holder=""))
     return SwarmImageStatus(
         image=image,

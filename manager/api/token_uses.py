@@ -30,7 +30,10 @@ _log = structlog.get_logger()
 
 
 class TokenUseRecorder(access_pb2_grpc.TokenUseWriterServicer):
-    """Collects uses in memory and sends them to the leader in batches, so that no call waits for a write."""
+    """Records when each token was last used.
+
+    The times are collected in memory and sent to the leader in batches, so that no API call waits for a write.
+    """
 
     def __init__(self, store: Store, clock: Clock, forwarder: LeaderForwarder) -> None:
         self._store, self._clock, self._forwarder = store, clock, forwarder

@@ -42,7 +42,8 @@ MAX_VOLUMES_PER_REQUEST: Final = 20
 
 
 class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
-    """
+    """Serves the API for transfers of volume data, such as moves between nodes.
+
     Args:
         reported_copy: takes a node's id and a volume's name, and returns that node's report on the volume to this
             leader.

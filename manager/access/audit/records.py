@@ -91,10 +91,10 @@ def _target(change: RowChange[Any]) -> AuditTarget:
 
 
 def _update_action(before: Any, after: Any) -> str:
-    """Return the audit log's action for a changed row.
+    """Return the action to show in the audit log for a changed row.
 
-    The action is `update`, unless the change is a command that the list of changed keys would not reveal, such as
-    `promote` or `confirm-off`.
+    The action is normally `update`. Commands such as `promote` and `confirm-off` are logged by name, because the names
+    of the changed fields would not show which command was run.
     """
     if isinstance(after, Node) and after.absence is not None and after.absence != before.absence:
         return "confirm-off" if after.absence.cause is AbsenceCause.OFF else "replace-tasks"

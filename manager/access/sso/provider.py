@@ -132,7 +132,10 @@ class ProviderClient:
         return response
 
     async def user_info(self, access_token: str | None) -> dict[str, Any]:
-        """Return the claims of the UserInfo endpoint, or none if it fails: fewer claims never give more roles."""
+        """Return the claims from the UserInfo endpoint, or an empty dict if the request fails.
+
+        Ignoring the failure is safe, because missing claims never give a user more roles.
+        """
         url = (await self.metadata()).discovery.userinfo_endpoint
         if not access_token or not url or not self._is_safe_endpoint(url):
             return {}

@@ -82,7 +82,10 @@ def verified_claims(text: str, keys: Iterable[jwk.Key]) -> dict[str, Any] | None
 
 
 def check_claims(claims: Mapping[str, Any], spec: IssuerSpec, now_s: float, nonce: str | None) -> None:
-    """Raise UNAUTHENTICATED unless signed claims are current, for this cluster and, with a nonce, for this login."""
+    """Raise UNAUTHENTICATED unless a JWT's claims are valid now, and name the expected issuer and audience.
+
+    If `nonce` is given, the claims must also belong to the login that sent this nonce.
+    """
     registry = jwt.JWTClaimsRegistry(
         now=int(now_s),
         leeway=LEEWAY_S,

@@ -26,7 +26,10 @@ class NodeSession(Protocol):
 
 
 class TunnelBroker(tunnels_pb2_grpc.TunnelBrokerServicer):
-    """Passes tunnel requests to nodes. `get_session` returns a node's session with this manager, if it has one."""
+    """Asks nodes, through the leader, to open a tunnel connection to a manager.
+
+    `get_session` takes a node's id, and returns the node's session with this manager, or None.
+    """
 
     def __init__(
         self, store: Store, get_session: Callable[[str], NodeSession | None], forwarder: LeaderForwarder

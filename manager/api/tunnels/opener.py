@@ -48,7 +48,7 @@ class TunnelCall:
             return response.data
         self._has_ended = True
         if self._tunnel.requests.full():
-            self._tunnel.requests.get_nowait()  # releases the writer, since the node no longer reads
+            self._tunnel.requests.get_nowait()  # unblocks a waiting `write`, since the node no longer reads
         raise_for_result(response.end, self._node.name)
         return None
 
@@ -134,7 +134,9 @@ class TunnelOpener:
             # This manager has already retried. If the error were retryable, the client would keep retrying until its
             # own deadline, which can be hours away.
             raise SwarmError(error.code, error.message, retryable=False) from error
-        if not tunnel.claimed:  # otherwise a request repeated after a leader change was refused as a duplicate
+        # If the node has connected to the tunnel, ignore an error in `result`. The error then only means that the
+        # request was repeated after a leader change, and that the node refused the duplicate.
+        if not tunnel.claimed:
             raise_for_result(result, node.name)
 
 

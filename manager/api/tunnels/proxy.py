@@ -54,9 +54,11 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         node = await self._opener.find_node(ref)
         requests = self._authorized(method, node, requests)
         if not current_caller().is_admin and not method.startswith(_GREETING_SERVICE):
-            requests = await _started(requests)  # a refused call does not reach the node
+            # Authorize the first request before connecting, so that a denied call never reaches the node.
+            requests = await _started(requests)
         async with self._opener.open(node.id, method, context.time_remaining()) as call:
-            # If a revocation interrupted this, gRPC would repeat the headers with the status, which is then lost.
+            # Revoking the caller's token cancels this call. If that interrupted the sending of the headers, gRPC would
+            # send them again with the final status, and the client would never get the status.
             await run_to_completion(context.send_initial_metadata(()))
             await race(_relay_responses(call, context), _relay_requests(call, requests), call.raise_when_lost())
 
