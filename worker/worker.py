@@ -240,7 +240,10 @@ class Worker:
 
 
 def _reserved_volumes(state_dir: Path) -> list[str]:
-    """Return the volumes that a prune must skip. They are read from the saved endpoints, so no manager is needed."""
+    """Return name patterns for the volumes that services need, which a prune must skip.
+
+    The patterns come from the node's on-disk copy of the service endpoints, so no manager is needed.
+    """
     from swarmpy.worker.dataplane.store import load_endpoints
 
     return [pattern for service in load_endpoints(state_dir).services for pattern in service.volumes]

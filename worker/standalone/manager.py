@@ -320,7 +320,7 @@ class ContainerManager:
         self.update_best_effort(self.get(container_id), removing=True, wanted=False, by_hand=True, next_run_at=0.0)
         self._cancel_restart(container_id)
         if not self.get(container_id).is_live:
-            await self.wait_until(container_id, lambda: self.is_idle(container_id))  # its volumes are unmounted by then
+            await self.wait_until(container_id, lambda: self.is_idle(container_id))  # until its volumes are unmounted
         if (record := self._records_by_id.get(container_id)) is None:
             return
         await self._release_volumes(record)
@@ -340,7 +340,7 @@ class ContainerManager:
         self._notify(container_id)
 
     async def wait_for_exit(self, container_id: str, run: int | None) -> tuple[int, str]:
-        """Wait until a run has ended. Return its exit code and its error message, if it failed to start.
+        """Wait until a container's run has ended. Return its exit code, and an error message if it failed to start.
 
         Args:
             run: the run number; None waits for the container's removal and reports its last run.

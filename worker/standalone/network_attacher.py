@@ -147,7 +147,7 @@ class NetworkAttacher:
         """Ensure that a container has an address on each of its networks, and return the updated record.
 
         Args:
-            starts: it is about to start, so no other running container may have its address.
+            starts: the container is about to start, so its addresses must not be in use by a running container.
 
         Raises:
             SwarmError: any error from the managers; NOT_FOUND if a network does not exist; FAILED_PRECONDITION if an
@@ -194,13 +194,17 @@ class NetworkAttacher:
         return await asyncio.shield(change())
 
     async def disconnect(self, container_id: str, name: str) -> ContainerRecord:
-        """Disconnect a container from a network, immediately if it is running. With none left it uses the bridge."""
+        """Disconnect a container from a network, immediately if the container is running.
+
+        A running container that loses its last network falls back to the default bridge. A stopped container is left
+        with the network mode `none`.
+        """
 
         async def change() -> ContainerRecord:
             async with self._lock:
                 updated = self._save_networks(networks.remove_network(self._container_manager.get(container_id), name))
                 if not networks.is_fully_attached(updated):
-                    self._pending_attach.add(container_id)  # the removed network may have made attaching fail
+                    self._pending_attach.add(container_id)  # retry: the removed network may have blocked the attachment
                 await self._sync_interfaces(container_id)
                 return self._container_manager.get(container_id)
 
@@ -239,8 +243,9 @@ class NetworkAttacher:
 
     async def _report_if_changed(self, managers: AttachmentClient) -> bool:
         """Report the attached containers if they have changed. Return True if there was nothing to report."""
-        # Holding the lock ensures that no address allocation is in flight and missing from the list. The RPC itself
-        # needs no lock: any attachment that the managers store later is newer than the revision that the RPC carries.
+        # Take the list under the lock, so that it cannot miss an address that is being allocated. Sending it needs no
+        # lock: the report carries a revision number, so the managers can tell which attachments are newer than the
+        # list.
         async with self._lock:
             attachments = self._current_attachments()
         if attachments == self._reported:
@@ -281,7 +286,8 @@ class NetworkAttacher:
             try:
                 allocated = await self._request_attachment(cluster_record)
             except SwarmError as error:
-                # Names take precedence over id prefixes, and only the managers know the cluster's names.
+                # A cluster network's name takes precedence over a local network's id prefix. So try the reference as a
+                # prefix only after the managers have found no such network.
                 if error.code is not Code.NOT_FOUND or (expanded := self._local.with_full_ids(wanted)) == wanted:
                     raise
                 return await self._attach(expanded, starts=starts, force=force)

@@ -133,7 +133,8 @@ def remove_network(record: ContainerRecord, name: str) -> ContainerRecord:
     """Return the record with a network removed. A stopped container may leave its last network, to join another.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION if it is not on that network, or is running and has no other.
+        SwarmError: FAILED_PRECONDITION if the container is not on that network, or if that network is its only one and
+            is a network mode that it cannot leave.
     """
     target, present = _resolve_network_id(record, name), _configured_networks(record)
     rest = tuple(attachment for attachment in present if attachment.target != target)

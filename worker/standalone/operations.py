@@ -77,7 +77,7 @@ async def _stop_task(
 
 
 async def _end_restart(api: ContainerApi, container: Container, *, restarts: bool = False) -> Container:
-    """Cut short the backoff of a service container that is restarting, and return it once it runs or has ended.
+    """Skip the restart delay of a restarting service container, and return the container once it runs or has ended.
 
     Raises:
         SwarmError: DEADLINE_EXCEEDED if its start does not finish.
@@ -117,7 +117,7 @@ async def restart(api: ContainerApi, ref: str, *, timeout_s: float | None = None
 
 
 async def remove(api: ContainerApi, ref: str, *, force: bool, volumes: bool = False) -> tuple[str, str]:
-    """Remove a container, with `volumes` also its anonymous volumes. Return its id and name.
+    """Remove a container and return its id and name. If `volumes` is set, also remove its anonymous volumes.
 
     A running service container is killed if `force` is set. Its files and log are deleted, but the swarm still
     remembers its task.

@@ -130,7 +130,7 @@ class OutputReader:
         self._handoff_resolved = asyncio.Event()
         self.tap: AttachOutputBuffer | None = AttachOutputBuffer(self._resume_reading)
         for stream, fifo in fifos.items():
-            # Open for writing too, to avoid EOF between two writers.
+            # Open for writing too, so that a read does not return EOF while no other process has the FIFO open.
             self._descriptors[stream] = fifo if isinstance(fifo, int) else _open_fifo(fifo, os.O_RDWR)
             if lent:
                 grow_pipe_buffer(

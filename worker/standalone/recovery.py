@@ -59,7 +59,10 @@ def _boot_marker(boot_id: str) -> str:
 
 
 async def recover_execs_and_pauses(api: ContainerApi) -> None:
-    """Reattach to leftover execs and reconcile pauses, once the containers themselves have been recovered."""
+    """Reattach to the previous worker's exec processes, and make containers' paused states match their records.
+
+    Both steps wait until the containers themselves have been recovered.
+    """
     # Take the snapshot before the first await, so that it excludes execs and pauses requested from this worker.
     before = dict(api.manager.records)
     containers = (*before, *api.runner.assignments)
@@ -73,7 +76,10 @@ async def recover_execs_and_pauses(api: ContainerApi) -> None:
 
 
 async def _reconcile_pauses(api: ContainerApi, before: Mapping[str, ContainerRecord]) -> None:
-    """Resume containers frozen by an interrupted commit, and clear `paused` where the pause never took effect."""
+    """Resume containers that an interrupted `commit` command left frozen.
+
+    Also clear `paused` in the record of a container whose pause never took effect.
+    """
     tasks = api.containers.client.tasks
     for process in await call_with_retry(tasks.list) or ():
         record = api.manager.records.get(process.container_id)

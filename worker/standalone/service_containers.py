@@ -42,7 +42,8 @@ async def stop_service_container(
 ) -> None:
     """Send signal `number` to a service container, then SIGKILL after `grace_s`, and wait until it has exited.
 
-    Its service replaces it, as if it had exited on its own. For `restarts`, see `TaskRunner.record_interruption`.
+    The service replaces the container, as if it had exited on its own. If `restarts` is set, this node restarts the
+    same container, unless a manager replaces it first.
     """
 
     async def send(signum: int) -> None:
@@ -77,7 +78,7 @@ async def wait_until(api: ContainerApi, is_done: Callable[[], bool], timeout_s: 
 async def remove_service_container(api: ContainerApi, container: Container) -> None:
     """Clean up an exited service container.
 
-    Waits for the cleanup, unless a manager has not yet acknowledged the exit.
+    If a manager has acknowledged the exit, wait for the cleanup to finish. Otherwise return without waiting.
     """
     removal = asyncio.ensure_future(wait_for_exit(api.manager.event_feed.events, container, removed=True))
     try:

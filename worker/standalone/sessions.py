@@ -263,7 +263,10 @@ async def _resize_and_start(api: ContainerApi, params: AttachParams, main_proces
 
 
 async def _wait_for_result(api: ContainerApi, container_id: str, *, starts: bool) -> AttachSessionResult:
-    """Wait for the result of a standalone container's current run, or with `starts` of the one about to start."""
+    """Wait until a standalone container exits, and return the result.
+
+    If `starts` is set and the container is not already starting or running, wait for the end of its next run.
+    """
     record = api.manager.records.get(container_id)
     if record is None:
         return AttachSessionResult()

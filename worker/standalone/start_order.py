@@ -20,7 +20,10 @@ def is_starting(record: ContainerRecord | None) -> bool:
 
 
 async def wait_for_dependencies(manager: ContainerManager, config: ContainerConfig) -> None:
-    """Wait for starting containers that this one shares a namespace with or links to, up to the start timeout."""
+    """Wait until a container's dependencies have finished starting, or one of them exceeds the start timeout.
+
+    The dependencies are the containers that `config` links to or shares a namespace with.
+    """
     others = {
         config.task.neighbour,
         config.host_config.pid_of,

@@ -44,7 +44,7 @@ WriteResponse = Callable[[pb.StreamResponse], Awaitable[None]]
 
 
 class AttachSessionCall:
-    """The server side of a session's gRPC call, after its first request."""
+    """The server side of the gRPC stream of an attach or exec session. The first request has already been read."""
 
     def __init__(self, requests: AsyncIterator[pb.StreamRequest], write: WriteResponse) -> None:
         self._requests = requests
@@ -65,12 +65,14 @@ class AttachSessionCall:
 
     async def finish(self, result: AttachSessionResult, clock: Clock) -> None:
         await self._respond(pb.StreamResponse(end=_result_to_proto(result)))
-        # Let the client close the call. If it ends while the client is sending, the client loses the exit status.
+        # Let the client close the call. If the server closed it while the client was sending, the client would lose the
+        # exit status.
         await clock.sleep(CLIENT_CLOSE_TIMEOUT_S)
 
     async def _acknowledge(self) -> None:
         self._stdin_credit += 1
-        # Shielded: if the session ends during this write, a half-sent message would block the final one.
+        # Shielded: if the session ends during this write, a half-sent message would block the response with the exit
+        # status.
         await asyncio.shield(self._respond(pb.StreamResponse(room=self._stdin_credit)))
 
     async def _respond(self, response: pb.StreamResponse) -> None:

@@ -228,11 +228,11 @@ def _published_ports(task: Assignment, status: TaskStatus) -> tuple[PortBinding,
 
 
 def resolve_container_ref(ref: str, names: Mapping[str, str], with_hostname: Collection[str] = ()) -> str:
-    """Resolve an id, a name, or a unique prefix of the native or Docker-format id to a container id.
+    """Resolve a container's id, name or unique id prefix to its id. A prefix of the id in Docker's format also works.
 
     Args:
         names: the name of each container, by id.
-        with_hostname: the ids of the containers that have `ref` as their hostname, a match that is tried last.
+        with_hostname: the ids of the containers that have `ref` as their hostname. Used only if nothing else matches.
 
     Raises:
         SwarmError: NOT_FOUND; INVALID_ARGUMENT if the prefix is ambiguous.

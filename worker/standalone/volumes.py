@@ -69,7 +69,8 @@ def volumes_to_remove(record: ContainerRecord, image_volumes: Sequence[str]) -> 
     with_data = automatic if record.remove_volumes is None else record.remove_volumes
     names = [*record.inherited_volumes] if with_data else []
     for mount, named in zip(requested, named_mounts(record.id, requested, ()), strict=True):
-        # `--ipc shareable` keeps /dev/shm in a tmpfs volume. Users do not expect it, so remove it even without `-v`.
+        # `--ipc shareable` keeps /dev/shm in a tmpfs volume. Users do not know of that volume, so remove it even
+        # without `rm -v`.
         is_shm = mount.target == SHM and mount.driver_options.get("type") == "tmpfs"
         if (_is_anonymous(mount) and (with_data or is_shm)) or (is_shm and config.host_config.ipc_of):
             names.append(named.source)

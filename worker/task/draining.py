@@ -22,7 +22,10 @@ CountConnections = Callable[[Sequence[str]], Awaitable[Mapping[str, int]]]
 
 
 class ConnectionDrainTracker:
-    """Tracks a runner's draining tasks. `run` must be running to drain tasks with direct connections."""
+    """Tracks the open connections of tasks that are about to stop.
+
+    Connections that bypass the load balancers are counted only while `run` is running.
+    """
 
     def __init__(self, connections: CountConnections, clock: Clock, poke: Callable[[TrackedTask], None]) -> None:
         """

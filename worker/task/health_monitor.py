@@ -188,7 +188,10 @@ class HealthMonitor:
         tracked.smoke_test, tracked.smoke_test_failure = None, ""
 
     def _start_port_check_if_due(self, tracked: TrackedTask) -> None:
-        """Start probing a task's ports once its own checks have passed. Those checks may have used only loopback."""
+        """Start probing a task's ports once its health and readiness checks have passed.
+
+        Those checks may have used only loopback, so they do not prove that the ports are reachable.
+        """
         check, executor = tracked.port_check, self._operations.executor(tracked)
         if check is not None and executor is not None and tracked.healthy and tracked.ready:
             assert self.group is not None, "monitors run while the runner does"
@@ -217,14 +220,15 @@ class HealthMonitor:
         if closed:
             ports = tuple(port for port in check.ports if port.target_port in closed)
             result = await self._probe(executor, tracked, replace(check, ports=ports, explain=explain))
-        # If a task has its own checks, only a refused port counts as closed, since a firewall may drop the probe.
+        # If the task has a health or readiness check, a port counts as closed only if it refuses the connection. A
+        # timeout proves nothing, since a firewall may drop the probe.
         found = closed - result.refused if tracked.has_checks else result.listening
         wait.record(closed if result.passed else found, tracked.assignment.port_history, self._clock.monotonic())
         if explain or not wait.closed:
             history, own = tracked.assignment.port_history, (*check.ports, *tracked.status.host_ports)
             test = history.smoke_test if history is not None else None
             if test is not None and test.scheme and TargetPort(test.port) in wait.closed:
-                # If a route's port is closed, also report listeners on the task's other target ports.
+                # The port of an HTTP route is closed. Report listeners on the task's other target ports too.
                 own = tuple(port for port in own if port.target_port in wait.closed)
             tracked.other_listeners = describe_listeners(result.listeners, own, wait.closed)
             tracked.may_still_open = may_still_open(

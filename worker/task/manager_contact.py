@@ -66,7 +66,10 @@ class ManagerContact:
         return self._lost_s < NEVER
 
     def record_session(self, heartbeat_period_s: float) -> None:
-        """Record that a session has opened. Managers that ask for rarer heartbeats are busier, and get more time."""
+        """Record that a session with a manager has opened.
+
+        A long heartbeat period means that the managers are busy, so they get longer to acknowledge a status report.
+        """
         self._session_wait_s = max(ACKNOWLEDGEMENT_WAIT_S, heartbeat_period_s)
         self.has_shut_down, self._lost_s = False, NEVER
         self._earliest_s = min(self._earliest_s, self._clock.monotonic() + self._session_wait_s)
@@ -79,10 +82,10 @@ class ManagerContact:
             self._set_marker(_WITHOUT_MANAGERS, exists=True)
 
     def deadline_s(self, reported_s: float) -> float:
-        """Return the monotonic time until which a report waits for its acknowledgement.
+        """Return the monotonic time until which to wait for the managers to acknowledge a task's status report.
 
-        The deadline applies even while a session is open: a dead host is noticed only after seconds, and a leader may
-        lack its quorum.
+        The deadline applies even while a session is open: it takes seconds to notice that a manager's host is dead, and
+        a connected leader may lack its quorum.
         """
         return max(min(reported_s + self._session_wait_s, self._lost_s + ACKNOWLEDGEMENT_WAIT_S), self._earliest_s)
 

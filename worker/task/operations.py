@@ -177,7 +177,7 @@ class TaskOperations:
             self._report_delay(tracked, error.message, error.reason)
             if not self._should_give_up(operation, tracked):
                 return True
-        # Treat a failed restart in place like an exit, so that it is tried again.
+        # If this node has failed to restart an exited task, treat that as another exit, so that it tries again.
         if operation is TaskOperationKind.START and tracked.is_restarting:
             tracked.process, tracked.failing_since_s = Process.EXITED, None
             tracked.ended = TaskExitResult(None, self._clock.now(), problem=error.message)
@@ -225,8 +225,8 @@ class TaskOperations:
         )
         since_s = tracked.failing_since_s
         timed_out = since_s is not None and self._clock.monotonic() >= since_s + RETRY_TIMEOUT_S
-        # Keep waiting if another task holds the port, since it may be slow to stop. Also wait for the repair of a
-        # faulty program, since containerd may have left the start unfinished.
+        # Keep waiting if another task holds the port, since it may be slow to stop. Also keep waiting if one of the
+        # node's own programs is faulty, since containerd may have left the start unfinished.
         must_wait = tracked.status.reason in (Reason.HELD_BY_OTHER_TASK, Reason.PROGRAM_FAULT)
         return can_reschedule and not tracked.assignment.local and timed_out and not must_wait
 
@@ -349,7 +349,7 @@ class TaskOperations:
         problem = "" if ready else tracked.not_ready_reason or "waiting for the first readiness check"
         message, reason = "running", Reason.NONE if ready else tracked.reason
         fails_check = is_starting or bool(tracked.unhealthy) or (tracked.has_checks and not ready)
-        # Report no closed ports if a check fails, because a task with closed ports stays in DNS.
+        # A task that reports closed ports stays in DNS. A task that fails a check must not, so it reports none.
         closed_ports = () if fails_check else tracked.closed_ports
         if tracked.smoke_test_failure and not tracked.unhealthy:
             problem = tracked.smoke_test_failure
@@ -455,7 +455,7 @@ class TaskOperations:
         policy, ended, status = tracked.assignment.restart, tracked.ended, tracked.status
         if policy is None or ended is None or tracked.is_withdrawn or self._restart_obstacle(tracked):
             return None
-        # The exit status is lost, so other state of the task may be lost too.
+        # Do not restart a process whose exit status is lost, since other state of the task may be lost too.
         if ended.exit_code is None and status.pid:
             return None
         if tracked.is_restart_requested:
@@ -476,7 +476,8 @@ class TaskOperations:
     def await_restart(self, tracked: TrackedTask, pending: PendingRestart) -> None:
         """Report an exit without ending the task, and schedule its restart in place.
 
-        The changed status message forces the leader to write, so an acknowledgement proves that it has a quorum.
+        The status message changes, so the leader must commit a Raft write before it acknowledges the report. An
+        acknowledgement thus proves that the leader has a quorum.
         """
         now_s, backoff_s = self._clock.monotonic(), pending.due_at - pending.history.exited_at
         tracked.pending_restart, tracked.exit_reported_s, tracked.acknowledged = pending, now_s, False

@@ -59,7 +59,8 @@ def outcome_from_exit(
         stopping: whether the worker had been stopping the task.
         unhealthy: the last health check output if the task was unhealthy, otherwise empty.
         reason: the manager's reason for stopping it.
-        relative: its command, if it ran in its own task directory, which has none of the user's files.
+        relative: the task's command, for a hint about missing files. Given only if the command ran in the task's own
+            directory, which has none of the user's files.
         port: the host port that it was told to listen on, or 0.
         is_interrupted: whether a user had told its container to stop.
     """

@@ -125,7 +125,8 @@ class TaskRunner:
     def follow_down_tasks(self, listener: Callable[[frozenset[str]], None]) -> None:
         """Set the listener that gets the IDs of tasks that are not ready while the node has no managers.
 
-        No manager can then remove those tasks from the endpoints. The listener replaces any earlier listener.
+        The listener is needed because no manager can then take those tasks out of load balancing. It replaces any
+        earlier listener.
         """
         self._down_listener = listener
         listener(self._down_tasks)
@@ -375,7 +376,7 @@ class TaskRunner:
             self._poke(tracked)
 
     async def find_restart_obstacle(self, task_id: str) -> str:
-        """Return why a service task cannot be restarted in place, whatever its policy; empty if it can."""
+        """Return why this node cannot restart a service task, or an empty string. The restart policy is ignored."""
         tracked = self._tasks[task_id]
         executor = self._operations.executor(tracked)
         if executor is None or tracked.status.state.is_stopped or tracked.is_withdrawn:
@@ -409,7 +410,7 @@ class TaskRunner:
         return ""
 
     def set_connected(self, *, is_connected: bool, heartbeat_period_s: float = 0.0) -> None:
-        """Record that a session has opened, or that a session or an attempt to open one has ended."""
+        """Record that a session with a manager has opened, or that the session was lost or could not be opened."""
         if is_connected:
             self.contact.record_session(heartbeat_period_s)
         else:

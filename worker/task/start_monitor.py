@@ -67,7 +67,11 @@ class StartMonitor:
                 tracked.unused_volumes |= await asyncio.to_thread(self._records.find_unused, names)
 
     async def before_start(self, tracked: TrackedTask) -> bool:
-        """Record a first start on each of the task's new volumes. Return whether there is state to save and report."""
+        """Record on each of a task's new volumes that the task is about to initialize it.
+
+        Return True if the task is initializing a volume or has a half-initialized volume. The caller must then save and
+        report the task's status.
+        """
         task = tracked.assignment
         with _logging_errors(tracked):
             if names := self._volumes(tracked):
@@ -104,7 +108,7 @@ class StartMonitor:
             tracked.half_initialized = await asyncio.to_thread(self._records.half_initialized, names, task.version.name)
 
     async def watch(self, tracked: TrackedTask, publish: Callable[..., None]) -> None:
-        """Poll a running task until it listens or ends. `publish` is `TaskOperations.publish`."""
+        """Poll a running task until it listens on a port or ends. `publish` updates and reports the task's status."""
         task, interval_s = tracked.assignment, FIRST_INTERVAL_S
         if task.local or task.version.task.runtime is not Runtime.CONTAINER:
             return
@@ -141,9 +145,9 @@ class StartMonitor:
         return self._written_volumes(tracked.assignment) if tracked.assignment.first_start_s else set()
 
     async def _find_listeners(self, tracked: TrackedTask) -> tuple[bool, tuple[int, ...]]:
-        """Return a task's `has_listened` and `listening_ports`.
+        """Return whether a task has ever listened on a non-loopback address, and the ports that it listens on.
 
-        A loopback listener does not set `has_listened`: it may be the temporary server of a database's initial import.
+        A loopback listener does not count, because it may be the temporary server of a database's initial import.
         """
         status = tracked.status
         if status.has_listened and status.listening_ports:

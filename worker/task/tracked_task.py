@@ -217,7 +217,8 @@ class TrackedTask:
     def is_withdrawn_everywhere(self, settled: int, busy: frozenset[str]) -> bool:
         """Return whether no node's load balancer routes to the task or has a connection to it.
 
-        See `step_inputs` for the arguments.
+        `settled` is the revision of the service endpoints that every node has applied. `busy` holds the IDs of the
+        stopping tasks that still have connections.
         """
         return settled >= self.assignment.withdrawn_at and self.id not in busy
 

@@ -64,7 +64,7 @@ class ExitStatusResolver:
         except OSError:
             sock.close()  # the supervisor is down; the next tick retries
             return
-        # Ask only about reaped tasks, so that a missing entry means that the status is lost.
+        # Ask only about tasks that have been reaped. If the response omits such a task, its exit status is lost.
         self._queried = reaped
         self._connection = Connection(self._loop, sock, self._on_response, self._on_connection_closed)
         self._connection.send({"op": "exits", "pids": sorted(task.pid for task in reaped)})

@@ -295,12 +295,14 @@ class TaskParentProcess:
             if status is None:
                 return
             self._loop.remove(task.pidfd)
-            # Kill the group first: once the exit is journaled, a new task host no longer looks for its processes.
+            # Kill the process group first: once the exit is journaled, a restarted task host would not look for the
+            # task's remaining processes.
             proc.kill_group(task.pid, signal.SIGKILL)
             self._record_exit(task, status, self._wall_clock())
         else:
             self._loop.remove(task.pidfd)
-            # Kill the group now: the real parent may reap the leader at any moment, freeing the group ID.
+            # Kill the process group now. The task is another process's child, so it may be reaped at any moment, and
+            # its group ID may then be reused.
             proc.kill_group(task.pid, signal.SIGKILL)
             self._exit_resolver.add(task)
 

@@ -31,7 +31,7 @@ class OutputFifos:
         try:
             present = os.listdir(self._tasks_dir)
         except OSError:
-            return  # not created by a worker yet
+            return  # no worker has created the directory yet
         for task_id in present:
             if task_id not in self._held:
                 self.hold(task_id)
@@ -41,7 +41,7 @@ class OutputFifos:
         opened = [
             fd for name in FIFO_NAMES if (fd := _open_fifo(os.path.join(self._tasks_dir, task_id, name))) is not None
         ]
-        self.release(task_id)  # only after reopening, since they may be the same FIFOs
+        self.release(task_id)  # close the old descriptors last, or a FIFO could lose its buffered data
         if opened:
             self._held[task_id] = opened
 

@@ -32,7 +32,7 @@ def prepare_upload(path: Path, size_bytes: int) -> None:
 
 
 async def receive_archive(path: Path, sha256: str, size_bytes: int, chunks: AsyncIterator[bytes]) -> None:
-    """Write an archive to `path`, which exists only once the archive is complete and has the digest."""
+    """Write an uploaded archive to `path`. The file appears only once it is complete and matches `sha256`."""
     prepare_upload(path, size_bytes)
     partial, digest = path.with_name(_PARTIAL), hashlib.sha256()
     try:
@@ -78,10 +78,11 @@ async def self_test(daemon: str, version: str, state_dir: Path) -> None:
 
 
 def prune_releases(installation: Installation) -> None:
-    """Remove the releases that are neither current nor used by a process, such as a task host that outlived its node.
+    """Remove the installed swarmpy releases that are neither current nor used by a running process.
 
-    A process may import a module at any time, so its release must stay. The release shows in its command line, which
-    has the interpreter's full path. The watchdog of a just-confirmed upgrade is ignored, since it only has to exit.
+    A process, such as a task host from before the upgrade, may import a module at any time, so its release must stay.
+    Each process's command line shows its release, as part of the interpreter's path. The watchdog process of a
+    just-confirmed upgrade is ignored, since it only has to exit.
     """
     command_lines = (proc.read(pid, "cmdline") for pid in proc.all_pids())
     commands = b"\0".join(line for line in command_lines if WATCHDOG_MODULE.encode() not in line)
@@ -106,7 +107,8 @@ async def _run(what: str, *command: str, cause_line: int = -1) -> str:
     """Run a program and return the last line of its output.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, with the line at the index `cause_line` of the program's errors.
+        SwarmError: FAILED_PRECONDITION if the program fails or times out. For a failure, the message quotes the line of
+            stderr at the index `cause_line`.
     """
     try:
         done = await run_process(*command, timeout_s=PROGRAM_TIMEOUT_S, start_new_session=True, umask=0o022)

@@ -48,7 +48,7 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
         self._lock = asyncio.Lock()
 
     async def CheckUpload(self, request: pb.UploadArchiveRequest, context: Any) -> pb.NodeReleasesResponse:
-        with _explaining("store the archive"):  # without the lock, which another upload may hold for minutes
+        with _explaining("store the archive"):  # take no lock: another upload may hold it for minutes
             files.prepare_upload(self._state_dir / upload_name(request.sha256), request.size_bytes)
         return pb.NodeReleasesResponse()
 
@@ -113,7 +113,8 @@ class NodeReleasesServicer(upgrades_pb2_grpc.NodeReleasesServicer):
     async def _start_trial(self, installation: Installation, request: pb.SwitchReleaseRequest) -> None:
         """Make swarmpyd switch to the requested release, on trial until the leader confirms it.
 
-        If this attempt is already on record, the node has since gone back to the old release, so raise an error.
+        Each attempt is recorded on disk. If this attempt is already recorded, the node has tried it and rolled back, so
+        raise an error.
         """
         attempt = f"{request.release} {request.attempt}".encode()
         if self._attempt_record.exists() and self._attempt_record.read_bytes() == attempt:

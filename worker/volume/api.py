@@ -143,7 +143,7 @@ class VolumeApi:
         await self.remove(name)
 
     async def prune(self, prune_filter: PruneFilter, *, every: bool) -> PrunedVolumes:
-        """Delete unused anonymous volumes, with `every` also named ones.
+        """Delete unused anonymous volumes. If `every` is set, also delete unused named volumes.
 
         Like Docker, skips plugin volumes and volumes with driver options. Also skips volumes that services still need.
         """
@@ -190,7 +190,7 @@ def _to_view(found: VolumeWithPath, usage: VolumeUsage, *, is_global: bool = Fal
 
 
 def _with_size(volume: LocalVolume) -> LocalVolume:
-    """Return a local volume with its size filled in. One with options is skipped: its data is stored elsewhere."""
+    """Return the volume with its size filled in, unless it has driver options and thus keeps its data elsewhere."""
     if volume.options:
         return volume
     return msgspec.structs.replace(volume, size_bytes=disk_usage_bytes(Path(volume.mountpoint)))

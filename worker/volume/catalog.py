@@ -57,7 +57,7 @@ class VolumeCatalog:
 
     @contextlib.contextmanager
     def expecting_volume(self, stack: str) -> Iterator[None]:
-        """Mark a block in which a stack may get a new volume. `wait_for_expected` waits until the block ends."""
+        """Make `wait_for_expected(stack)` wait during the `with` block, which may create a volume for that stack."""
         self._expected[done := asyncio.Event()] = stack
         try:
             yield
@@ -244,7 +244,7 @@ class VolumeCatalog:
         Args:
             ignoring: containers that are being removed, and so do not count as users.
             force: forget a volume whose plugin does not respond; its data stays with the plugin.
-            gives_up_data: see `VolumeStore.remove`.
+            gives_up_data: the user has removed this volume by name, so its replicas may start without its data.
 
         Raises:
             SwarmError: NOT_FOUND; FAILED_PRECONDITION, containers use it, or its plugin refuses; UNAVAILABLE.

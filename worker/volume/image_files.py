@@ -88,7 +88,10 @@ class VolumeFiles(NamedTuple):
 
 
 class Comparison(NamedTuple):
-    """The result of `compare`: how many of an image's `files` a volume hides, and the path of one `example`."""
+    """The result of comparing a volume with an image.
+
+    `files` counts the image's files that are outdated or missing in the volume, and `example` is the path of one.
+    """
 
     files: int = 0
     example: str = ""
@@ -155,7 +158,7 @@ def compare(files: VolumeFiles, *, merges: bool) -> Comparison:
 
 
 def refill(files: VolumeFiles, staged: Path) -> None:
-    """Move the files that the new image changes from its `staged` copy into a volume that nothing is using."""
+    """Update an unused volume with the files that a new image changes. They are moved from the directory `staged`."""
     data, new, origins = files.data, _read(files.listing), _read_origins(files.origin)
     changed = sorted(_changed_paths(origins, new))
     sync_file_system(staged)
@@ -167,7 +170,8 @@ def refill(files: VolumeFiles, staged: Path) -> None:
     found = _inspect(data, changed)
     for key in reversed(changed):
         old, wanted = _content(found, key), _content(new, key)
-        # Remove dropped paths, and paths that change to or from a directory. The renames below replace the rest.
+        # Remove paths that the new image lacks, and paths that change to or from a directory. The renames below replace
+        # the rest.
         if old and old != wanted and (not wanted or _DIRECTORY in (old, wanted)):
             _remove(data / _path(key))
     for key in (key for key in changed if key in new):
@@ -264,7 +268,7 @@ def _is_unmodified(data: Path, listings: list[Listing]) -> bool:
 
 
 def _is_mount_point(path: Path, depth: int = _MAX_MOUNT_DEPTH) -> bool:
-    """Return whether a path has only empty files and directories, such as those that the runtime mounts on."""
+    """Return whether a path looks like a container's mount point: an empty file, or a tree with only empty files."""
     info = path.lstat()
     if stat.S_ISDIR(info.st_mode):
         return depth > 0 and all(_is_mount_point(path / name, depth - 1) for name in iter_names(path))

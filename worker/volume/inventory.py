@@ -63,7 +63,7 @@ async def report_local_volumes(volumes: VolumeStore, clock: Clock, report: Calla
 
 
 async def record_running_uses(volumes: VolumeStore, clock: Clock, in_use: Callable[[], Collection[str]]) -> None:
-    """Periodically advance `used_at` of the volumes that replicas write to.
+    """Periodically advance the last-use time (`used_at`) of each volume that a replica is writing to.
 
     A volume that is restored from an older disk snapshot is then recognized as outdated.
     """

@@ -159,7 +159,7 @@ class VolumeMounts:
                 if problem := self._mounter.unmount(path):
                     _log.warning("volume_unmount_failed", volume=name, error=problem)
                     return
-            with contextlib.suppress(OSError):  # already gone, or contains files that are not ours
+            with contextlib.suppress(OSError):  # the mount point is already gone, or is not empty
                 path.rmdir()
 
 

@@ -59,7 +59,10 @@ class _OfferedPass:
 
 
 class VolumePeerServicer(grpc.GenericRpcHandler):
-    """The sending node's end of a direct volume move. `identity` returns None while this node is in no swarm."""
+    """The gRPC handler that sends a volume straight to the node it is moving to, bypassing the leader.
+
+    `identity` returns this node's identity, or None while the node is in no swarm.
+    """
 
     def __init__(self, identity: Callable[[], Identity | None]) -> None:
         self._identity = identity
@@ -79,7 +82,8 @@ class VolumePeerServicer(grpc.GenericRpcHandler):
     def offer(self, receiver_node_id: str, run_sender: RunSender) -> Iterator[pb.DirectOffer | None]:
         """Yield an offer that lets the receiving node connect directly during the block.
 
-        Yield None if this node cannot accept connections, or if an older leader has not named the receiver.
+        Yield None if this node cannot accept connections, or if `receiver_node_id` is empty because the leader runs an
+        older release.
         """
         if not (receiver_node_id and self._address and (identity := self._identity())):
             yield None

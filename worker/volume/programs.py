@@ -71,7 +71,10 @@ FILE_SYSTEM_TYPE: Final = ("stat", "--file-system", "--format=%T", ".")
 
 @dataclass(frozen=True, slots=True)
 class RsyncReceiver:
-    """The commands of the receiving rsync, given the versions at both ends. A version is empty if it is unknown."""
+    """Builds the rsync command lines for the node that receives a volume.
+
+    The options depend on the rsync versions of this node and of the sender. An unknown version is an empty tuple.
+    """
 
     version: tuple[int, ...]
     sender_version: tuple[int, ...]
@@ -148,13 +151,15 @@ async def run_program(
     accepted: Collection[int] = (0,),
     chunk_bytes: int = CHUNK_BYTES,
 ) -> None:
-    """Run a program in a directory, from `source` to `sink`. It is killed, with its children, if either fails.
+    """Run a program in a directory, feeding `source` to its stdin and its stdout to `sink`.
+
+    If `source` or `sink` fails, the program and its children are killed.
 
     Args:
         action: completes "cannot ..." in an error message.
         lock: a descriptor that the program inherits.
         accepted: the exit statuses that mean success.
-        chunk_bytes: the most that `sink` gets at once.
+        chunk_bytes: the maximum size of a chunk that is passed to `sink`.
 
     Raises:
         SwarmError: RESOURCE_EXHAUSTED if the disk is full; FAILED_PRECONDITION for any other failure of the program.

@@ -47,7 +47,8 @@ class StagingVolume:
     async def can_write_in_place(self, rsync: RsyncReceiver) -> bool:
         """Return whether rsync may use `--inplace`.
 
-        That option would corrupt files that are hard links here, but no longer at the sender.
+        If two files are hard-linked in this copy but no longer at the sender, writing one in place would corrupt the
+        other.
         """
         if not rsync.can_write_in_place:
             return False
@@ -99,7 +100,8 @@ class StagingVolume:
         """Unpack a tar archive. Raise if it is truncated, which tar itself misses if the cut is between two files.
 
         Returns:
-            The directory that was packed instead of its contents, as by `tar -c data`; empty if none was.
+            The name of the top-level directory if all files are inside it, as after `tar -c data`. Otherwise an empty
+            string.
         """
         head, tail = b"", b""
 

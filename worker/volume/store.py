@@ -88,12 +88,13 @@ class Volume(Model, frozen=True):
 
     Attributes:
         task_id: the task or container that an anonymous volume was created for.
-        filled: populating it from the image has been done or ruled out. Not tracked for volumes with options.
-        shared: it is not deleted with `task_id`. Always set for the volumes of standalone containers.
+        filled: the image's files have been copied into the volume, or never will be. Not tracked for volumes with
+            driver options.
+        shared: the volume outlives the task `task_id`. Always set for the volumes of standalone containers.
         driver: the plugin that owns it; empty for a local volume.
         named: a user chose the name. Older records lack this field, so the name's format decides.
         first_options: its options before they were first changed.
-        used_at, used_by: see `VolumeCopy`.
+        used_at, used_by: when the volume was last given to a replica for writing, and to which replica.
         directories: the identities of the directories in which replicas have used the data, latest first.
     """
 
@@ -229,7 +230,8 @@ class VolumeStore:
         """
         self._unsettled = {}
         for volume in volumes:
-            # A running container keeps its directory, whatever is mounted on the host meanwhile.
+            # Keep the recorded directories: a running container still uses the directory that it started with, even if
+            # something else has since been mounted at that path.
             directories = volume.directories or tuple(filter(None, [self._inspect(volume)[1]]))
             used_at = math.nextafter(volume.used_at, math.inf)
             self._unsettled[volume.name, used_at] = volume.used_at
@@ -246,7 +248,7 @@ class VolumeStore:
                 _log.warning("volume_use_not_recorded", volume=seen.name, error=error.message)
 
     def replace_first_start(self, name: str, old: FirstStart | None, new: FirstStart | None) -> None:
-        """Set a volume's `first_start`, unless it is no longer `old`."""
+        """Set the `first_start` field of a volume's record to `new`, but only if the field still equals `old`."""
         with self._write_lock:
             if (volume := self.find(name)) is not None and volume.first_start == old != new:
                 self._write(msgspec.structs.replace(volume, first_start=new))

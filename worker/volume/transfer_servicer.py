@@ -65,7 +65,7 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
                 await context.write(pb.RsyncMessage(data=b""))  # starts the receiver's rsync
                 greeting = await _next(requests)
                 if greeting.is_direct:
-                    async for _ in requests:  # keep the offer's connection open until the leader ends the pass
+                    async for _ in requests:  # keep the direct connection open until the leader ends this call
                         pass
                     return
             # The receiving node runs swarmpy 0.4.0, which is unsafe as a receiver. Newer leaders refuse such a move,

@@ -66,7 +66,7 @@ class VolumeTransfers:
         self._changes = ChangeTracker()
 
     async def check_replaceable(self, transfer_id: str, name: str) -> None:
-        """Raise if the volume could not be replaced by its staging volume even after the service tasks have stopped."""
+        """Raise if something other than running service tasks prevents replacing a volume with its transferred copy."""
         existing = await self._find_plain(name)
         staged = await asyncio.to_thread(self._store.find, staging_name(name, transfer_id))
         old, new = (owning_stack(volume.labels) if volume else "" for volume in (existing, staged))
@@ -114,7 +114,10 @@ class VolumeTransfers:
     async def open_staging(
         self, transfer_id: str, name: str, labels: Mapping[str, str], size_bytes: int = 0
     ) -> AsyncIterator[StagingVolume]:
-        """Create and lock a staging volume that is to hold `size_bytes`, and flush it when the block has succeeded."""
+        """Create and lock a staging volume, which receives the new data for the volume `name`.
+
+        Check that the disk has space for `size_bytes`, and sync the data to disk if the `with` block succeeds.
+        """
         check_volume_name(name)
         staged = staging_name(name, transfer_id)
         await self._catalog.create(Volume(name=staged, labels=staging_labels(labels, transfer_id), driver=LOCAL))
@@ -149,7 +152,7 @@ class VolumeTransfers:
     ) -> None:
         """Unpack a tar archive into a new staging volume, which will replace the volume `name`.
 
-        If that volume exists, its labels are used instead of `labels`.
+        If the volume `name` exists, the staging volume gets its labels instead of `labels`.
         """
         existing, staged = await self._find_plain(name), staging_name(name, transfer_id)
         if await asyncio.to_thread(self._store.find, staged) is not None:  # tar would follow symlinks
@@ -212,7 +215,11 @@ class VolumeTransfers:
                 await run_to_completion(asyncio.to_thread(self._store.rename, name, replaced))
 
     async def _find_plain(self, name: str) -> Volume | None:
-        """Return a volume, if it exists. Raises FAILED_PRECONDITION unless it is, or would be, a plain directory."""
+        """Return a volume, or None if it does not exist.
+
+        Raises FAILED_PRECONDITION if the volume is anonymous, or if its data is not in a plain directory on this node's
+        disk. A missing volume is checked at the path where it would be created.
+        """
         check_volume_name(name)
         found = await self._catalog.find(name)
         volume = Volume(name=name, named=True) if found is None else found.volume

@@ -85,7 +85,7 @@ class VolumeUsageReader:
 
 
 def written_volumes(task: Assignment, node: NodeInfoForTasks) -> set[str]:
-    """Return the names of the volumes that hold a replica's data; none for other containers."""
+    """Return the names of the volumes that hold a service replica's data. Empty if the task is not a replica."""
     mounts = local_mounts(task.version.task) if task.slot and not task.local else ()
     return {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME}
 

@@ -62,7 +62,8 @@ class LocalNetworks:
         """Look up a network by id, name or unique id prefix. Return None if there is no match.
 
         Args:
-            min_prefix: the minimum prefix length. A very short prefix could be the name of a cluster network.
+            min_prefix: the minimum length of an id prefix. A shorter `ref` might be meant as the name of a cluster
+                network, and match an id only by accident.
         """
         exact = self._rows.get(ref) or next((row for row in self._rows.values() if row.name == ref), None)
         prefixed = [row for row in self._rows.values() if len(ref) >= min_prefix and row.id.startswith(ref)]
