@@ -222,7 +222,8 @@ def _passed(state: DeployState, *remarks: DeployEvent) -> StackDeploy:
     port.
     """
     note = "it listens on no TCP port, unlike the previous version; unless that is intended, see its logs"
-    # Skip the warning if the test had to wait for a response: any slow start is over by now.
+    # Skip the warning if the test had to wait for a response. A service that seemed to have stopped listening was then
+    # probably only slow to start.
     is_late = bool(state.run.waits_for) and state.run.regression_test is RegressionTest.RUNNING
     updated = (state.service(event.name) for event in state.latest.values() if event.kind is DeployEventKind.UPDATED)
     silent = [service for service in filter(None, updated) if not is_late and _has_stopped_listening(state, service)]

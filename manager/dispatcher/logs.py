@@ -131,10 +131,11 @@ class ClientLogSubscription:
                 return node_id, chunk
 
     async def put_chunk(self, node_id: str, chunk: pb.LogChunk) -> None:
-        """Queue a worker's chunk. If the reader stalls for 2 s, unsubscribe from the node and resume later.
+        """Queue a worker's chunk. If the queue stays full, unsubscribe from the node and resume later.
 
-        Waiting here blocks all other messages from the worker. The wait must therefore be shorter than the heartbeat
-        timeout, and must not repeat for every chunk already in flight.
+        The timeout is 2 s, and only 0.1 s once the client has stalled before. Waiting here blocks all other messages
+        from the worker. The wait must therefore be shorter than the heartbeat timeout, and must not repeat for every
+        chunk already in flight.
         """
         pending = self._pending.get(node_id)
         if pending is None or pending[1] != chunk.subscription_id:

@@ -18,7 +18,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.ping import MAX_PING_NODES, PathMeasurement, PingResult
 
 NODES_AT_ONCE: Final = 32
-"""How many nodes measure at a time, over all pings. Each needs a tunnel."""
+"""How many nodes may measure their network paths at once, summed over all pings. Each such node needs a tunnel."""
 MEASURE_TIMEOUT_S: Final = 60.0
 
 MeasurePaths = Callable[[str, str, Sequence[tuple[str, bool]]], Awaitable[Sequence[PathMeasurement]]]

@@ -77,7 +77,7 @@ class PendingMembershipChanges:
         yield from ((change.waiter, unknown_outcome_error()) for change in due)
 
     def fail_all(self) -> Iterator[WaiterResult]:
-        """Fail all pending changes, because a snapshot replaced their entries."""
+        """Fail all pending changes with an unknown outcome, after a snapshot replaced their entries or a timeout."""
         waiters, self._proposed, self._entered = [*(c.waiter for c in self._proposed), *self._entered], [], []
         yield from ((waiter, unknown_outcome_error()) for waiter in waiters)
 

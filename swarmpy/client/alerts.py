@@ -153,7 +153,7 @@ class Alerts:
         return [from_proto(mute, AlertMute) for mute in response.mutes]
 
     async def _require_level(self, level: int, what: str, timeout_s: float | None) -> None:
-        """Raise FAILED_PRECONDITION if the leader might be of an earlier release, which would ignore new fields."""
+        """Raise FAILED_PRECONDITION if the cluster's feature level is below `level`: old managers ignore new fields."""
         if self._cluster is None:
             raise precondition(f"storing {what} needs access to the cluster's settings: use `client.alerts`")
         if (await self._cluster.get(timeout_s=timeout_s)).cluster.feature_level < level:

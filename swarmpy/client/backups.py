@@ -60,9 +60,9 @@ class Backups:
 
         Args:
             recovery_key: the key of the backups that are already in the target; empty to generate a new key.
-            read_only: only restore from it.
-            take_over: make this swarm its owner, which ends the other swarm's backups there.
-            state_keep_s: the shortest retention of the swarm's state; 0 for forever.
+            read_only: use the target only for restores.
+            take_over: make this swarm the target's owner. The previous owner then stops writing backups to it.
+            state_keep_s: the minimum time for which backups of the swarm's state are kept; 0 for forever.
         """
         check_credentials(url, credentials)
         key = recovery_key or new_recovery_key(self._call.random_bytes)
@@ -198,8 +198,8 @@ class Backups:
         Args:
             at: use the last backup before this Unix time, instead of the latest.
             backup: use the backup whose id starts with this.
-            node: by default the volumes' node, or another if that is down.
-            new_name: create this volume, instead of replacing the data of the only one in `volumes`.
+            node: the node to restore to. The default is the volumes' node, or another node if that one is down.
+            new_name: restore into a new volume with this name instead of in place. `volumes` must have one entry.
         """
         request = restores_pb2.RestoreVolumesRequest(
             request_id=self._call.request_id(),
@@ -288,7 +288,7 @@ class NodeBackups:
         await self._call(self._stub.LoadDump, request, _WORK_TIMEOUT_S)
 
     async def fetch_state(self, target: TargetAccess, at: float) -> list[bytes]:
-        """Return the chunks of a snapshot file. It is kept in memory, since it has the swarm's keys."""
+        """Download a backup of the swarm's state in chunks. They stay in memory, since they hold the swarm's keys."""
         request = pb.FetchStateRequest(at=at)
         fill(request.repository, repository_access(target))
         return [

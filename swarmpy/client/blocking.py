@@ -70,7 +70,11 @@ class BlockingClient:
 
 
 async def _store_result(results: list[T], call: Coroutine[Any, Any, T]) -> None:
-    """Store the result instead of returning it: the runner takes the finished task's `repr`, which can be slow."""
+    """Await `call` and append its result to `results`.
+
+    The result is not returned, because `asyncio.Runner` computes the `repr` of the finished task. That includes the
+    task's result, and can be slow.
+    """
     results.append(await call)
 
 

@@ -206,9 +206,10 @@ class Client:
         return to_events(await self._call(stub.ListEvents, request))
 
     def watch_detailed_events(self, *, since: int = 0) -> AsyncGenerator[tuple[list[NodeEvent], int]]:
-        """Yield the events that Docker does not have, after revision `since` (0: from now on), with their revision.
+        """Yield lists of events that Docker does not report, such as task failures, each with its store revision.
 
-        The first response arrives immediately. A reader that falls too far behind gets a gap marker.
+        The stream starts after revision `since` (0: from now on), and the first response arrives immediately. A reader
+        that falls too far behind gets a `gap` event, which marks that events are missing.
         """
         from swarmpy.api.v1 import events_pb2
         from swarmpy.client.streams import to_events
@@ -251,7 +252,7 @@ class Client:
         after: int = 0,
         stderr_only: bool = False,
     ) -> AsyncGenerator[LogBatch]:
-        """Yield the logs of a service, a task or a stack from all nodes, in time order, even after its removal.
+        """Yield the logs of a service, a task or a stack from all nodes, in time order, even if it was removed.
 
         Args:
             ref: a service or a task. Give either this or `stack`.
@@ -265,7 +266,8 @@ class Client:
             stderr_only: match only lines of standard error.
 
         Raises:
-            SwarmError: NOT_FOUND if it neither exists nor has logs; INVALID_ARGUMENT if `grep` is invalid.
+            SwarmError: NOT_FOUND if the service, task or stack neither exists nor has logs; INVALID_ARGUMENT if `grep`
+                is invalid.
         """
         from swarmpy.api.v1 import logs_pb2
         from swarmpy.client.log_search import search_logs

@@ -64,8 +64,8 @@ class ClusterCalls:
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), version=cluster.version)
         fill(request.spec, spec)
         request.spec.logs.SetInParent()  # without the field, the manager keeps the current log settings
-        request.spec.edge.acme_dns.SetInParent()  # without the field, it keeps the current DNS provider
-        request.spec.edge.proxy_protocol.SetInParent()  # without the field, it keeps the current PROXY settings
+        request.spec.edge.acme_dns.SetInParent()  # without the field, the manager keeps the current DNS provider
+        request.spec.edge.proxy_protocol.SetInParent()  # without the field, the manager keeps the PROXY settings
         is_new = spec.edge.proxy_protocol != cluster.spec.edge.proxy_protocol
         if is_new and cluster.feature_level < features.PROXY_PROTOCOL:  # an older manager would drop the setting
             raise precondition(
@@ -107,7 +107,7 @@ class ClusterCalls:
     async def issues(self, *, timeout_s: float | None = None) -> list[ClusterIssue]:
         """Return what is wrong right now, most severe first (at most 2,000 issues).
 
-        A stale read needs no leader, but then disk usage is not checked.
+        If the client was created with `stale=True`, the call needs no leader, but disk usage is then not checked.
         """
         request = pb.ListIssuesRequest(client_time=self._call.clock.now())
         response = await self._call(self._stub.ListIssues, request, timeout_s)
@@ -130,7 +130,9 @@ class ClusterCalls:
     async def create_join_token(
         self, role: NodeRole, *, ttl_s: float = 0.0, uses: int = 0, timeout_s: float | None = None
     ) -> tuple[str, str]:
-        """Create a limited join token, and return it with the address to join. It cannot be read again.
+        """Create a join token with a time or use limit. Return the token and the address to join.
+
+        The token cannot be retrieved again later.
 
         Args:
             ttl_s: its lifetime; 0 is unlimited.
@@ -164,8 +166,8 @@ class ClusterCalls:
             node_cert_expiry_s: the new validity period of node certificates; 0 leaves it unchanged.
             rotations: the new value of the rotation counter, by which a client recognizes its rotation; 0 increments
                 it.
-            disconnect_users: confirms that all tokens and bundles may stop working; needed if the cluster has any, or
-                its user port is open.
+            disconnect_users: confirms that all users' tokens and client certificates may stop working. It is required
+                if any such credential exists, or if the managers' TLS port for users is open.
         """
         request = pb.RotateRootRequest(
             request_id=self._call.request_id(),

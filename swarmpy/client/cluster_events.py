@@ -47,7 +47,7 @@ async def follow_events(
     if since:
         swarm_events, position = await _fetch_history(client, since, until, on_interruption, detailed=detailed)
         local = [event async for event in local_events(since=since, until=min(until or started_at, started_at))]
-        swarm_events.sort(key=attrgetter("at"))  # gap markers come first, whatever their time
+        swarm_events.sort(key=attrgetter("at"))  # markers for missing events arrive first, out of time order
         for document in heapq.merge(map(node_event, local), map(swarm_event, swarm_events), key=itemgetter("timeNano")):
             await emit(document)
     if until and until <= started_at:
@@ -64,7 +64,7 @@ async def follow_events(
             swarm = [group.create_task(forward(follow_cluster(client, now, pause_s, on_interruption, position)))]
             if detailed:
                 swarm.append(group.create_task(forward(_follow_detailed(client, pause_s, on_interruption, position))))
-            # Start from `since` again so that no event is lost between the two calls.
+            # Start from `since` again, so that no event is lost between reading past events and following live ones.
             async for event in local_events(since=since, until=until):
                 if (event.at, event.id, event.action) not in emitted:
                     await emit(node_event(event))

@@ -88,7 +88,7 @@ def parse_context(name: str, url: str, description: str = "", token_file: str = 
 
 
 def parse_ssh_host(text: str, default_user: str = "", syntax: str = URL_FORMAT) -> SshHost:
-    """Parse `[USER@]HOST[:PORT]`. An error advises to use `syntax`."""
+    """Parse `[USER@]HOST[:PORT]`. `syntax` is the format that the error message recommends."""
     if ":" in text.rpartition("@")[0]:
         raise invalid("a context URL cannot contain a password: use an SSH key, or type the password when ssh asks")
     user, at, address = text.rpartition("@")
@@ -149,7 +149,7 @@ class ContextStore:
         return sorted(file.stem for file in files if re.fullmatch(_NAME, file.stem))
 
     def get(self, name: str) -> RemoteContext | UserPortContext:
-        """Return a stored context, or `HOST_CONTEXT`.
+        """Return a stored context or, for the name `HOST_CONTEXT`, the context that $SWARMPY_HOST defines.
 
         Raises:
             SwarmError: NOT_FOUND, or CORRUPT if its file is malformed.
@@ -194,7 +194,7 @@ class ContextStore:
             self._write(_file_name(name, "cluster"), cluster_id)
 
     def node_ids(self, name: str) -> dict[str, str]:
-        """Return the ID of the node that was last seen on each of a context's hosts, by the host as text."""
+        """Return a map from each of a context's hosts, as a string, to the ID of the node last seen on that host."""
         return dict(line.partition(" ")[::2] for line in (self._read(_file_name(name, "nodes")) or "").splitlines())
 
     def record_node_id(self, name: str, host: SshHost, node_id: str) -> None:

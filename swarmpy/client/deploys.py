@@ -87,10 +87,10 @@ class Deploys:
     async def follow(
         self, deploy: StackDeploy, *, detach: bool = False, show: Callable[[StackDeploy], None] = lambda deploy: None
     ) -> StackDeploy:
-        """Wait until a deploy has succeeded, or only waits for the user: see `awaited` in its `run`.
+        """Wait until a deploy has succeeded, or needs a user's action to continue (`deploy.run.awaited` is set).
 
         Args:
-            detach: return once the deploy has made the changes that it can make before any new task is ready.
+            detach: return early, once the deploy has made all changes that need not wait for a new task to be ready.
             show: called with each state of the deploy.
 
         Raises:
@@ -132,10 +132,10 @@ class Deploys:
         """Record a deploy before its first change. For the arguments, see `StackDeploy`.
 
         Args:
-            is_staged: leave the changes of services to the managers; see `run`.
+            is_staged: the managers change the services, instead of the client; see `run`.
 
         Raises:
-            SwarmError: OUT_OF_SEQUENCE if a deploy that started later has begun.
+            SwarmError: OUT_OF_SEQUENCE if a deploy with a later ticket has already been recorded.
         """
         request = pb.BeginDeployRequest(
             request_id=self._call.request_id(),

@@ -66,13 +66,14 @@ class LoginLimiter:
     async def admit(self, connection: Connection, digest: str) -> None:
         """Raise RESOURCE_EXHAUSTED unless a call with this credential may be forwarded.
 
-        A few calls with unknown credentials pass, since only the manager can say whether one is new, expired or wrong.
+        Calls with unknown credentials are allowed at a low rate, since only the manager can tell whether such a
+        credential is new, expired or wrong.
         """
         if not self.is_valid(digest):
             if self._unknown.allows(connection.source):
                 return
             await self._delay(connection)
-            if not self.is_valid(digest):  # it may have been created a moment ago
+            if not self.is_valid(digest):  # check again: a new credential may have arrived during the delay
                 raise SwarmError(
                     Code.RESOURCE_EXHAUSTED,
                     "too many failed logins: the token or certificate is wrong, expired or revoked; use a valid one",

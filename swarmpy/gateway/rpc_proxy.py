@@ -31,7 +31,7 @@ MAX_ANONYMOUS_REQUEST_BYTES: Final = 64 * 1024
 SERVER_OPTIONS: Final[Options] = tuple(
     {
         **dict(SERVER),
-        # These bound what a client can make the gateway buffer.
+        # These options limit how much a client can make the gateway buffer.
         "grpc.max_receive_message_length": 8 * 1024 * 1024,
         "grpc.http2.lookahead_bytes": 1024 * 1024,
         "grpc.max_concurrent_streams": 256,

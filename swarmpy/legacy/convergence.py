@@ -54,7 +54,7 @@ class Convergence(ProgressTracker):
 
     @property
     def awaits_verdict(self) -> bool:
-        """Whether the managers judge the current version, and have not found it good."""
+        """Whether the managers evaluate the service's current version, and have not declared it good yet."""
         return self._service.verdict is not None and super().awaits_verdict
 
     def progress(self) -> Progress:

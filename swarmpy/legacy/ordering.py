@@ -49,7 +49,7 @@ class DeployOrder:
         await deploys.end(self._deploy)
 
     async def find_later(self) -> LaterDeploy | None:
-        """Return the deploy that has superseded this one, or else the latest that has begun since."""
+        """Return the deploy that superseded this one, or else the newest deploy that began after this one, if any."""
         if (own := self._deploy) is None:
             return None
         history = await self._client.deploys.list(own.stack)

@@ -33,7 +33,7 @@ _V2_FILES: Final[Mapping[str, tuple[str, ...]]] = {
     "no_oom_kill": (),
     "blkio_weight": ("*/io.weight", "*/io.bfq.weight"),
 }
-"""The patterns match child cgroups because the root cgroup has none of these files."""
+"""Glob patterns for each limit's cgroup v2 files. They match child cgroups, since the root has none of these files."""
 _V2_CONTROLLERS: Final[Mapping[str, str]] = {
     "cpu_shares": "cpu",
     "cpu_quota_us": "cpu",

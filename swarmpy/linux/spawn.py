@@ -325,7 +325,7 @@ def rlimit_number(name: str) -> int:
     Raises:
         KeyError: there is no such limit.
     """
-    number: int = {"RLIMIT_LOCKS": 10, **vars(resource)}[f"RLIMIT_{name.upper()}"]  # Python lacks that constant
+    number: int = {"RLIMIT_LOCKS": 10, **vars(resource)}[f"RLIMIT_{name.upper()}"]  # Python lacks RLIMIT_LOCKS
     return number
 
 

@@ -92,10 +92,11 @@ class Token(Model, frozen=True):
     """A credential. It has the current grants of the user `user_id` or, without a user, its own `grants`.
 
     `digest` is the SHA-256 of the secret or of the certificate's key; no secret is stored. `expires_at` is a Unix time,
-    or 0 for never. A session is a token from a single sign-on, and its `name` is the identity that the provider
-    reported. Its grants are the current grants of certain rules of the issuer `issuer_id`: the rules whose `conditions`
-    the session's `subject` met at login. `last_used_at` is not stored here: responses take it from the token's
-    `TokenUse`, and have 0 if there is none.
+    or 0 for never. `last_used_at` is not stored here: responses copy it from the token's `TokenUse` record, or use 0.
+
+    A token from a single sign-on is called a session, and its `name` is the identity that the provider reported.
+    `conditions` records which rules of the issuer `issuer_id` the `subject` matched at login. The session has whatever
+    those rules currently grant.
     """
 
     id: str

@@ -80,7 +80,8 @@ def saved_together(chosen: Sequence[BackupPoint], points: Sequence[Sequence[Back
 
     If no such run has saved all related volumes, a volume keeps its chosen backup.
 
-    A run that was interrupted may have saved only some volumes, which do not match the last backups of the others.
+    An interrupted run may have saved only some volumes. Those backups are inconsistent with the older backups of the
+    other volumes.
     Volumes that have never been saved together, such as those of two services, do not affect each other.
 
     Args:
@@ -114,9 +115,10 @@ class RestoredBackup(Model, frozen=True):
     """The backup from which a restore fills one volume.
 
     Attributes:
-        volume: the volume that was backed up, which may have another name.
+        volume: the name of the volume that was backed up. The restored volume may have a different name.
         labels: the labels to give the new volume.
-        service_id: for a dump, the service whose image and restore command load it. A `RestorePoint` always has it.
+        service_id: the volume's service, whose image and restore command load the backup if it is a database dump.
+            It is always set for backups that a deploy made before an update (`RestorePoint`).
     """
 
     volume: str
@@ -211,7 +213,7 @@ class BackupStatus(Model, frozen=True):
         target: the target's name.
         problem: why the present settings allow no backup, with the fix.
         latest: the last successful backup.
-        labels: those of the volume, which a restore gives it again. They name the stack that owns it.
+        labels: the volume's labels, which a restore sets again. They name the stack that owns the volume.
         overdue_at: the Unix time from which the lack of a newer backup is an issue.
         trial_part: which of the `TRIAL_PARTS` parts of the data the last trial restore read; 0 stands for all of them.
     """

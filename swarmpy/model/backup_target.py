@@ -73,7 +73,7 @@ class Ownership(enum.StrEnum):
     """Which swarm owns a backup target, as far as this swarm knows. The values are stored."""
 
     OWN = "own"
-    INHERITED = "inherited"  # owned by the swarm that this one was recovered from, which it may replace
+    INHERITED = "inherited"  # owned by the original swarm, from whose backup this swarm was recovered
     LOST = "lost"  # another swarm has taken it over, which is an issue until an admin decides
     FOREIGN = "foreign"  # owned by another swarm
 

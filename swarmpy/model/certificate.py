@@ -58,8 +58,9 @@ class Certificate(Model, frozen=True):
 
     `unused_since` is 0 while a route needs the certificate.
 
-    Renewals that users ask for are numbered. The loop sets `renewals_started` to `renewals_requested` when it discards
-    the order in progress, and `renewals_completed` to `renewals_started` with the next certificate.
+    Three counters track the renewals that users request. When the leader starts such a renewal, it discards any order
+    in progress and copies `renewals_requested` to `renewals_started`. When it stores the next certificate, it copies
+    `renewals_started` to `renewals_completed`.
     """
 
     id: str
@@ -90,7 +91,7 @@ class ChallengeRecord(Model, frozen=True):
 class DnsZone(Model, frozen=True):
     """The challenge records that the swarm has added to the DNS zone `id`, and the result of the last provider check.
 
-    `checked_version` identifies the provider and the credentials of that check, and `check_at` is the time of the next.
+    `checked_version` identifies the DNS provider and credentials last checked. `check_at` is when to check again.
     """
 
     id: str

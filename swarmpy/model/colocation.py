@@ -59,8 +59,8 @@ def obstacles(
     """Yield the reasons why the tasks of a group of services that share volumes cannot all run on one node.
 
     Args:
-        placed: by service name, the ids of the nodes that have its tasks. A key that is not the name of
-            one of `specs` maps to nodes that have the group's data.
+        placed: maps each service's name to the ids of the nodes that have its tasks. It may have extra keys that name
+            none of `specs`; the nodes under those keys are treated as holding the group's data.
     """
     for number, spec in enumerate(specs):
         yield from _replica_obstacles(spec)
@@ -89,7 +89,7 @@ def obstacles(
 def data_nodes(
     specs: Sequence[ServiceSpec], nodes: Iterable[Node], placed: Mapping[str, Collection[str]]
 ) -> list[Node]:
-    """Return the nodes to which the services' data ties them, in order of name. See `obstacles` for `placed`."""
+    """Return the nodes that hold the services' data, in order of name. See `obstacles` for `placed`."""
     readers = {spec.name for spec in specs if not local_mounts(spec.task)}
     node_ids = {node_id for name, found in placed.items() if name not in readers for node_id in found}
     return sorted((node for node in nodes if node.id in node_ids), key=lambda node: node.name)

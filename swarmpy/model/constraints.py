@@ -55,7 +55,7 @@ class Constraint:
 
     @property
     def is_of_swarm(self) -> bool:
-        """Whether Docker Swarm and earlier releases would interpret the constraint the same way."""
+        """Whether Docker Swarm and earlier swarmpy releases would interpret the constraint the same way."""
         return self.pattern is None and self.sign not in _NUMERIC_OPERATORS and self.key != SERVICE
 
     def holds(self, text: str) -> bool:
@@ -117,7 +117,10 @@ def _parse_wildcards(value: str) -> Wildcards | None:
 
 
 def _matches_wildcard(pieces: tuple[str, ...], text: str) -> bool:
-    """Match without backtracking: the leftmost occurrence of each piece leaves the most room for the others."""
+    """Return whether `text` matches a wildcard pattern, given as the `pieces` between its `*` characters.
+
+    No backtracking is needed, because the leftmost occurrence of each piece leaves the most room for the later pieces.
+    """
     if len(pieces) == 1:
         return text == pieces[0]
     first, *middle, last = pieces

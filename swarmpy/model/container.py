@@ -134,8 +134,8 @@ class ContainerConfig(Model, frozen=True):
     """The user's configuration of a container. `publish_all` binds every exposed port to a free host port.
 
     `open_stdin` keeps stdin open for attached clients; with `stdin_once` it closes when the first one detaches. `given`
-    is the original JSON of a Docker Engine API create request, and otherwise empty. It is returned verbatim, including
-    unsupported fields.
+    is the original JSON of a Docker Engine API create request, and otherwise empty. That JSON is returned verbatim,
+    including unsupported fields.
 
     `volumes_from` are `CONTAINER[:ro|:rw]`, whose mounts the node adds to the container's. `declared_volumes` are the
     paths given as `-v /path`; like an image's VOLUME, they are overridden by `volumes_from`. `volume_driver` is the

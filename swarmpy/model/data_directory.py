@@ -57,7 +57,10 @@ def may_move_data(old: ServiceSpec | None, new: ServiceSpec) -> bool:
 
 
 def find_data_directory(task: TaskSpec, base: str) -> DataDirectory | None:
-    """Return the data directory of a task that runs a PostgreSQL server. `base` is its image's `database_base`."""
+    """Return the data directory of a task that runs a PostgreSQL server; None for any other task.
+
+    `base` summarizes the image's database settings, such as `CMD=postgres PGDATA=/var/lib/postgresql/data`.
+    """
     container = task.container
     image, own = (dict(entry.partition("=")[::2] for entry in env) for env in (base.split(), container.env))
     program = posixpath.basename(container.args[0]) if container.args else image.get("CMD", "")

@@ -51,7 +51,7 @@ class DeployEventKind(enum.IntEnum):
     ROLLED_BACK = 8
     DISCARDED = 9  # the undo of CREATED
     RECREATED = 10  # the undo of REMOVED
-    STAYED = 11  # the undo did not change the service
+    STAYED = 11  # the deploy's rollback left this service unchanged
     REAPPLIED = 12  # the new spec was applied again, because the restored spec failed too
     WARNING = 13
     REFUSED = 14
@@ -82,7 +82,10 @@ class StackObject(Model, frozen=True):
 
 
 class WorkingEntryPoint(Model, frozen=True):
-    """A route or a published port that worked before a deploy. `http_status` is 0 if it is only known to listen."""
+    """A route or a published port that worked before a deploy.
+
+    `http_status` is the status with which it responded, or 0 if the port is only known to have been listening.
+    """
 
     name: str
     http_status: int = 0
@@ -144,7 +147,7 @@ class DesiredService(Model, frozen=True):
 
     Attributes:
         after: the full names of the services that it depends on.
-        after_healthy: those of them that must be ready or, if they are jobs, complete, before it is changed.
+        after_healthy: the dependencies that must be ready before this service is changed. Jobs must be complete.
         auth: the credentials for its image's registry.
         source: the Git commit to record with its new version.
     """
@@ -161,11 +164,11 @@ class StagedService(Model, frozen=True):
 
     Attributes:
         desired: None for a service that the deploy prunes.
-        before: what an undo restores. It is stored with the deploy's first change of the service.
+        before: the previous spec, which a rollback restores. It is stored when the deploy first changes the service.
         before_auth: the registry credentials of a service that the deploy has removed.
         digest, replicas: identify the spec that the deploy stored, so that later changes are noticed.
-        baseline: the ports and routes that worked in a service that the deploy has removed. The service that replaces
-            it is compared with them (feature level 11).
+        baseline: the ports and routes that worked in a service that the deploy has removed. Its replacement is
+            checked for regressions against this baseline. The field needs feature level 11.
     """
 
     id: str

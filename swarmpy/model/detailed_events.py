@@ -63,7 +63,7 @@ def overlap_action(
         returned_at: the Unix time at which its node last came up after being down.
     """
     if before.state.is_stopped or not after.state.is_stopped or after.exit_code is None:
-        return None  # a node that has rebooted does not know how or when its tasks ended
+        return None  # there is no exit code after a reboot: the node does not know how or when its tasks ended
     successors = (task for task in slot_tasks if after.created_at < task.created_at <= returned_at)
     started = [task for task in successors if task.state is TaskState.RUNNING or task.exit_code is not None]
     has_result = after.state in (TaskState.COMPLETE, TaskState.FAILED)

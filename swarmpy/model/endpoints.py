@@ -129,8 +129,8 @@ class SmokeTest(Model, frozen=True):
 class PortHistory(Model, frozen=True):
     """The target ports on which a task's predecessor did and did not listen. Both are empty for a slot's first task.
 
-    `probation_s` is how long a task without a check must keep running after it has opened its ports to become ready.
-    Any task must also pass the `smoke_test`.
+    A task without a health check becomes ready only once it has kept running for `probation_s` after opening its ports.
+    With or without a health check, the task must also pass `smoke_test`, if that is set.
     """
 
     served: tuple[TargetPort, ...] = ()
@@ -189,10 +189,10 @@ class ServiceEndpoint(Model, frozen=True):
 
     `counts_connections` makes the load balancer serve the published ports, since nftables does not count connections.
     With `scales_to_zero`, a client that finds no backend is reported to the leader, and waits up to `WAKE_TIMEOUT_S`.
-    `volumes`, with `*` for templates, are those that a prune must skip: the service needs them even while it has no
-    container.
+    `volumes` names the volumes that a prune must skip, because the service needs them even while it has no container.
+    In these names, `*` stands for a template placeholder.
 
-    `is_updating` is set while an update or a rollback is under way. Clients then wait for a task in the same way.
+    `is_updating` is set while an update or a rollback is under way. Clients then also wait for a backend.
 
     Services with the same `first_hostname` give their tasks the same hostnames; see `swarmpy.model.hostnames`.
     """
@@ -265,9 +265,9 @@ class Neighbour(Model, frozen=True):
     `node_addr` is its node's data address. Its `Backend` determines whether it receives connections. `hostname` is the
     host name from the service spec, if any, and resolves to this task on its networks.
 
-    With `is_named`, the task's own names (hostname, slot and ID) resolve to it even while it is no backend, because the
-    members of a cluster need each other to become ready. It is false for a task that is stopping, or from which a
-    rollout withholds traffic.
+    With `is_named`, the task's own names (hostname, slot and ID) resolve to it even before it is ready, because members
+    of a clustered application must reach each other to become ready. `is_named` is false for a task that is stopping,
+    or from which a rollout withholds traffic.
     """
 
     task_id: str
@@ -281,7 +281,10 @@ class Neighbour(Model, frozen=True):
 
 
 class TaskHostPorts(Model, frozen=True):
-    """A task's ports on its node, from their allocation until the task is known to have stopped, ready or not."""
+    """A task's host ports. The record exists from their allocation until the task is known to have stopped.
+
+    It exists whether or not the task is ready.
+    """
 
     task_id: str
     node_id: str
@@ -293,8 +296,8 @@ class NodeAddress(Model, frozen=True):
     """A node's data address, which is also the source of its connections to tasks on other nodes.
 
     If the node is down or its `boot_id` changes, its tasks may have vanished without closing their connections.
-    `mesh` is set if the node has been admitted to the mesh. Tasks may not connect to its private ports at its
-    `ipv6_addresses` either.
+    `mesh` is set if the node has been admitted to the mesh. `ipv6_addresses` lists the node's IPv6 addresses, so that
+    tasks are blocked from the node's private ports over IPv6 as well as IPv4.
     """
 
     node_id: str

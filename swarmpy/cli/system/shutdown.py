@@ -66,7 +66,7 @@ def shutdown(session: Session, only_with_machine: bool, within_s: float) -> None
 def systemd_state_dir(environ: Mapping[str, str]) -> Path | None:
     """Return the `--state-dir` of the swarmpyd that systemd is stopping ($MAINPID), or None.
 
-    It is read from that process's command line, since the unit's other commands do not receive its options.
+    The value is read from swarmpyd's command line, since the systemd unit's other commands do not get that option.
     """
     from swarmpy.linux import proc
 

@@ -1,8 +1,9 @@
 """`swarmpy volume restore --lost`: starts the restores of lost nodes' volumes in a safe order, and follows them.
 
-The members of a cluster such as etcd are backed up one after another, so each backup has more commits than the last. If
-the two older ones of three were to start first, they would elect a leader that lacks commits which the third has
-applied. So the newest backups that make a majority are restored first, and the others once those members are ready.
+The members of a cluster such as etcd are backed up one after another, so later backups have more commits. If the two
+members with the oldest backups started first in a cluster of three, they would elect a leader that lacks commits which
+the third has applied. So a majority of the members, those with the newest backups, is restored first. The remaining
+members are restored once that majority is ready.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def restore_lost(session: Session, *, at: float, yes: bool) -> int:
-    """List the data on nodes that are down, ask, and recover it. Return the exit status."""
+    """List the data on nodes that are down, ask for confirmation, and recover the data. Return the exit status."""
     lost = session.run(lambda client: client.backups.lost_data())
     if not lost:
         session.echo("No replica has its data on a node that is down.")
@@ -99,7 +100,7 @@ class VolumeRecovery:
         return self._errors
 
     async def _restore_service(self, service: str, replicas: Sequence[str], refused: dict[str, str]) -> None:
-        """Restore a service's replicas, and add the error of each one that could not start to `refused`."""
+        """Restore a service's replicas. If a replica's restore cannot start, record the error message in `refused`."""
         try:
             later = await self._held_back(service, replicas)
         except SwarmError as error:

@@ -149,7 +149,7 @@ def cancel(session: Session, name: str) -> None:
 
 
 async def follow_cancellation(session: Session, client: Client, transfer_id: str) -> None:
-    """Wait until a canceled transfer has ended, and print which data its replicas use."""
+    """Wait until a canceled transfer has ended, and print which copy of the volume's data the replicas now use."""
     with session.if_interrupted("The managers continue to cancel it: see `swarmpy operation ls`."):
         ended = await client.transfers.wait(transfer_id)
     session.echo(f"The {ended.kind} of volume {ended.name} has ended. {_data_location(ended)}")
