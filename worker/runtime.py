@@ -273,7 +273,8 @@ class TaskRuntime:
     def kernel_tables(self) -> tuple[KernelEndpointState, ...]:
         """The kernel tables that are kept in sync with the cluster's endpoints."""
         if self.networks is None:
-            # A node with an IPv6 data address has no task networks yet, but the mesh can give it an IPv4 one.
+            # A node with an IPv6 data address has no task networks yet. Keep the mesh in sync anyway, because the mesh
+            # can give the node an IPv4 address.
             return () if networking_unsupported_reason() else (self.mesh,)
         return tuple(t for t in (self.mesh, self.networks.kernel_sync, self.networks.publishing) if t is not None)
 
@@ -312,7 +313,8 @@ class TaskRuntime:
             data_addr=self._node_env.data_addr,
             connections=self.networks.connections if self.networks is not None else no_connections,
             events=self._event_feed,
-            is_kept=records.exists,  # even if containerd is temporarily unavailable
+            # A standalone container's resources are not orphans, even while containerd is unavailable.
+            is_kept=records.exists,
             keep_log=LogCatalog(self.logs, lambda: self.runner.service_tasks()).keep,  # noqa: PLW0108  # no runner yet
             starts=self._make_start_monitor(),
             contact=ManagerContact(self._clock, self._node_env.state_dir / "run"),

@@ -181,7 +181,9 @@ class NodeNetworks:
             SwarmError: the kernel rejects a change. Call it again later.
         """
         await self._guards.set_layout(mesh)
-        if mesh != self._networks_mesh and self._thread.is_open:  # the mesh must not wait for the tasks' networks
+        # Skip this if the network thread is not open, so that the mesh does not wait for it. The thread reads the
+        # mesh's layout when it opens.
+        if mesh != self._networks_mesh and self._thread.is_open:
             wirings = [row for row in self._records.rows.values() if row.task_id not in self._rewiring | self._leaving]
             await self._thread.submit(lambda machine: machine.set_mesh(mesh, wirings))
             self._networks_mesh = mesh
@@ -240,8 +242,9 @@ class NodeNetworks:
     async def _repair_links(self) -> None:
         """Repair the links of the tasks that a previous worker started, one task at a time.
 
-        This is delayed so that the tables are synced first, because cluster-wide drains wait for that. It is not
-        urgent: links outlive the worker, so only those that something else deleted are missing.
+        The repair is delayed so that the nftables tables are synced first, because draining a task anywhere in the
+        cluster waits for that sync. The repair is not urgent: links outlive the worker, so a link is missing only if
+        another program deleted it.
         """
         while True:
             await self._repair_needed.wait()
@@ -340,7 +343,8 @@ class NodeNetworks:
             return None
         await self._thread.open()
         self._check_attached(old)
-        # Record both old and new links until done, so that after a crash the next worker knows all that may exist.
+        # Record both the old and the new links until the change is complete. After a crash, the next worker then knows
+        # every link that may exist.
         leaving = tuple(link for link in old.links if link not in wiring.links)
         enclosed = old.enclosed or wiring.enclosed
         both = msgspec.structs.replace(wiring, links=(*wiring.links, *leaving), enclosed=enclosed)
@@ -349,7 +353,7 @@ class NodeNetworks:
         self._rewiring.add(assignment.id)
         try:
             veth = await self._thread.submit(lambda machine: machine.rewire(old, wiring, snapshot))
-            self._check_attached(both)  # if the task has ended, the new links went with it
+            self._check_attached(both)  # if the task has ended, its new links were deleted with its namespace
             self._records.save(wiring)
         finally:
             self._rewiring.discard(assignment.id)
@@ -373,7 +377,9 @@ class NodeNetworks:
             wiring = self._records.rows.get(task_id)
             if wiring is not None and wiring.shared:
                 await self._thread.submit(lambda machine: machine.delete_links(wiring))
-            unused = self._unused_after(task_id)  # computed last, so any later attach is queued after this
+            # Do not await between these two lines. A task that joins one of the unused networks later is then queued on
+            # the network thread after that network's removal.
+            unused = self._unused_after(task_id)
             await self._thread.submit(lambda machine: machine.detach(task_id, unused))
         self._records.delete(task_id)
         self._leaving.discard(task_id)
@@ -484,14 +490,14 @@ class NodeNetworks:
         try:
             return await self._thread.submit(lambda machine: machine.cleanup_step())
         except SwarmError:
-            return False  # not open; reopening triggers a full resync
+            return False  # the network thread is not open, and reopening it triggers a full resync
 
     def _open(self) -> HostNetwork:
         """Create the `HostNetwork` and reuse existing kernel state. Runs on the network thread."""
         # Imported lazily, so that a worker without networked tasks starts faster and uses less memory.
         from swarmpy.worker.network.host_network import HostNetwork
 
-        with suppress(OSError):  # a full disk; the first attach creates it or fails
+        with suppress(OSError):  # if the disk is full, the first `attach` tries again to create the directory
             self._config.wiring.mkdir(parents=True, exist_ok=True)
         pools = read_node_file(self._config.state_dir).address_pools
         self._networks_mesh = mesh = self._guards.layout

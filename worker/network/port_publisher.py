@@ -218,7 +218,10 @@ class PortPublisher:
         return True
 
     def _choose(self, known: frozenset[DnatRoute], revision: int) -> frozenset[DnatRoute]:
-        """Return the routes to install: those with a conflict-free port and a task that passes its probe."""
+        """Return the DNAT routes to install.
+
+        A route qualifies if the userspace load balancer has bound its port, and its task passes the probe.
+        """
         entries = {route.entry for route in known}
         self._since = {entry: self._since.get(entry, revision) for entry in entries}
         free = {entry for entry in entries - self._excluded if self._since[entry] <= self._bound_revision}
@@ -232,7 +235,10 @@ class PortPublisher:
 
 
 def service_routes(table: EndpointTable, service_id: str, published_on: Sequence[str]) -> frozenset[DnatRoute]:
-    """Return a service's possible DNAT routes, from its plain IPv4 ingress ports to the tasks that serve them."""
+    """Return a service's possible DNAT routes, each from a published port to a task that serves the port.
+
+    Only IPv4 ingress ports that do not need the userspace load balancer get routes.
+    """
     service = table.services.get(service_id)
     found: set[DnatRoute] = set()
     for port in filter(_is_plain, () if service is None or service.counts_connections else service.ports):

@@ -24,8 +24,8 @@ class PrivatePort(NamedTuple):
 class NetworkSnapshot:
     """A snapshot of a task's networks: each network's neighbours, and all VIPs.
 
-    `nodes` are the data addresses of the cluster's nodes, which may reach the task's private ports. The task
-    may reach none of the cluster's `private_ports`.
+    A private port is a task's port on its node that only the cluster's nodes may connect to. `nodes` holds those nodes'
+    data addresses. `private_ports` holds all private ports in the cluster, which this task must not reach.
     """
 
     neighbours: Mapping[str, tuple[Neighbour, ...]]

@@ -97,7 +97,9 @@ class BackendLivenessProber:
             unresponsive = {backend for backend in missing if backend.address in self._unresponsive}
             due = {*(missing - unresponsive), *one_per_host(unresponsive, self._round)}
             if self._clock.monotonic() >= next_s:
-                checks += 1  # separate from `_round`, which could select the same tasks every time
+                # Rotate through each host's ready tasks with a separate counter. `_round` can advance by several steps
+                # between two checks, and so could select the same tasks every time.
+                checks += 1
                 watched = one_per_host(self.ready, checks)
                 next_s = self._clock.monotonic() + PROBE_INTERVAL_S * max(1.0, len(watched) / HOSTS_PER_SECOND)
                 due.update(watched)

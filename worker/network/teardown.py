@@ -44,7 +44,8 @@ def tear_down_networks(state_dir: Path, key: str) -> list[str]:
     if config.gateway_record.exists():  # otherwise no task was ever attached on this node
         steps += [_remove_links, _remove_rules, _remove_ipsec]
     if (state_dir / "run" / MESH_DIRECTORY).exists():
-        steps.append(_remove_mesh)  # last, or DNAT rules could forward mesh traffic unencrypted
+        # Remove the mesh last. Otherwise the remaining DNAT rules could forward mesh traffic unencrypted.
+        steps.append(_remove_mesh)
     problems = []
     for step in steps:
         try:

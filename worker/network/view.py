@@ -147,7 +147,7 @@ class NetworkView:
         return suspects.union(self._addresses_on({n for n, row in self._nodes.items() if row.is_down}))
 
     def has_host_ports(self, task_id: str) -> bool:
-        """Return whether a task has ports on its node, and is not known to have stopped."""
+        """Return whether a task has host ports allocated on its node, and is not known to have stopped."""
         return task_id in self._host_ports
 
     def _addresses_on(self, node_ids: Collection[str]) -> Iterator[TaskAddress]:
@@ -181,9 +181,12 @@ class NetworkView:
 
     @property
     def private_ports(self) -> frozenset[PrivatePort]:
-        """The private ports of the tasks on all nodes. Host-mode ports, which have an address, are public.
+        """The task ports in the whole cluster that only nodes may connect to.
 
-        A plain process may listen on all addresses, so each port is also listed with its node's IPv6 addresses.
+        Host-mode ports are public, and are left out. They are the ports whose `address` is set.
+
+        A task without a container may listen on all addresses, so each port is also listed with its node's
+        IPv6 addresses.
         """
         rows, ipv6 = (*self._host_ports.values(), *self._backend_ports.values()), _ipv6_addresses(self._nodes)
         return frozenset(

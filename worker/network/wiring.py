@@ -114,7 +114,9 @@ def no_macvlan_parent(_name: str) -> str:
 
 
 def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_macvlan_parent) -> TaskNetworkConfig:
-    """Plan the interfaces of a task that has its own namespace: its networks in spec order, then the egress link.
+    """Plan the interfaces of a task that has its own network namespace.
+
+    The task gets one interface per network, in the order of its spec, and then one for egress through the host.
 
     Args:
         parent_of: returns the macvlan parent interface set by a named node-local configuration, or "".

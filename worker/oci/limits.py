@@ -136,8 +136,8 @@ def build_rlimits(wanted: Sequence[Ulimit], open_files: int) -> list[dict[str, A
     """Return `process.rlimits`. A value of -1 means unlimited.
 
     Args:
-        open_files: this node's hard limit on open files, or 0 if unknown. The default soft limit is kept low, because
-            some programs iterate over every possible descriptor.
+        open_files: this node's hard limit on open files, or 0 if unknown. It is the container's default hard limit. The
+            default soft limit is kept low, because some programs iterate over every possible descriptor.
     """
     if open_files and all(limit.name != "nofile" for limit in wanted):
         wanted = (*wanted, Ulimit(name="nofile", soft=min(DEFAULT_OPEN_FILES, open_files), hard=open_files))

@@ -105,7 +105,8 @@ def _shm_mounts(isolation: Isolation) -> list[dict[str, Any]]:
 
 
 def _bind_mount(bind: BindMountSpec, *, supports_rro: bool = False) -> dict[str, Any]:
-    # Repeat the source's flags: runc keeps them on a writable mount, but crun drops any not listed, even `ro`.
+    # List the source's mount flags explicitly. On a writable bind mount, runc inherits them, but crun drops every flag
+    # that is not listed, even `ro`.
     writable = bind.flags if "ro" in bind.flags else ("rw", *bind.flags)
     # Pass `ro` along with `rro`, because old runtimes ignore unknown options.
     is_recursive = bind.recursive == "readonly" or (supports_rro and not bind.recursive)

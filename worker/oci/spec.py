@@ -149,7 +149,8 @@ def _build_namespaces(
     ]
     if inputs.netns:
         namespaces.append({"type": "network", "path": inputs.netns})
-    # Cgroup v1 shows a container only its own cgroup through mounts; v2 needs a cgroup namespace for that.
+    # A container should see only its own cgroup. With cgroup v1, its mounts ensure that. Cgroup v2 needs a cgroup
+    # namespace.
     default = NamespaceMode.PRIVATE if features.unified else NamespaceMode.HOST
     if (isolation.cgroup or default) is NamespaceMode.PRIVATE:
         namespaces.append({"type": "cgroup"})

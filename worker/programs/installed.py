@@ -25,13 +25,13 @@ _MAX_OUTPUT_LENGTH: Final = 200
 
 
 class InstalledProgram:
-    """The state of one program's file.
+    """A program on the host, with the result of the latest test of whether it runs.
 
     Attributes:
         environ: has the PATH to search.
         path: empty if the program is missing.
         fault: what is wrong with it; None if it works.
-        is_broken: the program exists but does not run. A repair may not change the fingerprint.
+        is_broken: the program exists but does not run. Keep testing it, since a repair may leave its files unchanged.
         fingerprint: identifies the files that were last tested; None before the first test.
     """
 
@@ -59,7 +59,7 @@ class InstalledProgram:
                 await self._test()
 
     async def _test(self) -> None:
-        """Update the attributes. If the machine is short of resources for a test, the last result stays."""
+        """Test the program and record the result. If the machine lacks the resources to run it, keep the old result."""
         program, path = self.program, self._locate()
         fingerprint = _fingerprint(path)
         outcome = await self._run(path) if path else ("is missing", "")

@@ -108,7 +108,10 @@ class ProgramMonitor:
 
     @property
     def haproxy_problem(self) -> str:
-        """Like `routes_problem`, but empty if HAProxy is not installed, which may be the admin's choice."""
+        """Why the installed HAProxy cannot serve routes, with the fix.
+
+        Empty if HAProxy works, and also if it is not installed, which may be the administrator's choice.
+        """
         faults = faults_for(self.faults, table.HAPROXY.uses)
         is_unusable = faults and not self.can_serve_routes and self._installed[table.HAPROXY.name].path
         return (
@@ -128,7 +131,10 @@ class ProgramMonitor:
         return [explain_faults([fault]) for fault in self.faults if optional.isdisjoint(fault.uses)]
 
     async def run(self) -> None:
-        """Check the programs until cancelled. A later check reports the result of a test that is slow or hangs."""
+        """Check the programs periodically, until cancelled.
+
+        A test that is slow or hangs keeps running in the background, and a later check reports its result.
+        """
         async with asyncio.TaskGroup() as group:
             while True:
                 self._follow_external_path()
@@ -160,13 +166,16 @@ class ProgramMonitor:
         await self._changed.wait()
 
     async def find_error(self, uses: Collection[str]) -> SwarmError | None:
-        """Return an error if a program needed for `uses` is unusable. It waits for a test only if a program changed."""
+        """Return an error if a program needed for `uses` is unusable. Retest first only if a program has changed."""
         if any(installed.has_changed for installed in self._installed_for(uses)):
             await self._check(uses, ())
         return self._error_for(uses)
 
     async def diagnose(self, uses: Collection[str], *, has_failed_start: bool = False) -> SwarmError | None:
-        """Like `find_error`, but for use after a failure: the programs are tested again even if they look unchanged."""
+        """Retest the programs needed for `uses`, and return an error if one is unusable.
+
+        Call this after a failure. Programs are tested even if their files look unchanged.
+        """
         now_s, suspects = self._clock.monotonic(), []
         for installed in self._installed_for(uses):
             if now_s >= self._retested_s.get(installed.program.name, now_s):
@@ -225,7 +234,7 @@ class ProgramMonitor:
         files = tuple(installed.fingerprint for installed in needed)
         observation = ContainerdObservation(state, files)
         if state is ProcessState.CURRENT and self._was_outdated:
-            self._announce_change()  # the node's description has containerd's version
+            self._announce_change()  # containerd was upgraded, and its version is part of the node's description
         if state is not ProcessState.STOPPED:
             self._was_outdated = state is ProcessState.OUTDATED
         if own is not None and state is ProcessState.OUTDATED:
@@ -272,7 +281,7 @@ class ProgramMonitor:
             await asyncio.to_thread(
                 write_atomic, self._known_path, "\n".join(sorted(self._known)).encode(), durable=False
             )
-        except SwarmError as error:  # the disk is full, and the next worker tries again
+        except SwarmError as error:  # for example, the disk is full; the write is retried after a worker restart
             _log.warning("known_programs_write_failed", error=error.message)
 
     def _publish(self, faults: tuple[ProgramFault, ...], *, can_serve_routes: bool) -> None:

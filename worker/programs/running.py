@@ -39,7 +39,10 @@ class ListenerCache:
         self._identity: object = None
 
     def pid(self) -> int | None:
-        """Like `listener_pid`, but connect only if the socket's file was replaced or the process has exited."""
+        """Return the PID of the process that listens on the socket: None if there is none, and 0 if it is unknown.
+
+        The result is cached until the socket's file is replaced or the process exits.
+        """
         socket_file = file_identity(str(self.socket_path))
         if (start_time := _start_time(self._pid)) is None or (socket_file, start_time) != self._identity:
             self._pid = listener_pid(self.socket_path)
@@ -53,7 +56,7 @@ def _start_time(pid: int | None) -> int | None:
 
 
 async def inspect_process(pid: int | None, installed: str) -> ProcessState:
-    """Return the state of a process.
+    """Return whether a process is stopped, runs the installed binary, or runs an outdated binary.
 
     Args:
         pid: the result of `listener_pid`; None if the process is not running.

@@ -52,7 +52,10 @@ class ReserveGuard:
         self._evicted: set[tuple[str, int]] = set()  # an evicted task that cannot exit must not be chosen again
 
     async def run(self) -> None:
-        """Run until cancelled. An eviction waits for no thread or process, since a shortage may stall them all."""
+        """Watch the resource and evict tasks that grow into its reserve, until cancelled.
+
+        An eviction never waits for another thread or process, because a shortage of the resource may stall them all.
+        """
         if self._amount == 0:
             self._set_limit(None)  # a worker that was killed may have left its cgroup limit in place
             return

@@ -99,7 +99,7 @@ class UsageHistory:
 def _sustained_rises(peaks: list[int]) -> Iterator[tuple[int, int]]:
     """Yield `(periods, max_growth)` for each long enough run of rising peaks that ends at the latest period.
 
-    `max_growth` caps the growth that counts for the run, at twice what its smallest rise would give.
+    `max_growth` is the most growth that the run may count for: twice its smallest rise, times its number of periods.
     """
     smallest_rise = max(peaks, default=0)
     for periods in range(1, len(peaks)):

@@ -63,12 +63,14 @@ class _Score:
 
 
 class Reserve:
-    """Decides from the readings of one resource when the tasks have grown into its reserve, and which task to evict.
+    """The eviction policy that keeps a reserve of one resource (memory or process IDs) free.
+
+    It decides when the tasks have grown into the reserve, and which task to evict.
 
     Attributes:
-        limit: the use at which the kernel should hold the tasks back until the next reading. It is well above the use
-            that causes an eviction.
-        interval_s: when the next reading is due. That is sooner while the tasks grow fast.
+        limit: the tasks' total usage at which the kernel should throttle them until the next reading. It is well above
+            the usage that causes an eviction.
+        interval_s: the time until the next reading. It is shorter while the tasks' usage grows fast.
     """
 
     def __init__(self, amount: int, tolerance: int) -> None:
@@ -131,7 +133,7 @@ class Reserve:
         return score.growth // self._noise, score.new_growth // self._noise, not score.task.has_data, score.task.used
 
     def _score(self, task: Candidate, total: int) -> _Score:
-        adjustment = task.oom_score_adj * total / 1000  # as in the kernel
+        adjustment = task.oom_score_adj * total / 1000  # scaled as by the kernel's OOM killer
         windows = (*task.growth, Growth(LAST_MINUTE_S, 0))  # so that the adjustment counts without growth
         amounts = [(self._weigh(task, growth) + adjustment, growth.duration_s) for growth in windows]
         rates = (amount / duration_s for amount, duration_s in amounts if amount >= self._significant_growth)

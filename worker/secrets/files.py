@@ -47,7 +47,8 @@ class TaskSecretAndConfigFiles:
         """Create a task's secret and config files. Return the host path of each, keyed by its path in the task.
 
         Args:
-            owner: uid and gid of a process task, which reads the files from `directory`.
+            owner: the uid and gid of a task that runs without a container. It becomes the owner of the task's
+                directory.
 
         Raises:
             SwarmError: UNAVAILABLE if no manager responds; RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if

@@ -108,7 +108,7 @@ class SecretAndConfigDataStore:
         return next((self._data / payload).iterdir()).read_bytes()
 
     def retain(self, task_id: str, payload: str) -> None:
-        """Keep the data of a secret or config stored for a task that uses it as a template, variable or archive.
+        """Protect a stored secret or config from cleanup while a task uses it as a template, variable or archive.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if there is no space.
@@ -137,7 +137,7 @@ class SecretAndConfigDataStore:
         """Return the entries of a task's retained archives, by target. Slow: use a thread.
 
         Args:
-            archives: the payloads of each archive's parts, by its path in the task.
+            archives: for each archive's path in the task, the IDs of the stored payloads that hold the archive's parts.
 
         Raises:
             SwarmError: INVALID_ARGUMENT if an archive is invalid, or all together exceed a limit.

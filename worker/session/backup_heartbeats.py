@@ -74,10 +74,11 @@ class BackupHeartbeats:
         self.on_ack()
 
     def on_leader_lost(self) -> None:
-        """Record that the leader's side has closed the session. If it worked until now, allow time for a failover.
+        """Record that the session has ended, although this node did not close it.
 
-        Backup heartbeats then start later. A new leader waits six heartbeat periods for each node, and backup
-        connections from all nodes would only delay their new sessions.
+        If heartbeats were being acknowledged until now, postpone the backup heartbeats to allow time for a failover. A
+        new leader waits six heartbeat periods for each node, and backup connections from all nodes would only delay
+        their new sessions.
         """
         if self._remaining_s() > 0:
             self._silent_after_periods = SILENT_AFTER_PERIODS_IN_FAILOVER
@@ -92,7 +93,8 @@ class BackupHeartbeats:
 
         `period_s` is the new, longer heartbeat period if the swarm has grown.
         """
-        self._changed.set()  # restart the wait now, so that it does not wake the process later
+        # Wake `run` to restart its timer. The old timer would otherwise wake this process again for nothing.
+        self._changed.set()
         self.period_s = period_s or self.period_s
         self._silent_after_periods = SILENT_AFTER_PERIODS
         self._acknowledged_s = self._clock.monotonic()

@@ -157,7 +157,7 @@ class EndpointUpdateForwarder:
     def forward(self, update: bytes) -> None:
         """Forward an encoded `EndpointsUpdate` from the manager.
 
-        If the data plane is down, only the kernel tables get the update; a later session resends it.
+        If the data plane is down, only the kernel tables get the update. The manager resends it in a later session.
 
         Raises:
             SwarmError: CORRUPT if the update cannot be decoded.
@@ -355,7 +355,8 @@ class EndpointUpdateForwarder:
             try:
                 await plane.send_endpoints(update)
             except SwarmError:
-                return  # the event stream ends too; reconnecting detects missed updates
+                # The connection to the data plane has failed. Missed updates are detected when it is reopened.
+                return
 
     async def _send_unreachable_nodes(self, plane: DataPlaneConnection) -> None:
         while True:
@@ -363,5 +364,6 @@ class EndpointUpdateForwarder:
             try:
                 await plane.send_unreachable_nodes(self._unreachable_nodes | self._down_tasks, self._blocked_overlays)
             except SwarmError:
-                return  # the event stream ends too, and the next connection starts with the current set
+                # The connection to the data plane has failed. The unreachable nodes are sent again when it is reopened.
+                return
             await self._unreachable_changed.wait()

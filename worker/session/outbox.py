@@ -122,7 +122,7 @@ class Outbox:
         self._wake.set()
 
     async def put_version_counts(self, report: bytes) -> None:
-        """Send a report of request counts per service version, in the same way as `put_stats`."""
+        """Send a report of request counts per service version. Waits while an earlier report is still unsent."""
         await self._stats.put(pb.WorkerMessage(version_sample=pb.VersionSample(report=report)))
         self._wake.set()
 

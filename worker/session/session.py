@@ -86,7 +86,8 @@ class Dialer(Protocol):
 def ping_interval_s(heartbeat_s: float) -> float:
     """Return the keepalive ping interval, in seconds, for a given heartbeat period.
 
-    A ping costs a manager as much as a heartbeat, and a new leader waits six periods for the node.
+    The interval grows with the period, because a ping costs a manager as much as a heartbeat does. The node still
+    notices a dead leader in time, because a new leader waits six heartbeat periods for the node to reconnect.
     """
     return min(max(PING_S, heartbeat_s), MAX_PING_INTERVAL_S)
 
@@ -95,7 +96,7 @@ def retry_delay_s(failed_rounds: int, returning_period_s: float, rng: random.Ran
     """Return the delay before the next attempt to open a session.
 
     Args:
-        failed_rounds: the result of `ManagerSelector.record_end`.
+        failed_rounds: how many times in a row every manager has been tried in vain; 0 while a round is in progress.
         returning_period_s: the heartbeat period if the swarm is large and has marked this node down; otherwise 0.
     """
     if returning_period_s and (failed_rounds or was_open):
@@ -145,7 +146,8 @@ class ManagerSelector:
         """
         if settled:
             self._discovered = ()
-            # Try the next manager first. Timing out on a dead leader would use up the new leader's grace period.
+            # Try the next manager first, since this one may be a dead leader. Waiting for a timeout would use up the
+            # time that the new leader gives this node to reconnect.
             if self._current in managers:
                 self._index = managers.index(self._current) + 1
         self._redirect = ""
@@ -398,7 +400,8 @@ class Session:
                 "run the same release on both",
             )
         dialed_s, self._ping_s = self._ping_s, ping_interval_s(welcome.heartbeat_period_s)
-        self._is_outdated |= dialed_s > 2 * self._ping_s  # pings too rare to detect a leader change in time
+        # Restart the session if its channel was opened with pings too infrequent to detect a leader change in time.
+        self._is_outdated |= dialed_s > 2 * self._ping_s
         self._update_managers(welcome.managers)
         self._callbacks.data_path_port(welcome.data_path_port)
         return welcome

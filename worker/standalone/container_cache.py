@@ -69,7 +69,7 @@ def _evict_oldest(cache: OrderedDict[str, _T]) -> None:
 
 
 def read_details(driver: LogDriver, logs: Path) -> RuntimeDetails:
-    """Return the details in a container's files. The result is cached until the files change.
+    """Read a container's runtime details, such as its image, from its files. Cached until the files change.
 
     Args:
         logs: the container's log directory; its other files are in sibling directories.

@@ -83,7 +83,7 @@ def _apply_exit(record: ContainerRecord, status: TaskStatus, now: float) -> Cont
     normal_exit = started and status.exit_code is not None
     was_stable = started and status.at - record.started_at >= STABLE_RUN_S
     consecutive_restarts = 0 if was_stable or record.starts_again else record.in_a_row
-    first = not started and not record.restarts  # a failed manual start is reported, not retried
+    first = not started and not record.restarts  # if a user's start fails, report that instead of retrying
     again = record.starts_again or (
         record.wanted
         and not first

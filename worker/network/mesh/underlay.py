@@ -19,9 +19,9 @@ _IPV6_ADDRESSES: Final = Path("/proc/net/if_inet6")
 def local_addresses(public_addr: str) -> list[str]:
     """Return the machine's addresses that may serve as endpoints, best first.
 
-    The first is swarmpyd's `--data-addr`. The second serves peers that have only the other IP version, and is the
-    source address of that version's default route. If the machine no longer has `--data-addr`, the source addresses of
-    both default routes are used.
+    The first is `public_addr` (swarmpyd's `--data-addr`). The second is for peers that have only the other IP version:
+    it is the source address of that version's default route. If the machine no longer has `public_addr`, the source
+    addresses of the IPv4 and IPv6 default routes are returned.
     """
     local = [public_addr] if is_local_address(public_addr) else []
     families = {address_family(address) for address in local}
@@ -30,7 +30,7 @@ def local_addresses(public_addr: str) -> list[str]:
 
 
 def underlay_mtu(endpoints: Sequence[str]) -> int:
-    """Return the smallest MTU of the links that have these addresses, or Ethernet's if none has.
+    """Return the smallest MTU of the interfaces that hold an address in `endpoints`; by default, Ethernet's MTU.
 
     Raises:
         SwarmError: the kernel does not respond.

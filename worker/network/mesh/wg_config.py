@@ -12,7 +12,7 @@ _OFF: Final = "off"
 
 @dataclass(frozen=True, slots=True)
 class PeerConfig:
-    """A peer's settings. It has no endpoint, because WireGuard changes that by itself."""
+    """A WireGuard peer's settings. The endpoint is left out, because WireGuard updates it when the peer moves."""
 
     allowed_ips: str
     keepalive_s: int = 0

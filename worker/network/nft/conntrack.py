@@ -73,7 +73,8 @@ class ConntrackEntry:
 class UdpConntrackEntry(NamedTuple):
     """A UDP conntrack entry. Endpoints are packed as in nftables sets (see `matches.endpoint`).
 
-    `client` sent to `asked`, which was translated to `task`. `seen` is the client's address as the task sees it.
+    `client` is the sender, `asked` is the destination that it sent to, and `task` is that destination after DNAT.
+    `seen` is the client's address as the task sees it.
     """
 
     protocol: int
@@ -245,7 +246,10 @@ def _endpoints(direction: bytes) -> tuple[bytes, bytes]:
 
 
 def decode_udp_flow_fast(row: bytes) -> UdpConntrackEntry:
-    """Decode like `decode_udp_flow`, but 40 times as fast, using the fixed offsets of all kernels so far."""
+    """Decode a dump row like `decode_udp_flow`, but 40 times as fast.
+
+    This reads each field at a fixed offset. The offsets have been the same in all kernels so far.
+    """
     return UdpConntrackEntry(
         row[32],
         row[12:16] + row[40:44],

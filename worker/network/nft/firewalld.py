@@ -47,7 +47,8 @@ class Firewalld:
         if self._chain not in chains:
             return ()
         batch = NftBatch(family=INET)
-        # In reverse order, because each rule is inserted at the top.
+        # Add no rules if the administrator has put our interfaces in a zone. Otherwise add them in reverse order,
+        # because each rule is inserted at the top of the chain.
         if not any(self._is_zoned(name) for name in chains if _ZONES in name):
             for match in reversed(self._opening.matches(self._prefix)):
                 batch.add_rule(TABLE, self._chain, *match, Counter(), ACCEPT, comment=self._mark, after=0)

@@ -39,8 +39,8 @@ def detect_conflicts(sock: Netfilter, *, legacy: bool, careful: bool, ignores_uf
 
     Args:
         legacy: whether iptables-legacy tables are in use.
-        careful: require the same filtering as for a listening program. Any INPUT filter is then a conflict, and any
-            FORWARD rule is assumed to drop.
+        careful: allow DNAT only if it cannot change which traffic the firewall lets through. Any INPUT filter is then a
+            conflict, and any FORWARD rule is assumed to drop packets.
         ignores_ufw: skip the chains that have only ufw's rules, because the caller applies those (see `ufw_ports`).
     """
     if legacy:

@@ -89,7 +89,10 @@ class ForwardChainRules:
         )
 
     def create_chain(self) -> None:
-        """Create iptables' chain if it is missing, so that the rules can be in it before a firewall makes it drop."""
+        """Create iptables' chain if it is missing.
+
+        Our accept rules can then be added before a firewall sets the chain's policy to DROP.
+        """
         if self._iptables_chain() is None:
             batch = NftBatch(family=self._family)
             batch.add_table(TABLE)

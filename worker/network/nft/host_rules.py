@@ -195,14 +195,15 @@ def count_rules(links: EgressConfig, *, knows_nodes: bool) -> int:
 
 
 def _add_raw(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: bool) -> None:
-    # The links have route_localnet on, so that ports published on loopback work. Before NAT is reversed, a task's
-    # packet has a loopback address only if it was crafted to reach the host's loopback-only services.
+    # Drop tasks' packets that have a loopback address. The links have route_localnet on, so that ports published on
+    # loopback work, and a task could abuse that to reach the host's loopback-only services. Legitimate replies are not
+    # affected, because they get their loopback address later, when NAT is reversed.
     from_task = in_interface(links.prefix)
     batch.add_chain(table, "raw", NftBaseChain("filter", NetfilterHook.PREROUTING, -300))
     batch.add_rule(table, "raw", *from_task, *to_loopback(), DROP)
     batch.add_rule(table, "raw", *from_task, *from_loopback(), DROP)
-    # Otherwise a task could inject frames into any overlay network. On the encrypted port they would even be encrypted,
-    # because they leave with this node's address.
+    # Drop tasks' packets to the VXLAN ports, or a task could inject frames into any overlay network. Packets to the
+    # port of encrypted networks would even be encrypted, because they leave with this node's address.
     for port in links.tunnel_ports:
         to_tunnel = (destination_port(FIRST_REGISTER), CompareRegister(port.to_bytes(2, "big")))
         batch.add_rule(table, "raw", *from_task, *protocol(UDP), *to_tunnel, DROP)
@@ -225,7 +226,8 @@ def _add_entrance(batch: NftBatch, table: str, links: EgressConfig, *, knows_nod
     # trust. This chain runs before DNAT, so connections to published ports are not affected.
     from_task = in_interface(links.prefix)
     batch.add_rule(table, chain, *from_task, *LOAD_DESTINATION, NftSetLookup(TASK_PORTS, FIRST_WORD), DROP)
-    # A plain process on this node may listen on all addresses, including the task's gateway.
+    # Block this node's task ports on every local address. A task that runs without a container may listen on all
+    # addresses, including the one that other tasks use as their gateway.
     is_own = NftSetLookup(OWN_TASK_PORTS, FIRST_WORD)
     batch.add_rule(table, chain, *from_task, *LOAD_PORT, is_own, *destination_local(), DROP)
     # Drop outbound traffic of tasks that are only on internal networks. The table in the task's namespace already
@@ -266,13 +268,14 @@ def _add_postrouting(batch: NftBatch, table: str, links: EgressConfig) -> None:
     chain = "postrouting"
     batch.add_chain(table, chain, NftBaseChain("nat", NetfilterHook.POSTROUTING, 100))
     batch.add_rule(table, chain, *source_within(links.pool), *not_out_interface(links.prefix), Masquerade())
-    # Node-local network addresses are not routable elsewhere, and a peer on that network would reply directly.
+    # Masquerade source addresses on node-local networks. They are not routable elsewhere, and a destination on the same
+    # network would reply directly, bypassing the host.
     batch.add_rule(table, chain, source(), NftSetLookup(LOCAL_ADDRESSES_SET), Masquerade())
     # Hairpin NAT: a task that connects to its own published port would drop a packet from its own address.
     hairpin = (source(FIRST_WORD), destination(FIRST_WORD + 1), NftSetLookup(HAIRPIN_SET))
     batch.add_rule(table, chain, *hairpin, Masquerade())
     batch.add_rule(table, chain, *from_loopback(), *out_interface(links.prefix), Masquerade())
-    # A task whose default route is a LAN router would otherwise send its replies there.
+    # Masquerade traffic to a task whose default route is a LAN router, or the task would reply through that router.
     batch.add_rule(table, chain, destination(), NftSetLookup(LAN_ROUTED_SET), Masquerade())
     # A value in the IP type-of-service field marks the connections that are relayed for IPv6 clients. Trust that mark
     # only from a node, or any client could hide its address. Outside a swarm, NODES is empty.

@@ -150,7 +150,7 @@ class HostNftTable:
         self._set_members(NODES, frozenset(node.packed for node in nodes))
 
     def set_task_ports(self, ports: Iterable[PrivatePort], data_address: IPv4Address) -> None:
-        """Set the private ports of the whole cluster, which this node's tasks must not reach.
+        """Block this node's tasks from `ports`, the task ports in the cluster that only nodes may connect to.
 
         Raises:
             SwarmError: the kernel rejects the change.

@@ -163,8 +163,8 @@ Ports = Mapping[IngressPort, tuple[DnatTarget, ...]]
 class IngressNftTable:
     """One node's table of kernel-balanced ports, `swarmpy_ports_<key>`. Each change is one atomic batch.
 
-    Established connections keep their task even if the port or table is removed. So do UDP flows, until their conntrack
-    entries are deleted.
+    An established connection stays with its task even if the port or the table is removed. A UDP flow also stays with
+    its task, until its conntrack entry is deleted.
 
     Args:
         sock: a netfilter socket in the host's network namespace.

@@ -19,7 +19,10 @@ from swarmpy.worker.network.nft.forwarding import TABLE
 
 EVERYONE: Final = IPv4Network("0.0.0.0/0")
 MAX_EXCLUDED: Final = 256
-"""The limit on excluded networks. Each takes an nftables rule, and allowing one address can add up to 32 networks."""
+"""The maximum number of source networks to exclude from a port's DNAT.
+
+Each network takes one nftables rule. Allowing one address splits an excluded network into as many as 32 smaller ones.
+"""
 _CHAINS: Final = ("INPUT", "FORWARD")
 
 

@@ -186,7 +186,7 @@ def _delete_chain(batch: NftBatch, vip: IPv4Address, wanted: Backends | None) ->
 
 
 def elements(vip: IPv4Address, backends: Backends, other: Backends = ()) -> list[NftSetElement]:
-    """Return the map elements for a VIP's backends, except those that `other` has at the same index."""
+    """Return the map elements for a VIP's backends, omitting each backend that is at the same index in `other`."""
     return [
         NftSetElement(vip.packed + native(number), backend.packed)
         for number, backend in enumerate(backends)

@@ -82,7 +82,9 @@ class VipWaitTable:
         remove: Iterable[IPv4Address],
         current_backends: Callable[[IPv4Address], Collection[IPv4Address]],
     ) -> None:
-        """Start and end waits. Call this before the VIPs change, so that no connection is refused in between.
+        """Update the set of VIPs whose new connections wait for a backend instead of being refused.
+
+        Call this before the VIPs' backends change, so that no connection is refused in between.
 
         Raises:
             SwarmError: the kernel rejects the change. The next wait re-creates the table.

@@ -157,7 +157,8 @@ class VipTable:
 
     def _ordered(self, vip: Vip) -> list[IPv4Address]:
         current = self._vips.get(vip.address, [])
-        if len(vip.members) < len(vip.backends):  # backends repeat by weight, so keep their order
+        # Weighted backends occur several times in the list, so rotate the list instead of shuffling it.
+        if len(vip.members) < len(vip.backends):
             if sorted(current) == sorted(vip.backends):
                 return current
             start = self._rng.randrange(len(vip.backends))

@@ -52,7 +52,11 @@ STALL_S: Final = 0.25
 """The detector assumes that its own node was stalled if a step runs more than this many seconds late."""
 
 Probe = tuple[str, int]
-"""A node ID and an attempt. Attempt 0 replaces the node's outstanding probes; a retry is sent in addition to them."""
+"""A node ID and an attempt number.
+
+Attempt 0 is the first probe of a round, and replaces the node's outstanding probes. Higher numbers are retries, which
+are sent in addition to the outstanding probes.
+"""
 
 
 @dataclass(slots=True)
@@ -64,10 +68,11 @@ class _Peer:
         sent_at_s: when each attempt of the latest series was sent.
         silent_since_s: when the first unanswered probe of a silent peer was sent.
         is_reported: since the peer's last answer, the managers have reported it as down or rebooted.
-        is_lost_alone: since the peer was dropped, no other peer has been unreachable without being reported.
-        report_due_s: the time until which the peer stays dropped while the managers' report is awaited.
+        is_lost_alone: when this peer became unreachable, the managers had already reported every other unreachable
+            peer, and no peer has become unreachable since.
+        report_due_s: until when a peer that may have rebooted stays marked unreachable, awaiting the managers' report.
         tolerance_s: the time over which retries are spread, as of `tolerance_at_s`. It decays.
-        returns_at_s: when the hold-down of a dropped peer ends or ended; None while the peer is silent.
+        returns_at_s: when a peer that answers again may count as reachable; None while the peer is silent.
     """
 
     must_answer: bool
@@ -99,7 +104,10 @@ class _Peer:
         return now_s - self.silent_since_s >= MIN_REBOOT_S
 
     def learn_interruption(self, length_s: float, now_s: float) -> None:
-        """Tolerate interruptions of this length from now on, unless it reaches `MAX_TOLERANCE_S` (a real outage)."""
+        """Spread the peer's future retries widely enough to outlast an interruption of `length_s`.
+
+        An interruption of `MAX_TOLERANCE_S` or longer is a real outage, and is ignored.
+        """
         if self.has_answered and self.tolerance(now_s) / 2 < length_s < MAX_TOLERANCE_S:
             self.tolerance_s, self.tolerance_at_s = min(2 * length_s, MAX_TOLERANCE_S), now_s
 
@@ -130,7 +138,7 @@ class FailureDetector:
         peer.is_reported, peer.report_due_s = True, min(peer.report_due_s, now_s + MIN_HOLD_DOWN_S)
 
     def abandon_probes(self, node_id: str) -> None:
-        """Conclude nothing from the peer's outstanding probes, because one of them could not be sent."""
+        """Stop waiting for the peer's outstanding probes. Call this if a probe could not be sent."""
         self._awaited.pop(node_id, None)
 
     def silent_peers(self) -> Iterator[tuple[str, float]]:

@@ -68,7 +68,9 @@ class EchoResponder:
         self.listen_on(())
 
     def _receive(self, sock: socket.socket) -> None:
-        with contextlib.suppress(OSError):  # nothing is left to read, or the acknowledgment is lost like any packet
+        # An OSError means that nothing is left to read, or that an acknowledgment could not be sent. The sender treats
+        # a missing acknowledgment as ordinary packet loss.
+        with contextlib.suppress(OSError):
             for _ in range(_READS_PER_WAKEUP):
                 data, sender = sock.recvfrom(_READ_BYTES)
                 if len(data) >= _HEADER_BYTES and data.startswith(_REQUEST):

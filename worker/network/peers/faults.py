@@ -54,7 +54,10 @@ class PeerFaultFinder:
         self._black_holes: dict[tuple[str, str], tuple[float, PeerFault]] = {}  # with the time of the first failure
 
     def faults(self) -> tuple[PeerFault, ...] | None:
-        """Return the oldest faults of peers that are not down, or None if it is too early to tell."""
+        """Return the longest-lasting faults on the paths to other nodes, except to nodes that are marked down.
+
+        Return None shortly after the worker starts, while the first tests may still be running.
+        """
         monitor = self._monitor
         first_tests_s = min(len(monitor.addresses) * TEST_INTERVAL_S, RETEST_AFTER_S)
         if self._clock.monotonic() - self._started_s < WARM_UP_S + first_tests_s:
@@ -73,7 +76,10 @@ class PeerFaultFinder:
         return faults
 
     async def run(self, responder: EchoResponder) -> None:
-        """Run until cancelled. While a service publishes the MTU tests' UDP port, free the port and pause the tests."""
+        """Test the MTU of the paths to other nodes, until cancelled.
+
+        While a service publishes the UDP port that the tests use, stop listening on that port and pause the tests.
+        """
         with contextlib.closing(responder):
             while True:
                 self._monitor.updated.clear()

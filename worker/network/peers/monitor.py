@@ -166,7 +166,8 @@ class PeerMonitor:
             prober.remove(node_id)
             del self.drops[node_id]
         for node_id, address in wanted.items() - self.addresses.items():
-            # Outside the mesh, a firewall may block the probes and still allow the overlay networks.
+            # Outside the WireGuard mesh, a firewall may block probes and still allow overlay traffic. There, a silent
+            # peer counts as unreachable only if it has answered before.
             mesh = self.nodes[node_id].mesh
             is_on_mesh = mesh is not None and mesh.address == address
             self._detector.add(node_id, must_answer=is_on_mesh or address in self._contacted.addresses)

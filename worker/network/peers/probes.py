@@ -50,7 +50,10 @@ class PeerProber:
         self._close(target, *target.sockets)
 
     def send(self, node_id: str, attempt: int) -> None:
-        """Send a probe (see `detector.Probe`). Raises OSError if this node cannot."""
+        """Send a probe to a node. `attempt` is 0 for the first probe of a round, and higher for retries.
+
+        Raises OSError if the probe cannot be sent.
+        """
         target = self._targets[node_id]
         if target.is_awaited:
             target.port = PROBE_PORTS[target.port == PROBE_PORTS[0]]
@@ -71,7 +74,8 @@ class PeerProber:
             sock = target.sockets[attempt]
             if was_answered(sock):
                 answers[node_id] = min(attempt, answers.get(node_id, attempt))
-            # A second connect returns the result of the first, and after a reset makes the socket reusable.
+            # Reuse the socket of attempt 0 if possible. Calling connect again returns the result of the probe, and if
+            # that was a reset, the call also makes the socket reusable.
             if attempt or sock.connect_ex((target.address, target.port)) != errno.ECONNREFUSED:
                 self._close(target, attempt)
         for node_id in answers:

@@ -42,7 +42,10 @@ class DiskConsumerFinder:
         self._measured_fullness = self._expires_s = 0.0
 
     def with_consumers(self, disk: DiskSample) -> DiskSample:
-        """Add the latest results to a sample. If the disk is nearly full, start a new search when one is due."""
+        """Return `disk` with the tasks and volumes that used the most space in the latest search.
+
+        If the disk is nearly full, also start a new search when one is due.
+        """
         if disk.fullness <= DISK_RECOVERED:
             self._largest, self._measured_fullness = (), 0.0
         elif abs(disk.fullness - self._measured_fullness) >= MIN_CHANGE or self._clock.monotonic() >= self._expires_s:

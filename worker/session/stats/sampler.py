@@ -122,7 +122,7 @@ def build_report(before: NodeUsageSample, now: NodeUsageSample, period_s: float)
 
 
 def limit_traffic(rows: Sequence[Traffic]) -> tuple[Traffic, ...]:
-    """Return at most `MAX_ROWS` rows, keeping those of services first and then the tasks with most errors."""
+    """Return at most `MAX_ROWS` rows. Prefer per-service rows, and then the per-task rows with the most errors."""
     if len(rows) > MAX_ROWS:
         rows = sorted(rows, key=lambda row: (bool(row.task_id), -row.errors, -row.requests))[:MAX_ROWS]
     return tuple(rows)

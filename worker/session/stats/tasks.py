@@ -116,7 +116,8 @@ def _read_process(path: str) -> _Process | None:
     text = read_file(path)
     if not text:
         return None
-    fields = text.rpartition(b")")[2].split(maxsplit=22)  # the command name before it may contain anything
+    # Split after the last `)`, because the command name in parentheses may contain any character.
+    fields = text.rpartition(b")")[2].split(maxsplit=22)
     return _Process(int(fields[1]), int(fields[3]), sum(map(int, fields[11:15])), int(fields[21]))
 
 
