@@ -22,7 +22,7 @@ async def choose_driver(client: ContainerdConnection, state_dir: Path, requested
         requested: the requested driver; empty to select one automatically.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION if it does not work here, or the state directory already uses another.
+        SwarmError: FAILED_PRECONDITION if the driver does not work here, or the state directory uses a different one.
     """
     record = Path(driver_record_path(str(state_dir)))
     recorded = read_recorded_driver(record)
@@ -50,7 +50,7 @@ def pick_driver(requested: str, recorded: str, available: Mapping[str, str]) -> 
         available: containerd's drivers, each mapped to its error message, which is empty if it works.
 
     Raises:
-        SwarmError: FAILED_PRECONDITION, see `choose_driver`.
+        SwarmError: FAILED_PRECONDITION if `requested` conflicts with `recorded`, or no suitable driver works.
     """
     if requested and recorded and requested != recorded:
         raise precondition(

@@ -97,7 +97,8 @@ class Tasks:
             await self._sandboxes.create(container_id)
         request = pb.StartRequest(container_id=container_id, exec_id=exec_id)
         operation = f"start {_describe_process(container_id, exec_id)}"
-        # Block pauses during the start. The shim would wait for the frozen process, and never handle the resume.
+        # Keep the container from being paused during the start. Otherwise the shim would wait for the frozen process,
+        # and never handle the request to resume it.
         async with self._pause_lock(container_id).shared():
             return (await self._transport.call(self._stub.Start, request, operation, SLOW_TIMEOUT_S)).pid
 

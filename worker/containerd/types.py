@@ -173,7 +173,7 @@ class ContentInfo:
 
 @dataclass(frozen=True, slots=True)
 class UncommittedBlobWrite:
-    """An uncommitted write, of which `offset` bytes are stored. `total` is 0 if unknown."""
+    """A partly written blob. `offset` bytes are stored so far; `total` is its full size, or 0 if that is unknown."""
 
     ref: str
     offset: int

@@ -42,7 +42,8 @@ _READ_BYTES: Final = 256 * 1024
 class DataPlaneClient:
     """A connection to the data plane, opened with `connect`.
 
-    Exactly one task must iterate `events()`, which also receives the responses to the requests for counts.
+    Exactly one asyncio task must iterate `events()`. That loop reads the socket, so `counters`, `take_traffic` and
+    `take_version_counts` get no response without it.
     """
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -97,7 +98,9 @@ class DataPlaneClient:
         await self._send(Endpoints(payload=payload))
 
     async def send_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str]) -> None:
-        """Tell the data plane which nodes' tasks to avoid: `node_ids` always, `blocked_overlays` on overlay networks.
+        """Tell the data plane to avoid the tasks on nodes that this node cannot reach.
+
+        The nodes in `node_ids` are avoided for all clients; those in `blocked_overlays` only on overlay networks.
 
         Raises:
             SwarmError: UNAVAILABLE if the connection is lost.

@@ -72,8 +72,8 @@ class ControlHandler(Protocol):
 class ControlServer:
     """Accepts worker connections on a UNIX socket. The latest one to send `Configure` replaces the previous one.
 
-    A worker reports task namespaces on a second connection, because they also exist outside a cluster. There too, the
-    latest connection replaces the previous one.
+    A worker reports its tasks' network namespaces on a second connection, because the namespaces can exist while the
+    node is in no cluster. A new connection of that kind also replaces the previous one.
     """
 
     def __init__(self) -> None:

@@ -101,7 +101,8 @@ class EndpointTable:
     ) -> EndpointDiff:
         """Replace the sets of unreachable nodes, and return which services are affected.
 
-        `node_ids` cannot be reached at all. `blocked_overlays` are the nodes that only overlay networks cannot reach.
+        The nodes in `node_ids` cannot be reached at all. The nodes in `blocked_overlays` can be reached, but not over
+        overlay networks.
         """
         changed_nodes = (node_ids ^ self.unreachable_nodes) | (blocked_overlays ^ self._blocked_overlays)
         self.unreachable_nodes, self._blocked_overlays = node_ids, blocked_overlays
@@ -112,7 +113,10 @@ class EndpointTable:
         return task_id in self._backends
 
     def canaries(self, service_id: str) -> tuple[Backend, ...]:
-        """Return a service's canaries, including those on standby. Unreachable ones are left out if others remain."""
+        """Return a service's canary tasks, including standby canaries, which get none of the service's traffic.
+
+        A canary on an unreachable node is left out if other canaries can replace it.
+        """
         canaries = [backend for backend in self._by_service.get(service_id, ()) if backend.canary]
         avoided = avoided_backends(canaries, self.unreachable_nodes, self.neighbours.rows)
         return tuple(backend for backend in canaries if backend not in avoided)

@@ -82,7 +82,10 @@ def desired_listeners(
 
 
 class ListenerPlan(NamedTuple):
-    """Listener changes. Apply `stop` before `start`; a modified listener is in both. Ports in `free` are released."""
+    """The listeners to stop and then to start. A modified listener is in both lists.
+
+    `free` lists the stopped listeners that are not started again, so their ports must be released.
+    """
 
     stop: tuple[ListenKey, ...]
     free: tuple[ListenKey, ...]
@@ -100,8 +103,9 @@ def plan(current: ListenerSpecs, desired: ListenerSpecs) -> ListenerPlan:
 
 
 class ListenerSockets(NamedTuple):
-    """The sockets of one listener and the addresses they are bound to, both keyed by the address clients connect to.
+    """The bound sockets of one listener.
 
+    Both dicts are keyed by the address that clients connect to. `ports` gives the address that each socket is bound to.
     `note` is a warning for the user. It is empty if the listener is bound as requested.
     """
 
@@ -169,7 +173,7 @@ class ListenerManager:
         """Create the listener manager.
 
         Args:
-            on_followed: called when `is_behind` becomes false.
+            on_followed: called when a reconcile pass has caught up with all calls to `changed`.
         """
         self._on_reconciled = on_followed
         self.is_behind = False
@@ -200,7 +204,10 @@ class ListenerManager:
             await self._wait_for_change_or_retry()
 
     async def stop(self) -> None:
-        """Stop all listeners. The socket provider keeps its copies, so new clients queue for the next process."""
+        """Stop all listeners.
+
+        The socket provider keeps duplicates of the sockets, so new clients wait in the backlog for the next process.
+        """
         for key in tuple(self._active):
             await self._stop(key)
 

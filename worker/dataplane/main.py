@@ -106,7 +106,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 def parse_args(argv: Sequence[str] | None) -> DataPlaneSettings:
     """Parse the command line, and exit if it is invalid.
 
-    The extra options are for tests and benchmarks; swarmpyd does not pass them.
+    `--dns-port`, `--resolv-conf` and `--log-level` are for tests and benchmarks; swarmpyd does not pass them.
     """
     options = read_options(argv, more=("--dns-port", "--resolv-conf", "--log-level"))
     port = options.get("--dns-port")

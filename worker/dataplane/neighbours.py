@@ -12,7 +12,7 @@ from swarmpy.model.network import NetworkRow
 
 
 class NeighbourChanges(NamedTuple):
-    """The diff of one update: IDs of added, removed or modified tasks, of their services, and of changed networks."""
+    """The IDs of what one update added, removed or modified. `services` are the services of the changed tasks."""
 
     tasks: frozenset[str] = frozenset()
     services: frozenset[str] = frozenset()
@@ -53,7 +53,7 @@ class NeighbourTable:
         return frozenset(self._hosts.get(hostname, ()))
 
     def of_service(self, service_id: str) -> list[Neighbour]:
-        """Return a service's rows, ordered by task ID."""
+        """Return the entry of each of a service's tasks, ordered by task ID."""
         return [self._rows[task_id] for task_id in sorted(self._by_service.get(service_id, ()))]
 
     def apply(self, update: EndpointsUpdate) -> NeighbourChanges:

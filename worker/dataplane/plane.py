@@ -87,13 +87,13 @@ class EventLoopLagMeter:
         self.total_s = 0.0
 
     def pop_max_s(self) -> float:
-        """Return the maximum lag since the last call, in seconds."""
+        """Return the maximum event loop lag since the last call, in seconds."""
         self._was_read.set()
         greatest, self._max_s = self._max_s, 0.0
         return greatest
 
     async def run(self) -> None:
-        """Measure until cancelled."""
+        """Measure the event loop's lag until cancelled. Measuring starts with the first call to `pop_max_s`."""
         await self._was_read.wait()
         while True:
             delay_s = until_tick_s(self._clock, LAG_PERIOD_S)
@@ -199,7 +199,10 @@ class DataPlane:
         self._task_ports.sync(saved.tasks)
 
     async def listen(self) -> None:
-        """Rebind the restored ports, including those of VIPs. `problems` then lists any that another program took."""
+        """Bind the ports in the state saved by the previous data plane process, including the ports on VIPs.
+
+        Afterwards, `problems` lists the ports that another program has taken.
+        """
         if self._node_id:
             self._zone.vip_prefix = await self._claim()
         await self._listeners.reconcile()
@@ -255,9 +258,10 @@ class DataPlane:
             self._store.changed()
 
     def set_unreachable_nodes(self, node_ids: frozenset[str], blocked_overlays: frozenset[str] = frozenset()) -> None:
-        """Avoid the tasks on `node_ids` always, and those on `blocked_overlays` for clients on overlay networks.
+        """Avoid the tasks on nodes that this node cannot reach.
 
-        The sets are not saved to disk.
+        The nodes in `node_ids` are avoided for all clients; those in `blocked_overlays` only on overlay networks.
+        Neither set is saved to disk.
         """
         self._apply_change(self._table.set_unreachable_nodes(node_ids, blocked_overlays))
 

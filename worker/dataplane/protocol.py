@@ -45,8 +45,9 @@ class Endpoints(Message, frozen=True):
 
 
 class UnreachableNodes(Message, frozen=True):
-    """All nodes that the worker cannot reach. Sent only if `Hello.avoids_nodes` is set. `Configure` clears them.
+    """Lists all nodes that the worker cannot reach. A `Configure` message clears the list.
 
+    This message is sent only if the data plane supports it (`Hello.avoids_nodes`).
     `blocked_overlays` are the nodes that can be reached, except over overlay networks.
     """
 
@@ -139,11 +140,11 @@ class TaskServed(Message, frozen=True):
 class Hello(Message, frozen=True):
     """The reply to `Configure`, resent whenever a field changes.
 
-    All current `PortProblem`s follow it, so the worker should discard earlier ones.
+    The data plane then resends every current `PortProblem`, so the worker should discard the problems it has stored.
 
     `dns_port` is 0 and `vip_prefix` (such as "127.93") is empty until the node has acquired them. `revision` is the
-    last applied revision, or 0. Revisions are comparable only within one `cluster_id`. The flags are false for a
-    data plane of an older release, which keeps running while its worker is upgraded.
+    last applied revision, or 0. Revisions are comparable only within one `cluster_id`. The boolean fields announce
+    features. They are false for a data plane of an older release, which keeps running while its worker is upgraded.
     """
 
     dns_address: str

@@ -77,7 +77,7 @@ def _replacements(version: _Version) -> set[_Version]:
 
 
 def _served(backend: Backend, neighbours: Mapping[str, Neighbour]) -> set[TargetPort | str]:
-    """Return the target ports that a task has on its node, and the IDs of its networks."""
+    """Return what a task serves, as one set: its open target ports and the IDs of its networks."""
     row = neighbours.get(backend.task_id)
     ports = {TargetPort(port.target, port.transport) for port in backend.ports}.difference(backend.closed_ports)
     return {*ports, *(address.network_id for address in (row.addresses if row else ()))}

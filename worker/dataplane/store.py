@@ -19,7 +19,7 @@ from swarmpy.worker.dataplane.protocol import TaskNamespace
 
 WRITE_INTERVAL_S: Final = 1.0
 BACKENDS_PER_SECOND: Final = 10_000
-"""Above this many backends the write interval grows in proportion, which keeps saving at about 1% of a core."""
+"""With more backends than this, the write interval grows in proportion, so that saving costs about 1% of a core."""
 RETRY_S: Final = 10.0
 VERSION: Final = 1
 _ENCODER: Final = msgspec.msgpack.Encoder()
@@ -113,7 +113,10 @@ class EndpointStore:
             executor.shutdown(wait=False)
 
     def _replace(self, number: int, saved: SavedDataPlaneState) -> None:
-        """Write the file unless a newer write has finished. Runs in a thread, and may overlap one cancelled write."""
+        """Write the state file, unless a write with a higher `number` has already finished.
+
+        This runs in a thread. The thread of a cancelled write may still be running at the same time.
+        """
         with self._lock:
             if number > self._last_written:
                 _replace(self._path, saved)

@@ -37,7 +37,10 @@ class TaskPortForwarder:
         self._ports: frozenset[NodePort] = frozenset()
 
     def sync(self, tasks: Iterable[TaskNamespace]) -> bool:
-        """Sync the load balancer with the ports of the full task list. Return whether `desired_listeners()` changed."""
+        """Register the node ports of `tasks` with the load balancer, and remove the node ports that are gone.
+
+        `tasks` must list all of the node's tasks. Return whether the result of `desired_listeners()` has changed.
+        """
         before, self._ports = self._ports, frozenset(port for task in tasks for port in task.ports)
         services = {
             _service_name(port): ServiceEndpoint(_service_name(port), _service_name(port))

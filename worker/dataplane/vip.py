@@ -25,7 +25,10 @@ CLAIM_SOCKET_PREFIX: Final = f"{NODE_SOCKET_PREFIX}vips/"
 
 
 def candidates(node_id: str, previous: str = "") -> list[str]:
-    """Return all prefixes in a node-specific order, with the previously used one (`previous`) first."""
+    """Return the loopback /16 prefixes (such as "127.93") to try for VIPs, in an order derived from the node ID.
+
+    `previous`, the prefix that the node used before, comes first if it is valid.
+    """
     order = sorted(SECOND_OCTETS, key=lambda octet: hashlib.sha256(f"{node_id}/{octet}".encode()).digest())
     prefixes = [f"127.{octet}" for octet in order]
     if previous not in {f"127.{octet}" for octet in ACCEPTED_OCTETS}:

@@ -77,7 +77,7 @@ class VipTable:
 
     def _add_layout(self, batch: NftBatch) -> None:
         table = self._table
-        batch.add_table(table, owned=True)  # so that the delete cannot fail
+        batch.add_table(table, owned=True)  # deleting a missing table would fail, so make sure that it exists
         batch.delete_table(table)
         batch.add_table(table, owned=True)
         batch.add_set(

@@ -20,7 +20,7 @@ WAIT_FOR_TASK_S: Final = 10
 CERTIFICATE_LIST: Final = "certificates.list"
 PLACEHOLDER_FILE: Final = "placeholder.pem"
 PLACEHOLDER_NAME: Final = "no-certificate.invalid"
-"""The name in the certificate for clients that ask for no host, or for one without a certificate."""
+"""The name in the fallback certificate, which is served if a client sends no SNI or names a host without its own."""
 HEALTH_PATH: Final = "/.well-known/swarmpy/health"
 STICKY_COOKIE: Final = "swarmpy_task"
 CLIENT_TIMEOUT_S: Final = 300
@@ -59,8 +59,9 @@ class Listener(NamedTuple):
 class Site(NamedTuple):
     """A value of the `hosts` map. HAProxy's rules read an empty field as false, and any other text as true.
 
-    `ordinary` is set if the host's requests may skip the rules for special cases. Those are aliases, hosts without
-    HTTP/2, the access log, and hosts with several routes of which one has an allow list or a password.
+    `ordinary` is set if the host's requests may skip HAProxy's rules for special cases. It is empty for all hosts while
+    the access log is on. It is also empty for an alias, for a host without HTTP/2, and for a host with several routes
+    of which one has an allow list or a password.
     """
 
     host: str
@@ -77,8 +78,8 @@ class RouteOptions(NamedTuple):
     Attributes:
         users: the digest of the htpasswd text.
         prefix: the path to strip.
-        redirect_port: set if HAProxy adds the stripped prefix to the tasks' redirects again. It is the tasks' own port,
-            which those redirects may contain.
+        redirect_port: the port that the tasks listen on, which may appear in their redirects. It is set only if HAProxy
+            must put the stripped prefix back into those redirects.
         cookie_path: the path of a sticky route.
     """
 
@@ -167,7 +168,7 @@ def render_config(
         script_checksum=binascii.crc32(render_script(is_jailed=user is not None).encode()),
     )
     if public_https_port:
-        # Each relayed client takes two of HAProxy's connections.
+        # A client of the PROXY protocol ports is relayed to a second frontend, so it uses two of HAProxy's connections.
         text += _render_relay(listeners, connections // 2, is_jailed=user is not None)
     return text + "".join(
         "\n    ".join((f"backend {name} from tasks", *settings, _USE_PINNED_SERVER)) + "\n"
@@ -177,7 +178,7 @@ def render_config(
 
 
 def is_equivalent_old_config(running: str, wanted: str) -> bool:
-    """Return whether `running` is a configuration of 0.4.0 to 0.6.0 that can serve requests in place of `wanted`.
+    """Return whether `running` was written by swarmpy 0.4.0 to 0.6.0 and can serve requests in place of `wanted`.
 
     The rules of those releases differ by adding a second X-Forwarded-For line after a trusted proxy's line.
     Configurations from before 0.4.0 never match, because they set no buffer size.

@@ -46,7 +46,7 @@ log = structlog.get_logger()
 IDLE_POLL_S: Final = 1.0
 BUSY_POLL_S: Final = 0.1
 START_TIMEOUT_S: Final = 5.0
-"""How long HAProxy may be unavailable. After that, it is reported, and endpoint updates stop waiting for it."""
+"""How long HAProxy may be unavailable before a problem is reported and endpoint updates stop waiting for HAProxy."""
 SLOW_START_S: Final = 30.0
 """How long HAProxy may take to start, as on a busy machine that is booting, before that is reported as a problem."""
 SOCKET_RETRY_S: Final = 60.0
@@ -98,7 +98,7 @@ class EdgeController:
         self._on_status = on_status
         self._on_client_waiting = on_client_waiting
         self._wake = asyncio.Event()
-        # HAProxy is left alone while the state is None.
+        # The routes and certificates. While they are unknown (None), HAProxy is not reconfigured.
         self._state = self._saved = None if state_path is None else load_state(state_path)
         self._revision = 0
         self._table = build_table(self._state or EMPTY)
@@ -203,7 +203,7 @@ class EdgeController:
     async def take_route_sample(self) -> RouteSample | None:
         """Return the responses by route since the previous call, or None if they are unknown.
 
-        It uses the counters that `take_traffic` has read, because reading those of many routes is slow.
+        This reuses the HAProxy counters that `take_traffic` last read, because reading them is slow with many routes.
         """
         before, now = self._route_reading, self._traffic_reading
         self._route_reading = now
@@ -264,7 +264,10 @@ class EdgeController:
                 await wait_with_timeout(self._clock, delay_s, self._wake.wait())
 
     async def _follow_local_sources(self) -> None:
-        """Reconcile whenever a kernel route changes, so that a new container is excluded before its program starts."""
+        """Trigger a reconcile pass whenever the kernel's routing table changes.
+
+        This bars a new container's address from the PROXY protocol ports before the container's program starts.
+        """
         async for _ in watch_changes(self._clock, settle_s=0.0):
             self._wake.set()
 
@@ -375,7 +378,10 @@ class EdgeController:
         return current
 
     async def _sync_admission(self, state: EdgeState) -> None:
-        """Update the sources that may send a PROXY header. This needs no endpoints, and so no manager."""
+        """Update HAProxy's lists of the addresses that may send a PROXY protocol header.
+
+        The lists do not depend on service endpoints, so this works even while no manager is reachable.
+        """
         if self._read_local_sources is None:
             return
         try:
@@ -434,7 +440,7 @@ class EdgeController:
         return frozenset(server.task_id for server in active)
 
     async def _save(self, state: EdgeState | None) -> list[str]:
-        """Store the state if it has changed, and return the problem if that fails."""
+        """Write the routes and certificates to disk if they changed. Return the error message, if any, in a list."""
         if state is None or state is self._saved or self._state_path is None:
             return []
         try:

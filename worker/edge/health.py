@@ -43,11 +43,14 @@ class RouteHealthCheck:
         self._source, self._clock, self._on_change = source, clock, on_change
         self._ports: list[tuple[str, int]] = []
         self._ports_changed = asyncio.Event()
-        self._checks = 0  # each check starts at the next task, so that the nodes do not all probe the same one
+        self._checks = 0  # each check starts one task later, so that the nodes do not all probe the same task
         self.is_cut_off: bool | None = None
 
     def set_ports(self, ports: Collection[tuple[str, int]]) -> None:
-        """Set the addresses and ports of the ready tasks. If a task is on this node, no probes are sent."""
+        """Set the addresses and ports of the ready tasks to probe.
+
+        If any task is on this node, the node can reach a task, so it counts as healthy and sends no probes.
+        """
         data_addr = self._source().data_addr
         to_probe = [] if any(address == data_addr for address, _ in ports) else probe_order(ports)
         if to_probe != self._ports:

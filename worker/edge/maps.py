@@ -69,7 +69,8 @@ def build_table(state: EdgeState) -> RouteTable:
         problems.append(f"this node cannot serve the routes {invalid[:500]}: remove them, or upgrade the node")
     if len(valid) > MAX_ROUTES:
         problems.append(f"a node serves at most {MAX_ROUTES} routes, but there are {len(valid)}: remove some")
-    # Routes beyond the limit stay in the maps and get a 503. Otherwise a shorter path would take their requests.
+    # Routes beyond the limit stay in the maps and get a 503. If they were left out, their requests would go to a
+    # route with a shorter path prefix.
     routes = {route.id: route for route in valid}
     maps: Maps = {name: {} for name in MAP_NAMES}
     route_counts = Counter(route.spec.host for route in valid)

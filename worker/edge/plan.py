@@ -73,7 +73,7 @@ class Server(NamedTuple):
 
     @classmethod
     def parse(cls, backend: str, name: str) -> Server:
-        """Return the server with these names. Raises ValueError if they are not ours."""
+        """Parse HAProxy's backend and server names. Raises ValueError if they are not in swarmpy's format."""
         route_id, service_id, task_id, port, address = name.split(":", 4)
         slot = int(backend[4:])
         grpc, tls = backend == backend_names(slot)[True], port.endswith(_TLS_MARK)
@@ -81,10 +81,10 @@ class Server(NamedTuple):
 
 
 class Source(NamedTuple):
-    """The address from which HAProxy connects to tasks: the node's data address, or the kernel's choice in the mesh.
+    """The source address of HAProxy's connections to tasks.
 
-    HAProxy cannot change the source address of an existing server. Leaving the choice to the kernel for mesh addresses
-    keeps every source correct when the node switches to the mesh, so HAProxy need not be restarted then.
+    It is `data_addr`, except for tasks in `mesh_range`, where the kernel chooses it. HAProxy cannot change the source
+    address of an existing server, so leaving the choice to the kernel avoids a restart when the node joins the mesh.
     """
 
     data_addr: str
@@ -206,11 +206,11 @@ def _assign_slots(table: RouteTable, current: HaproxyContents) -> dict[str, int]
 
 
 def with_removed_routes(current: HaproxyContents, desired: HaproxyContents) -> HaproxyContents | None:
-    """If `desired` removes routes, return an intermediate state in which they work but match no new request.
+    """Return `desired` plus what in-flight requests to removed routes still need, or None if no route is kept.
 
-    A request is matched in steps: its host, the host's routes, and then a route's options, slot and servers. A route
-    that moves to another service gets a new ID, so it counts as removed. A route is not kept if another route needs its
-    slot at once.
+    HAProxy matches a request in steps: its host, the host's routes, and then a route's options, slot and servers. The
+    result keeps a removed route's later steps, but matches no new request to it. A route that moves to another service
+    gets a new ID, so it counts as removed. A route is not kept if another route needs its slot at once.
     """
     slots_in_use = set(desired.maps["slots"].values())
     removed = {route_id for route_id, slot in current.maps["slots"].items() if slot not in slots_in_use}
@@ -233,7 +233,8 @@ def plan_commands(current: HaproxyContents, desired: HaproxyContents, source: So
     """Yield the commands that turn `current` into `desired`, in an order that keeps the remaining routes working."""
     slots_in_use = set(desired.maps["slots"].values())
     for route_id, slot in current.maps["slots"].items():
-        # Delete a removed route's entry first if its slot is reused, or it would reach another route's tasks.
+        # If a removed route's slot is reused, delete the route's entry first. Otherwise its requests would reach the
+        # tasks of the route that now has the slot.
         if route_id not in desired.maps["slots"] and slot in slots_in_use:
             yield ("del", "map", "slots.map", route_id)
     yield from _put_entries("latency", current.maps["latency"], desired.maps["latency"])
@@ -243,7 +244,8 @@ def plan_commands(current: HaproxyContents, desired: HaproxyContents, source: So
             yield ("add", "server", server.path, target, *server.options, *source.options_for(server))
     # Add the sticky entries now, before the servers are enabled and hand out their cookies.
     yield from _put_entries("sticky", current.maps["sticky"], desired.maps["sticky"])
-    # Raise weights before enabling and lower them after disabling, so that a canary never exceeds a small share.
+    # Raise weights before servers are enabled, and lower weights after servers are disabled. This keeps a canary from
+    # briefly getting much more than its share of the requests.
     weights = [(s, current.weights.get(s, 1), desired.weights.get(s, 1)) for s in current.weights | desired.weights]
     yield from (("set", "weight", server.path, str(new)) for server, old, new in weights if new > old)
     for server, enabled in desired.servers.items():

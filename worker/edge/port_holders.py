@@ -16,7 +16,7 @@ _DOCKER_PROGRAMS: Final = ("docker-proxy", "dockerd")
 
 
 class PortHolders:
-    """Finds the program that listens on a port. That scans all processes, so it is done once for each socket."""
+    """Finds the program that listens on a port. The search scans all processes, so its result is cached per socket."""
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[Set[int], str]] = {}

@@ -51,8 +51,8 @@ class ProcessSettings(NamedTuple):
 class Publisher(NamedTuple):
     """A service that publishes, on this node, one of the ports that routes need.
 
-    `is_diverting` is set for host mode: the kernel then forwards the connections to its task, even if HAProxy has the
-    port.
+    `is_diverting` is set if the service publishes the port in host mode. The kernel then forwards connections to the
+    service's task, even if HAProxy is listening on the port.
     """
 
     service: str
@@ -164,7 +164,7 @@ class HaproxyProcess:
         return self._configured
 
     def outside_addresses(self) -> list[str]:
-        """Return the addresses that routes are served on. Private IPv4 addresses, mostly of bridges, are left out.
+        """Return this machine's addresses on which HAProxy listens, except private IPv4 ones (mostly bridges).
 
         Raises:
             OSError: the machine's addresses cannot be read.
@@ -222,7 +222,7 @@ class HaproxyProcess:
         return list(dict.fromkeys(messages))
 
     async def _check_restart(self, wanted: ProcessSettings) -> None:
-        """Raise if these settings would stop a running HAProxy whose program is missing or broken."""
+        """Raise if `wanted` requires restarting HAProxy, but the HAProxy executable is missing or broken."""
         if self._find_program_error is None or (error := await self._find_program_error()) is None:
             return
         is_running = self._config_path.exists() and json_lines.is_listening(str(self.admin_socket))
@@ -239,7 +239,7 @@ class HaproxyProcess:
         return config.is_equivalent_old_config(running, rendered) and not await self._has_lost_routes()
 
     async def _has_lost_routes(self) -> bool:
-        """Return whether HAProxy has stopped or restarted, so that another restart cuts no connection."""
+        """Return whether HAProxy is stopped, or has restarted and has no routes yet. Restarting it is then harmless."""
         try:
             return not has_loaded_routes(await RuntimeApi(self.admin_socket).read_map("settings"))
         except SwarmError:
@@ -297,9 +297,10 @@ def _new_placeholder_pem(now: float) -> str:
 
 
 def _find_user(config_path: Path) -> tuple[int, int] | None:
-    """Return the IDs of the package's `haproxy` user, or else of `nobody`; None if we are unprivileged already.
+    """Return the UID and GID that HAProxy should switch to, or None if this process is not root.
 
-    An existing configuration keeps its IDs. Purging the package deletes the user, and other IDs would restart HAProxy.
+    These are the IDs of the `haproxy` user, or else of `nobody`. IDs in an existing configuration take precedence,
+    because purging the haproxy package deletes the user, and changing the IDs would restart HAProxy.
     """
     if os.geteuid() != 0:
         return None

@@ -34,11 +34,11 @@ _STAT_COLUMNS: Final = (
 
 
 class ServerStats(NamedTuple):
-    """A server's counters since it was added.
+    """HAProxy's counters for one backend server, since the server was added.
 
-    `responses` counts those with status 1xx to 5xx. `latency_s` is the mean response time of the last 1,024 requests.
-    `requests` counts those sent to the server, and `retries` those that were sent again because it failed.
-    `broken_off` counts the responses that it did not finish.
+    `responses` has one count per status class, 1xx to 5xx. `latency_s` is the mean response time of the last 1,024
+    requests. `requests` counts the requests sent to the server, and `retries` the requests that were sent again because
+    the server failed. `broken_off` counts the responses that the server did not finish.
     """
 
     active: int = 0

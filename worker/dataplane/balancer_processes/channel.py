@@ -66,7 +66,7 @@ class Channel(Generic[M]):
     def take_descriptor(self) -> int | None:
         """Return the current message's file descriptor, which the caller then owns.
 
-        Return None if it was dropped because this process is at its open file limit.
+        Return None if the kernel dropped the descriptor because this process is at its open file limit.
         """
         return self._descriptors.popleft()
 
@@ -112,7 +112,7 @@ class Channel(Generic[M]):
             self.close(f"read failed: {error}")
 
     def _read_once(self) -> None:
-        # The kernel ends a read after the bytes that carried a descriptor, so each read has at most one.
+        # The kernel ends a read after the bytes that carried a descriptor, so a read yields at most one descriptor.
         data, rights, flags, _ = self._sock.recvmsg(_READ_BYTES, _ANCILLARY_BYTES)
         if rights or flags & socket.MSG_CTRUNC.value:
             self._descriptors.append(_DESCRIPTOR.unpack(rights[0][2])[0] if rights and rights[0][2] else None)

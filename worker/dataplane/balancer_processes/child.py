@@ -59,7 +59,7 @@ class LoadBalancerSubprocess:
         self._versions: tuple[VersionCounts, ...] = ()
 
     def take_version_counts(self) -> tuple[VersionCounts, ...]:
-        """Return the requests by version that the child has reported since the previous call."""
+        """Return the request counts per service version that the child has reported since the previous call."""
         rows, self._versions = self._versions, ()
         return rows
 
@@ -103,7 +103,7 @@ class LoadBalancerSubprocess:
     def busy(self) -> frozenset[str]:
         """Return the removed backends (task IDs) that still have connections in the child process.
 
-        Those whose removal the child has not confirmed yet are included.
+        A removed backend also counts as busy until the child has confirmed the removal.
         """
         return self._busy.union(self._unconfirmed)
 
@@ -132,7 +132,8 @@ class LoadBalancerSubprocess:
             case messages.Counts():
                 self.rows = message.rows
                 self.traffic.add(message.traffic)
-                self._is_ready |= not self._is_stopping  # a child that starts during shutdown has nothing to stop
+                # A child that starts during shutdown never becomes ready, so `stop` does not wait for it.
+                self._is_ready |= not self._is_stopping
             case messages.Versions():
                 self._versions = merge_counts(message.rows + self._versions)
             case messages.Stopped():

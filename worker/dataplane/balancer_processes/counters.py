@@ -22,7 +22,8 @@ _key: Final = attrgetter(*_KEY_FIELDS)
 class CounterTotals:
     """Sums counter rows across load balancers so that totals never decrease.
 
-    If one load balancer drops a row or exits, its last values still count while any other reports that row.
+    If a load balancer stops reporting a row, or exits, its last values stay in that row's total. The row is dropped
+    once no load balancer reports it.
     """
 
     def __init__(self) -> None:
@@ -86,6 +87,9 @@ class TrafficBuffer:
         self._increments = merge_traffic((*self._increments, *closed))[:MAX_ROWS]
 
     def take(self) -> list[Traffic]:
-        """Return the increments since the previous call, and the open connections. A task may have two rows."""
+        """Return the traffic counted since the previous call, followed by the numbers of open connections.
+
+        A task may appear in both parts, and then has two rows.
+        """
         increments, self._increments = self._increments, []
         return increments + self._open

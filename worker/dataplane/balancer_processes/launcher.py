@@ -45,7 +45,8 @@ async def child_process(sock: socket.socket, *, log_level: str, source: str) -> 
         OSError: the process cannot be started.
     """
     with sock:
-        # The event loop's subprocess support forks, which would copy the page tables of the whole endpoint table.
+        # Avoid the event loop's subprocess API. It forks, which copies this process's page tables, and the endpoint
+        # table can make those large.
         process = subprocess.Popen([*_COMMAND, log_level, source], stdin=sock.fileno())  # noqa: ASYNC220  # see above
     try:
         yield
@@ -55,7 +56,7 @@ async def child_process(sock: socket.socket, *, log_level: str, source: str) -> 
 
 
 async def _reap(process: subprocess.Popen[bytes]) -> None:
-    """Reap a killed process. If that takes too long, `subprocess` reaps it when it next starts a process."""
+    """Wait briefly to reap a killed process. After a timeout, `subprocess` reaps it during a later `Popen` call."""
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(_REAP_TIMEOUT_S):
             while process.poll() is None:  # noqa: ASYNC110  # a thread that waits would slow each system call down

@@ -26,7 +26,7 @@ log = structlog.get_logger()
 
 
 def main(log_level: str, source: str) -> None:
-    """Serve until the data plane closes the socket, or dies."""
+    """Proxy connections until the parent (the data plane) exits or closes the socket that is this process's stdin."""
     for number in (signal.SIGTERM, signal.SIGINT):  # a signal to the whole node is for the data plane to handle
         signal.signal(number, signal.SIG_IGN)
     logs.configure("balancer", level=log_level)

@@ -71,9 +71,10 @@ class LocalNetworkNameIndex:
         return tuple(dict.fromkeys(address for candidates in addresses for address in candidates))
 
     def owner(self, scope: Collection[str], address: IPv4Address) -> tuple[str, ...] | None:
-        """Return the PTR labels for an address: () if it is unassigned, None if it is outside the networks in `scope`.
+        """Return the DNS name of the task that has `address`, as labels for a PTR record.
 
-        Use the task's first name that is valid in DNS. A container name may be too long or end with a dot.
+        Return () if no task has the address, and None if the address is outside the networks in `scope`.
+        The task's first valid DNS name is used, because a container name may be too long or end with a dot.
         """
         endpoints = [
             endpoint

@@ -43,7 +43,8 @@ class CacheEntry(NamedTuple):
     """A cached response.
 
     Attributes:
-        turns: endless round-robin rotations of the response, without the ID. The question is in lower case.
+        turns: endlessly yields the response with its records rotated one step further each time. The response lacks
+            the ID, and its question is in lower case.
         end: the offset after the question.
         uses: a mutable hit counter (a one-element list).
     """
@@ -230,7 +231,10 @@ class Responder:
     def _build_rotations(
         self, query: Query, question: bytes, answers: list[bytes], additionals: list[bytes]
     ) -> tuple[Iterator[bytes], int]:
-        """Return an endless iterator over round-robin rotations of the response, and its cache size in bytes."""
+        """Return an endless iterator of responses, and the number of bytes that the iterator takes in the cache.
+
+        Each response starts at the next record of `answers`, which gives round-robin DNS.
+        """
         if not answers:
             response = question.join(self._encode_empty(query, RCode.NOERROR, _soa(query)))
             return itertools.repeat(response), len(response)

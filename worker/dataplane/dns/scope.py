@@ -198,7 +198,7 @@ class NetworkScopedDnsView(DnsView):
     def _members(self, endpoint: ServiceEndpoint, network_ids: Scope, part: str = "") -> tuple[Backend, ...]:
         """Return the tasks of a service that can be looked up by their own hostname, slot or ID.
 
-        These are its backends, and its other tasks that have `is_named` set, such as those that are not ready yet.
+        Besides the service's backends, these include tasks that are not ready yet (see `Neighbour.is_named`).
         """
         backends = self.candidates(part, endpoint)
         listed = {backend.task_id for backend in backends}
@@ -217,8 +217,8 @@ class NetworkScopedDnsView(DnsView):
     def _services(self, name: str) -> list[tuple[ServiceEndpoint, Scope]]:
         """Return the services that `name` refers to, each with the client's networks on which it has that name.
 
-        The service of the client's stack with that short name comes first, then a service with exactly that name, and
-        then all that have it as an alias.
+        Only the best kind of match is returned: the service `<stack>_<name>` in the client's stack, or else the service
+        called exactly `name`, or else all services that have `name` as an alias.
         """
         network_ids: defaultdict[str, set[str]] = defaultdict(set)
         for network_id in self._scope:
@@ -262,9 +262,9 @@ class NetworkScopedDnsView(DnsView):
     def _service_addresses(
         self, endpoint: ServiceEndpoint, network_ids: Scope, ready: tuple[Backend, ...]
     ) -> Iterable[str]:
-        """Return the addresses for a service name on these networks: its VIP, or else those of its ready tasks.
+        """Return the service's VIP on one of these networks, or the addresses of its ready tasks if it has no VIP.
 
-        A service that is moving between networks has a VIP on both. Pick the one with more ready tasks.
+        A service that is moving between networks has a VIP on both. The network with more ready tasks is used.
         """
         with_vip = [
             service_network
@@ -354,7 +354,10 @@ def _slot_label(row: Neighbour) -> str:
 
 
 def _ptr_labels(endpoint: ServiceEndpoint, row: Neighbour | None, network_id: str) -> tuple[str, ...]:
-    """Return the PTR labels of a service, task or standalone container. The name resolves back to its address."""
+    """Return the name, as DNS labels, that a reverse lookup gives for a service, task or standalone container.
+
+    A forward lookup of that name returns the original address.
+    """
     if row is None:
         return (endpoint.name,)
     if row.task_id != endpoint.service_id:

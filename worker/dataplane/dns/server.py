@@ -95,7 +95,7 @@ class DnsServer:
     def _defer_response(
         self, responder: Responder, packet: bytes, _query: Query, send: Callable[[bytes], None]
     ) -> None:
-        """Defer the response to a local client until the VIP ports it is about to connect to are open."""
+        """Delay a DNS response until the ports on the service's VIP are open, because the client will connect next."""
 
         def respond() -> None:
             response = responder.reply(packet)
@@ -172,7 +172,7 @@ class DnsServer:
             undo.pop_all()
 
     async def close(self) -> None:
-        """Stop serving. The socket provider keeps its copies of the sockets."""
+        """Stop serving. The ports stay bound, because the socket provider keeps duplicates of the sockets."""
         if self._udp is not None:
             self._udp.close()
         await self._tcp.close()

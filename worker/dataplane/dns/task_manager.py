@@ -33,7 +33,7 @@ from swarmpy.worker.dataplane.sockets import Port, SocketProvider, bind_socket
 
 CHECK_INTERVAL_S: Final = 2.0
 CACHE_BYTES: Final = 8 << 20
-"""Total size of the response caches of all tasks, split evenly between scopes (sets of networks)."""
+"""Total size of the tasks' response caches, split evenly. Tasks of one service on the same networks share a cache."""
 T = TypeVar("T")
 log = structlog.get_logger()
 
@@ -132,7 +132,7 @@ class TaskDnsManager:
         """Replace the full set of namespaces."""
         self._registered.clear()
         self._zone.local.clear()
-        self._has_removals = True  # a previous process may have left sockets of tasks unknown to this one
+        self._has_removals = True  # the previous data plane process may have left sockets for tasks that are now gone
         self.serve(namespaces)
 
     def changed(self, tokens: Iterable[str], tasks: Iterable[str], *, networks: bool) -> None:
@@ -315,7 +315,7 @@ class TaskDnsManager:
         return found
 
     def _release_scope(self, scope: _TaskScope) -> None:
-        """Drop the DNS responders and caches for a set of networks, if no task is on exactly that set any more."""
+        """Drop the DNS responders and caches of `scope` (networks, stack and service) if no task uses them any more."""
         if all(running.scope != scope for running in self._running.values()):
             for responder in self._scopes.pop(scope):
                 self._retired_counters.update(responder.counters())

@@ -20,7 +20,7 @@ MAX_CONNECTIONS: Final = 32
 
 
 class DnsResponderPair(NamedTuple):
-    """The UDP and TCP responders shared by tasks on the same set of networks."""
+    """The UDP and TCP responders shared by the tasks that have the same networks, stack and service."""
 
     udp: Responder
     tcp: Responder

@@ -114,7 +114,8 @@ class DnsConnection(asyncio.Protocol):
         responder: returns the responder for a client address.
         on_activity: called with the connection on any activity.
         on_closed: called with `(connection, None)` when it closes.
-        on_deferred: resolves external names. Its responses may be sent out of order.
+        on_deferred: handles queries that cannot be answered at once, such as those for external names. Its responses
+            may be sent out of order.
     """
 
     def __init__(

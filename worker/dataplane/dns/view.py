@@ -56,7 +56,10 @@ class DnsView(ABC):
         """Resolve `<part>.<service>`, where `part` is `tasks`, `canary`, a slot or a task ID."""
 
     def candidates(self, part: str, endpoint: ServiceEndpoint) -> tuple[Backend, ...]:
-        """Return the backends among which `<part>.<service>` selects."""
+        """Return the service's backends that a query for `<part>.<service>` can match.
+
+        `part` is `tasks`, `canary`, a slot number or a task ID. It is empty for the plain service name.
+        """
         table, service_id = self.zone.table, endpoint.service_id
         if part == CANARY:
             return table.canaries(service_id)

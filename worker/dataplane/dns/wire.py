@@ -152,9 +152,10 @@ def _read_additionals(packet: bytes, offset: int, count: int) -> Edns | None:
 def encode_header(
     flags: int, rcode: int, answers: int, authorities: int, additionals: int, *, questions: int = 1
 ) -> bytes:
-    """Return the ten header bytes after the ID, for an authoritative response to a query with `flags`.
+    """Return the ten header bytes after the ID, for the response to a query with `flags`.
 
-    TC and RA are copied from `flags`, so the caller sets them there.
+    The response is marked authoritative unless `rcode` is an error other than NXDOMAIN. To set the TC (truncated) or RA
+    (recursion available) bit in the response, the caller adds it to `flags`.
     """
     echoed = flags & (OPCODE_MASK | RD | CD | TC | RA)
     bits = QR | AA | echoed | (rcode & 0xF)

@@ -82,7 +82,7 @@ class ResolvedName:
 
 
 class NetworkServiceIndex:
-    """Maps (network, lower-cased name or alias), (network, VIP) and (network, first hostname) to service IDs."""
+    """Finds the IDs of a network's services by lower-cased name or alias, by VIP, or by the hostname of slot 1."""
 
     def __init__(self) -> None:
         self._named: defaultdict[tuple[str, str], set[str]] = defaultdict(set)

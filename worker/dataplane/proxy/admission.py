@@ -33,7 +33,10 @@ def admit(shared: BalancerState, pool: BackendPool, sock: Socket, is_http: bool,
 
 
 def hand_over(shared: BalancerState, pool: BackendPool, sock: Socket, is_http: bool, preamble: bytes) -> bool:
-    """Offer a client, with the next backend in the rotation, to other processes. Return whether one took it."""
+    """Offer a client connection to the other load balancer processes, and return whether any of them took it.
+
+    The offer names the backend to use, which is the next one in this process's round-robin order.
+    """
     offer, member, service = shared.hand_over, pool.rotation.next(), pool.service
     if offer is None or member is None:
         return False

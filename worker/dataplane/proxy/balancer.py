@@ -195,7 +195,7 @@ class LoadBalancer:
         admit(self._shared, pool, sock, arrival.is_http, arrival.preamble)
 
     def counters(self) -> list[TrafficCounterRow]:
-        """Return a row for each target port listened on, followed by rows of its backends."""
+        """Return the counters: for each target port that has a listener, a row of totals and then a row per backend."""
         pools = itertools.chain.from_iterable(service.pools.values() for service in self._services.values())
         return list(itertools.chain.from_iterable(pool.rows() for pool in pools))
 
@@ -219,7 +219,10 @@ class LoadBalancer:
     # -- graceful shutdown, in three phases
 
     async def announce_shutdown(self) -> None:
-        """Shutdown phase 1: add `Connection: close` to responses; wait up to `announce_timeout_s` for clients."""
+        """Shutdown phase 1: add `Connection: close` to HTTP responses, and wait for those connections to close.
+
+        The wait lasts at most `limits.announce_timeout_s`.
+        """
         shared = self._shared
         shared.draining = True
         notified = {connection for connection in shared.connections if connection.can_announce_close()}

@@ -82,7 +82,7 @@ class BalancerState:
             self.on_client_waiting(service.service_id)
 
     def stop_waiting_for(self, connection: ProxyConnection) -> None:
-        """Stop waiting for a connection in the current shutdown phase."""
+        """Remove `connection` from the connections that the current shutdown phase is waiting for."""
         self.leaving.discard(connection)
         if not self.leaving:
             self.left.set()
@@ -254,8 +254,8 @@ class ProxyConnection:
     def retry(self) -> None:
         """Retry the backends that failed, unless the client hung up without sending anything.
 
-        A client that half-closes after its request still expects a response. For HTTP, that request has already been
-        read.
+        A client that half-closes after its request still expects a response. An HTTP request has already been read by
+        now, so both received and unread bytes count.
         """
         if self.client.hung_up and not (self.client.received_bytes or self.client.has_input()):
             self.close()
@@ -287,7 +287,10 @@ class ProxyConnection:
         self.abort()
 
     def on_withdrawn(self) -> None:
-        """Handle the backend's withdrawal: move a pending connect elsewhere, but let an established one finish."""
+        """Handle the backend's removal from load balancing.
+
+        If the connect is still in progress, try another backend. An established connection is left to finish.
+        """
         if self._dial is not None:
             self._drop_dial()
             self.dial()

@@ -129,9 +129,10 @@ class HttpConnection(TcpConnection):
             self.client.blocked = True
 
     def _should_switch(self, pacer: SwitchPacer) -> bool:
-        """Return whether the rotation assigns a new request to another service version than the connected backend's.
+        """Return whether the next request should move to a backend that runs a different version of the service.
 
-        Without such switches, persistent connections would never reach a canary, or give it far more than its weight.
+        The round-robin order decides. If keep-alive connections never moved, a canary would get either no requests or
+        far more than its share.
         """
         member, rotation = self.member, self.pool.rotation
         if member is None or not pacer.is_due(self.exchange.started, self.shared.clock.monotonic()):
@@ -282,7 +283,10 @@ class HttpConnection(TcpConnection):
         return self.is_tunnel() or not self.exchange.idle
 
     def on_closing(self) -> None:
-        """Close the connection if it is between requests. Serve a pending request, and let a new client send one."""
+        """Handle the last shutdown phase: close the connection if it is idle between requests.
+
+        A pending request is still served. A client that has not sent any request yet gets a moment to do so.
+        """
         if self.finishing or not self.exchange.idle or self.client.has_input():
             return
         if self.exchange.started:
@@ -325,7 +329,7 @@ class HttpConnection(TcpConnection):
             self._on_upstream_gone(broken=True)
         elif not end.waits_for_peer():
             end.hung_up = True
-            end.pump()  # forward what it sent before failing; this method runs again at EOF
+            end.pump()  # forward what the backend sent before it failed; this method runs again at EOF
 
     def on_flushed(self, end: ProxySocket) -> None:
         if self.is_tunnel():

@@ -176,8 +176,8 @@ class HttpTracker:
     def _reparse(self, data: bytes) -> None:
         """Re-parse a request that has an unknown method or an Upgrade header, in a form that llhttp accepts.
 
-        The server may ignore the upgrade, so data after the headers is treated as the body. The protocol switches only
-        with the response.
+        The server may ignore the upgrade, so data after the headers is treated as the body. The connection changes
+        protocol only if the response accepts the upgrade.
         """
         line = _REQUEST_LINE.match(data)
         if line is None:

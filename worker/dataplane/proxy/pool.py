@@ -146,7 +146,7 @@ class PooledBackend:
         self._taken = (0, 0, 0)
 
     def take_traffic(self, service_id: str) -> Traffic | None:
-        """Return the counts since the previous call; None if the backend was unused."""
+        """Return the connections, requests and errors since the previous call, or None if the backend was unused."""
         errors = self.failed + self.server_errors + self.failed_requests
         before, now = self._taken, (self.connections, self.requests + self.failed_requests, errors)
         if before == now and not self.attached:
@@ -166,7 +166,7 @@ class PooledBackend:
 
         Args:
             has_bytes: data will be sent right after connecting, so the handshake's final ACK can ride on it.
-            tos: see `client_tos`.
+            tos: the IP type-of-service byte to set on the socket (see `client_tos`); 0 leaves the default.
         """
         try:
             sock = Socket(self.family, _STREAM)
@@ -209,7 +209,7 @@ class PooledBackend:
         return sock
 
     def _bind(self, sock: Socket) -> None:
-        """Bind to the data address, even if the route to the backend would pick another source address."""
+        """Make `self.source` the socket's source address, even if the route to the backend would pick another."""
         try:
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_BIND_ADDRESS_NO_PORT, 1)
             sock.bind((self.source, 0))

@@ -163,7 +163,10 @@ class ProxySocket:
         return size
 
     def _buffer_unsent(self, sent: int, size: int) -> bool:
-        """Buffer the unsent part of `size` bytes. Return whether there may be more to read now."""
+        """Buffer what the peer did not accept, after `size` bytes were read and `sent` of them were written.
+
+        Return whether there may be more to read now.
+        """
         if sent == size:
             # A short read drained the socket, so new data or EOF will trigger a new epoll edge.
             return size == self._buffer_bytes or self.hung_up
@@ -177,7 +180,7 @@ class ProxySocket:
             self.fail_reading()
 
     def _on_send_error(self, error: OSError) -> int:
-        """Handle a send error: return 0 if the socket is merely full, otherwise fail it and return `_FAILED`."""
+        """Handle a send error. Return 0 if the socket is only full; otherwise mark it failed and return `_FAILED`."""
         if isinstance(error, BlockingIOError):
             return 0
         self.fail_writing()

@@ -26,7 +26,7 @@ _STREAM: Final = select.EPOLLIN | select.EPOLLOUT | select.EPOLLRDHUP | select.E
 _LISTENER: Final = select.EPOLLIN
 _BATCH: Final = 256
 _BATCHES: Final = 4
-"""epoll batches per wake-up, so that events arriving meanwhile are handled without another loop iteration."""
+"""The maximum number of epoll polls per wake-up. Polling again handles new events without another loop iteration."""
 
 
 class EventHandler(Protocol):

@@ -14,7 +14,7 @@ Each switch closes a backend connection, whose local port then stays in TIME_WAI
 
 
 class VersionTally:
-    """Counts the HTTP requests to one service version, to check a rollout's limits; see `VersionCounts`."""
+    """Counts the HTTP requests to one service version, so that a rollout's error and latency limits can be checked."""
 
     __slots__ = ("_deadlines_s", "errors", "max_latency_s", "requests", "slow", "timed")
 

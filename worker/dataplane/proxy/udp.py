@@ -28,7 +28,8 @@ _MAX_HELD: Final = 1024
 class _PacketInfo(NamedTuple):
     """The layout of IP_PKTINFO or IPV6_PKTINFO data, used to respond from the address that a datagram was sent to.
 
-    `asked` locates that address in received data. `before` is the padding that precedes it in sent data.
+    `asked` is the position of that address in received ancillary data. `before` is the padding that precedes the
+    address in sent ancillary data.
     """
 
     level: int
@@ -85,7 +86,7 @@ class UdpFlow:
         self.bytes_out = 0
 
     def forward(self, data: memoryview | bytes) -> bool:
-        """Send a datagram to the backend. Return False if it refused the previous one (ICMP port unreachable)."""
+        """Send a datagram. Return False if the backend refused the previous datagram (ICMP port unreachable)."""
         try:
             self.sock.send(data)
         except ConnectionRefusedError:

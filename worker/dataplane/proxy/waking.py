@@ -26,7 +26,7 @@ class WakePacer:
         self._releasing: set[BackendPool] = set()
 
     def release(self, pool: BackendPool) -> None:
-        """Give each client that is waiting now one more try, unless that is already under way."""
+        """Let the pool's waiting clients retry, a few at a time. Do nothing if the pool is already being released."""
         if pool.waiting and pool not in self._releasing:
             self._releasing.add(pool)
             self._release_batch(pool, (client for client in tuple(pool.waiting) if client in pool.waiting))
