@@ -74,12 +74,12 @@ def remove_contents(directory: Path, on_error: OnError = raise_error) -> None:
 
 
 def disk_usage_bytes(directory: Path) -> int:
-    """Return the space that the files in a tree take, as far as they can be read."""
+    """Return the disk usage of the files in a tree. Unreadable entries are skipped."""
     return measure_tree(directory)[0]
 
 
 def measure_tree(directory: Path) -> tuple[int, int]:
-    """Return the bytes that the files in a tree take, and the number of its entries, as far as they can be read."""
+    """Return a tree's disk usage in bytes and its number of entries. Unreadable entries are skipped."""
     total = entries = 0
 
     def add(_parent: int, entry: os.DirEntry[str]) -> None:

@@ -155,7 +155,10 @@ def _compress(archive: IO[bytes], directory: Path, packing: Packing, diff_id: st
 
 @contextlib.contextmanager
 def _compressor(file: IO[bytes], packing: Packing) -> Iterator[Callable[[bytes], object]]:
-    """Yield a function that compresses bytes into a file. It uses other threads, so the caller can hash meanwhile."""
+    """Yield a function that compresses bytes into `file`.
+
+    Compression runs in other threads, so the caller can hash the data at the same time.
+    """
     if not packing.uses_zstd:
         with igzip_threaded.open(file, "wb") as gzip_file:  # type: ignore[no-untyped-call]  # it has no annotations
             yield gzip_file.write

@@ -34,9 +34,10 @@ A smaller amount is not worth the extra round trips, so it is sent at the end, w
 
 
 def split_parts(layers: Sequence[ImageBlob], known: Mapping[str, ImageBlob]) -> list[tuple[ImageBlob, ...]]:
-    """Return the prefixes of `layers` to upload early, each with at least `MIN_PART_BYTES` more new data.
+    """Return the prefixes of `layers` to upload before the rest of the image.
 
-    `layers` may be incomplete: appending layers never changes the earlier prefixes.
+    Each prefix adds at least `MIN_PART_BYTES` of layers that are not in `known`. `layers` may be incomplete, because
+    appending layers never changes the earlier prefixes.
     """
     parts, new_bytes = [], 0
     for count, layer in enumerate(layers, 1):
@@ -102,5 +103,5 @@ async def send_parts(
         async with asyncio.TaskGroup() as group:
             group.create_task(sender.run())
             yield on_packed
-            # Use call_soon, so that the end marker follows the calls that `on_packed` has scheduled.
+            # Use call_soon, so that the end marker (None) is queued after the `add` calls that are still pending.
             loop.call_soon(sender.unsent.put_nowait, None)

@@ -42,7 +42,7 @@ class PodmanBuilder:
             *(f"--build-arg={name}={value}" for name, value in build.args.items()),
             *(f"--build-context={name}={location}" for name, location in request.contexts.items()),
             *(("--no-cache",) if build.no_cache_filter else ()),  # Podman cannot skip the cache for single stages
-            *(("--pull=newer",) if build.pull else ()),  # `always` fails for a base that was built here
+            *(("--pull=newer",) if build.pull else ()),  # `always` fails for a locally built base image
         )
         # After `FROM scratch`, Podman 4.3 reuses cached steps from builds for other platforms. So rebuild without the
         # cache if the image has the wrong platform.

@@ -29,7 +29,10 @@ class MutableDataError(SwarmError):
 
 
 class MountSource(NamedTuple):
-    """The source of a mount. `hidden` has the relative paths below it that other mounts of the service cover."""
+    """The local file or directory of a bind mount.
+
+    `hidden` lists the paths, relative to `path`, over which the service mounts something else.
+    """
 
     path: Path
     read_only: bool
@@ -57,9 +60,10 @@ class SourceFiles:
 
 
 class Project:
-    """The directories that belong to a stack: that of its file, its Git work tree, and the working directory.
+    """The directories that belong to a stack.
 
-    The home directory and those above it never count, so that `~/.ssh` is not uploaded from a stack file in `~`.
+    These are the directory of the stack file, the Git work tree around it, and the working directory. The home
+    directory and its ancestors never count, so that a stack file in `~` does not cause `~/.ssh` to be uploaded.
     """
 
     def __init__(self, directory: Path, working_directory: Path, home: Path, environ: Mapping[str, str]) -> None:
@@ -231,7 +235,11 @@ def _read_entry(found: _Found, link_target: str) -> TreeEntry:
 
 
 def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
-    """Raise MutableDataError if a writable directory holds nothing but data, and return a remark if it holds some."""
+    """Check a writable directory for files that the service would change, and return a warning if it has some.
+
+    Raise MutableDataError if it looks like a data directory: it has only such files, only placeholders and READMEs, or
+    a file in `SERVER_MARKERS`.
+    """
     files = {os.fsdecode(entry.path): entry.data for entry in entries if not stat.S_ISDIR(entry.mode)}
     names = {path: PurePath(path).name for path in files}
     content = [path for path, name in names.items() if name not in PLACEHOLDER_FILES and not _is_readme(name)]
@@ -247,7 +255,7 @@ def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
 
 
 def _leaves_mount(entry: TreeEntry) -> bool:
-    """Return whether an entry is a link to something above the mount's root. Such links are relative."""
+    """Return whether an entry is a relative symbolic link that points above the mount's root."""
     return stat.S_ISLNK(entry.mode) and os.path.normpath(b"%b/../%b" % (entry.path, entry.data)).split(b"/")[0] == b".."
 
 

@@ -78,7 +78,7 @@ class PushReceiver:
             return web.Response(status=404)
         return web.Response(
             body=b"?", headers={_DIGEST_HEADER: digest}
-        )  # the daemon needs a size, but not the true one
+        )  # dockerd needs a Content-Length, but it need not be the real size of the blob
 
     async def _has_manifest(self, request: web.Request) -> web.Response:
         return web.Response(status=404)
@@ -129,7 +129,7 @@ class _BlockingBody(io.RawIOBase):
         return len(data)
 
     async def _read(self, max_bytes: int) -> bytes:
-        # Check for the end first: gzip and tarfile keep reading after it, and aiohttp would then log a stack trace.
+        # gzip and tarfile keep reading after EOF, which would make aiohttp log a stack trace. So check for EOF first.
         return b"" if self._body.at_eof() else await self._body.read(max_bytes)
 
 

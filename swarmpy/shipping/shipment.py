@@ -61,9 +61,10 @@ class Shipment:
         return reuse_layers(image, self.known) if reuse else image
 
     async def _pack_lost_image(self, read: ImageReader) -> PackedImage:
-        """Pack an image whose gzip layers the swarm has lost.
+        """Pack an image with layers that the swarm once stored with gzip compression, but no longer has.
 
-        Those layers are compressed with gzip again, so that the image gets its original digest. The others use zstd.
+        The lost layers are compressed with gzip again, so that the image gets its original digest. All other layers are
+        compressed with zstd.
         """
         image = await read(GZIP)
         layers = dict(image.layers)

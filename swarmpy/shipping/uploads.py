@@ -36,7 +36,10 @@ class Upload:
 
 
 class UploadBuilder:
-    """Reads and packs the sources of a stack's mounts. It blocks, and records every problem in `found`."""
+    """Packs the local files of a stack's bind mounts into archives, to be uploaded to the swarm.
+
+    The methods do blocking I/O. They record problems in `found` instead of raising them.
+    """
 
     def __init__(self, stack: str, project: Project, services: Iterable[StackService], found: StackDiagnostics) -> None:
         self._stack, self._project, self._found = stack, project, found
@@ -48,7 +51,8 @@ class UploadBuilder:
     def build(self, binds: Iterable[BindMount]) -> list[tuple[BindMount, Upload]]:
         """Return each bind mount with its upload, leaving out the mounts that cannot be uploaded."""
         built = []
-        # Handle writable mounts first: if their source turns out to be data, that also affects read-only mounts of it.
+        # Handle writable mounts first. If a source is rejected because a service writes data to it, then read-only
+        # mounts of the same source are rejected too.
         for bind in sorted(binds, key=lambda bind: bind.mount.read_only):
             try:
                 built.append((bind, self._upload(bind)))
@@ -153,10 +157,10 @@ def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool, may_wr
 def with_uploads(
     service: StackService, built: Collection[tuple[BindMount, Upload]], *, may_write: bool
 ) -> StackService:
-    """Return a service with the archives of its uploads in place of their bind mounts.
+    """Return the service with each uploaded bind mount replaced by the secrets that hold an archive of its files.
 
     Args:
-        may_write: the swarm gives tasks writable copies. Otherwise all uploads are read-only.
+        may_write: whether the swarm can give tasks a writable copy of the files. If not, all uploads are read-only.
     """
     uploads = {bind.key: (bind, upload) for bind, upload in built if bind.service.short == service.short}
     if not uploads:

@@ -1,11 +1,11 @@
 """The binary format of a snapshot file. Field sizes are in bytes:
 
-    magic 8 | version 2 | 0 2 | crc 4                       the same in every version
-    pieces: kind 1 | 0 3 | payload bytes 4 | crc 4 | payload
+    preamble:    magic 8 | version 2 | padding 2 | crc 4    (the same layout in every version)
+    each record: kind 1 | padding 3 | payload size 4 | crc 4 | payload
 
-The first piece is the header (MessagePack). The last is the trailer: the SHA-256 of all preceding bytes, the number of
+The first record is the header (MessagePack). The last is the trailer: the SHA-256 of all preceding bytes, the number of
 chunks and their total size. In between are the opaque chunks of the state. Numbers are little-endian. The CRC of each
-piece locates corruption, and the SHA-256 verifies the file as a whole.
+record locates corruption, and the SHA-256 verifies the file as a whole.
 """
 
 from __future__ import annotations

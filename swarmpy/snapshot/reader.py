@@ -42,8 +42,8 @@ class SnapshotFile:
     """An open snapshot file whose header has been read. Use it as a context manager.
 
     Raises:
-        SwarmError: NOT_FOUND or FAILED_PRECONDITION, it is unreadable, not a snapshot, or from a newer release;
-            CORRUPT, it is damaged or truncated.
+        SwarmError: NOT_FOUND or FAILED_PRECONDITION if the file is unreadable, not a snapshot, or from a newer release;
+            CORRUPT if it is damaged or truncated.
     """
 
     def __init__(self, path: Path, content: bytes | None = None) -> None:

@@ -19,8 +19,8 @@ def compose_key(field: str, spec: ServiceSpec, source_keys: Mapping[str, str]) -
     """Return the Compose key for a spec field: `logging.options.tag` for `task.log_driver.options['tag']`.
 
     Args:
-        source_keys: the actual keys of fields that have several possible sources, such as `tmpfs[0]` for
-            `task.container.mounts[2]`.
+        source_keys: by field, the Compose key that the user wrote, for fields that can come from several keys. For
+            example, `task.container.mounts[2]` may come from `tmpfs[0]`.
     """
     field = field[:_MAX_FIELD_LENGTH]  # it may contain an arbitrarily long name
     steps = list(_STEP.finditer(field))

@@ -22,7 +22,10 @@ class VersionDiff:
 def diff_versions(
     history: Sequence[HistoryEntry], old: int | None, new: int | None, networks: Mapping[str, str]
 ) -> VersionDiff:
-    """Compare two versions of `history`, which starts with the current one. `networks` has names by id.
+    """Compare versions `old` and `new` of a service.
+
+    By default, `new` is the current version, which is the first in `history`, and `old` is the version before `new`.
+    `networks` maps network ids to names.
 
     Raises:
         SwarmError: NOT_FOUND if either version is not kept.

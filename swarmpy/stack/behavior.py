@@ -47,7 +47,7 @@ def describe_service(
     pull_policy: PullPolicy,
     declared: Collection[str] | None,
 ) -> ServiceBehavior:
-    """Return the behavior of a service, which need not be stored.
+    """Describe how a service keeps its data, fails over and is updated. The service need not be deployed yet.
 
     Args:
         stack: all services of its stack, including this one.

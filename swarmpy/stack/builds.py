@@ -49,7 +49,7 @@ class ComposeBuild:
     """A Compose `build` section, with a field for each key. Equal sections produce the same image.
 
     `context` is an absolute path or a URL, and `dockerfile` is relative to it. Without `platforms`, the image is built
-    for the nodes.
+    for the platforms of the swarm's nodes.
     """
 
     context: str
@@ -189,14 +189,18 @@ def _base_images(images: Sequence[StackImage]) -> dict[int, list[int]]:
     tagged = {tag: number for number, image in enumerate(images) for tag in image.build.tags}
     for number, image in enumerate(images):
         for base in (tagged[name] for name in _named_images(image.build) if name in tagged):
-            # Skip a base that would form a cycle: its name must then refer to an image that already exists.
+            # Skip a base image that would form a cycle. The Dockerfile can then only mean an existing image with that
+            # tag, not the result of this build.
             if not find_cycle({**bases, number: [*bases[number], base]}):
                 bases[number].append(base)
     return bases
 
 
 def _named_images(build: ComposeBuild) -> Iterator[str]:
-    """Yield the images that a build's Dockerfile names. The builder reports an unreadable file or an invalid name."""
+    """Yield the images that a build's Dockerfile refers to.
+
+    An unreadable Dockerfile or an invalid image name is ignored here, because the build reports it later.
+    """
     text = build.dockerfile_inline
     if not text and not is_remote_context(build.context):
         with contextlib.suppress(OSError):

@@ -23,9 +23,9 @@ from swarmpy.stack.service.container import child_mapping
 def with_restart_default(service: StackService, deployed: ServiceSpec | None, feature_level: int) -> ServiceSpec:
     """Return the spec with the restart condition `on-failure` if the service may be meant to run once.
 
-    Compose does not restart a service without `restart`, and Docker Swarm would repeat a migration forever. A failed
-    task is still restarted, because it may only have started before its database. A task that turns out to be a
-    server is restarted too: see `swarmpy.model.run_once`.
+    Compose runs a service without a `restart` key once, whereas Docker Swarm's default would repeat a command such as a
+    migration forever. A failed task is still restarted, because its database may not have been ready yet. A task that
+    turns out to be a server is restarted too: see `swarmpy.model.run_once`.
     """
     spec, condition = service.spec, RestartCondition.ON_FAILURE
     if spec.omitted is not None and looks_like_default(spec) and feature_level >= features.OBSERVED_STARTS:
@@ -41,7 +41,7 @@ def _may_run_once(service: StackService) -> bool:
 
     Such a service has no restart policy, ports or health check, and no setting that is meant for a swarm.
     """
-    keys = _keys(service)  # `restart` has been moved below `deploy`
+    keys = _keys(service)  # a `restart` key has already been rewritten as `deploy.restart_policy`
     return (
         service.spec.task.runtime is Runtime.CONTAINER
         and not service.spec.endpoint.ports

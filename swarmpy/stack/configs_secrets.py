@@ -71,13 +71,13 @@ class SecretCommand(NamedTuple):
 
 @dataclass(frozen=True)
 class StackConfigOrSecret:
-    """A secret or config declared in a stack. `spec` excludes the data, and is None if it is external.
+    """A secret or config declared in a stack. `spec` excludes the data, and is None for an external declaration.
 
     `path` and `node` locate the declaration. The data is in `text` or `file`, and is left out of the repr.
     With a `command`, the caller runs it and sets `text`.
 
-    A secret that holds a part of an upload has the upload's description in `archive`. Its `stored_payload` is the
-    version in the swarm that already has its data, if any.
+    The files of a bind mount can be uploaded as an archive, which is split over secrets. For such a secret, `archive`
+    describes the upload, and `stored_payload` identifies a version in the swarm that already has the same data, if any.
     """
 
     kind: StackConfigOrSecretKind

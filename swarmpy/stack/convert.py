@@ -158,7 +158,10 @@ def check_stack_name(stack: str) -> None:
 
 
 def _is_for_swarm(document: YamlNode) -> bool:
-    """Return whether a service has `deploy`, as in most files for Docker Swarm. The document may be malformed."""
+    """Guess whether a document was written for Docker Swarm, by whether any of its services has a `deploy` key.
+
+    The document need not be valid.
+    """
     services = node_at(document, "services").value
     members = (service.value for service in services.values()) if isinstance(services, dict) else ()
     return any(isinstance(keys, dict) and "deploy" in keys for keys in members)

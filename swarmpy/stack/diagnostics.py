@@ -24,8 +24,9 @@ _MAX_CANDIDATES: Final = 200
 class StackDiagnostic:
     """An error or warning in a stack file: its location, its key path, and the message that follows the path.
 
-    A structural error is a value of the wrong type, whose children cannot be read. A remark is a warning, which stops
-    the deploy only with `--strict`. `variable` names an unset variable; each line that refers to it gets a warning.
+    `is_structural` marks an error about a value of the wrong type, whose children cannot be read. `is_remark` marks a
+    warning, which stops the deploy only with `--strict`. In a warning about an unset variable, `variable` is its name.
+    Each line that uses the variable gets its own warning.
     """
 
     location: SourceLocation
@@ -118,7 +119,8 @@ class StackDiagnostics:
     def error(self, node: YamlNode, path: str, message: str) -> None:
         """Record an error, printed as `path: message`.
 
-        It is skipped if an error was already found during loading for this path, a parent of it, or this list item.
+        The error is dropped if loading the file already produced an error for `path`, for a parent of `path`, or for an
+        item of the list at `path` that has the same location as `node`.
         """
         for error in self._load_errors:
             is_at_or_below = f"{path}.".startswith(f"{error.path}.")

@@ -23,7 +23,8 @@ _HOST: Final = re.compile(r"(?:\*\.)?[\w-]+(?:\.[\w-]+)*")
 class Backend:
     """A service that a reverse proxy must discover.
 
-    `routes` are the swarm routes that could replace the proxy, and `differences` lists what they would do differently.
+    `routes` are routes for the swarm's built-in HTTP proxy that could replace the reverse proxy for this service.
+    `differences` lists how those routes would behave differently from the reverse proxy.
     """
 
     spec: ServiceSpec
@@ -146,12 +147,15 @@ def _caddy_backend(spec: ServiceSpec) -> Backend | None:
 
 
 def _hosts(text: str) -> list[str]:
-    """Return the host names in a list; none if it has anything else, such as a regular expression."""
+    """Split a text at commas and spaces into host names.
+
+    Return an empty list if any item is not a host name, such as a regular expression.
+    """
     hosts = [word.rpartition("://")[2] for word in text.replace(",", " ").split()]
     return hosts if all(map(_HOST.fullmatch, hosts)) else []
 
 
 def _default_port(spec: ServiceSpec, fallback: str) -> str:
-    """Return the only port that a service publishes or exposes, as a proxy would choose it."""
+    """Return the port that a proxy would use by default: the service's only container port, or else `fallback`."""
     targets = {port.target for port in spec.endpoint.ports}
     return str(targets.pop()) if len(targets) == 1 else fallback

@@ -27,7 +27,7 @@ class DiscoveryProblem(NamedTuple):
 def discovery_problem(
     proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str, Collection[str]], together: Collection[str]
 ) -> DiscoveryProblem | None:
-    """Return the problem with a proxy, or None if it will find all its backends.
+    """Describe the problem if a reverse proxy may miss backends on other nodes. Return None if it will find them all.
 
     Args:
         nodes: the nodes that accept tasks.
@@ -88,7 +88,8 @@ def _is_found_by_chance(
 def _pin_fix(proxy: DiscoveringProxy, nodes: Sequence[Node], placed: Mapping[str, Collection[str]]) -> Iterator[str]:
     """Yield advice to pin the proxy and its backends to one node.
 
-    Prefer a node that has their data, and then one that already runs the service that mounts Docker's socket.
+    Prefer a node that holds these services' data. The second choice is a node that already runs `proxy.observer`, the
+    service that mounts Docker's socket.
     """
     specs = [proxy.observer, *(backend.spec for backend in proxy.backends)]
     suitable = colocation.common_nodes(specs, nodes)

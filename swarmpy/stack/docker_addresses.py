@@ -24,7 +24,7 @@ def stale_address_warnings(
 ) -> Iterator[str]:
     """Yield a warning for each service or file that names an IP address or range on Docker's networks.
 
-    There is no warning if it also names a range that covers the addresses that tasks get in the swarm.
+    A service or file gets no warning if it also names a range that covers the swarm's address pool for tasks.
 
     Args:
         addresses: the addresses that Docker's containers have now, if they are known.

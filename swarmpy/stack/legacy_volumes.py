@@ -32,11 +32,12 @@ from swarmpy.model.swarm_image import is_swarm_image
 def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decide: bool) -> ServiceSpec:
     """Return the spec with the volumes that release 0.5.0 added to the deployed service for its `VOLUME` paths.
 
-    If the image changes, those legacy volumes that hold no data are dropped.
+    If the image changes, legacy volumes that hold no lasting data, such as those for temporary files, are dropped.
 
-    No legacy volume is kept if the service has several replicas, which would share it. Nor is one kept if the service
-    is backed up by a dump, which allows only one named volume, and the nodes support image volumes. The managers then
-    provide the same volumes as image volumes.
+    No legacy volume is kept in two cases:
+    - The service has several replicas, which would share the volume.
+    - The service is backed up by a dump, which allows only one named volume, and `nodes_decide` is set. That flag means
+      that the nodes report `VOLUME` paths, so the managers provide the same volumes without an entry in the spec.
     """
     has_dump = spec.backup is not None and spec.backup.mode is BackupMode.DUMP
     if not is_single_replica(spec) or (has_dump and nodes_decide):

@@ -83,9 +83,10 @@ def parse_networks(document: YamlNode, stack: str, diagnostics: StackDiagnostics
 def parse_attachments(
     node: YamlNode, path: str, runtime: Runtime, networks: Mapping[str, StackNetwork], diagnostics: StackDiagnostics
 ) -> tuple[NetworkAttachment, ...]:
-    """Return a service's network attachments, by network name, with its short name (the end of `path`) as an alias.
+    """Return a service's network attachments, which refer to the networks by name.
 
-    A container service without networks joins the stack's default network.
+    The service's name in the Compose file (the end of `path`) is added as a network alias. A container service that
+    lists no networks joins the stack's default network.
     """
     keys = node.mapping
     mode = diagnostics.read(keys, "network_mode", path, values.text)
@@ -262,7 +263,10 @@ def _parse_driver(keys: Keys, path: str, diagnostics: StackDiagnostics) -> Netwo
 
 
 def _parse_ipam(keys: Keys, path: str, diagnostics: StackDiagnostics) -> tuple[dict[str, str], dict[str, str]]:
-    """Parse `ipam`. Return the first IPv4 subnet with its gateway and range, and its auxiliary addresses by name."""
+    """Parse `ipam`, of which only the first IPv4 entry is used.
+
+    Return two mappings: the entry's subnet, gateway and IP range, and the entry's auxiliary addresses by name.
+    """
     ipam = keys["ipam"].mapping if "ipam" in keys else {}
     diagnostics.read(ipam, "driver", f"{path}.ipam", _check_ipam)
     given = diagnostics.read_each(ipam, "config", f"{path}.ipam", lambda node: (node, _parse_ipam_config(node)))

@@ -24,10 +24,14 @@ T = TypeVar("T")
 class StackService:
     """A service of a stack: its name in the Compose file, its spec and its dependencies.
 
-    `after` lists the short names of services to create first. `after_healthy` is the subset to wait for, and
-    `after_completed` the subset of those that must complete successfully. `docker_env` holds the Docker CLI's values
-    for the environment variables that it parses differently. `node` and `source_keys` locate its fields in the
-    file; see `compose_key`. `source` is the Git commit to record with a new version.
+    Attributes:
+        after: the services to create before this one, by their names in the file.
+        after_healthy: the services in `after` that the deploy must wait for.
+        after_completed: the services in `after_healthy` that must complete successfully.
+        docker_env: for environment variables that the Docker CLI parses differently, the values that it would produce.
+        node: the service's YAML node, for error locations.
+        source_keys: by spec field, the Compose key that it came from, where several keys are possible.
+        source: the Git commit to record with a new version of the service.
     """
 
     short: str

@@ -31,9 +31,9 @@ from swarmpy.stack.order import StackService, find_cycle, sort_by_dependencies
 STOP_MARGIN_S: Final = 30.0
 """How much longer than its grace period a removed service may take to stop."""
 RESTART_TIMEOUT_S: Final = 120.0
-"""How long an update waits for a `depends_on` service that has no condition.
+"""How long a service's update waits for the rollouts of its `depends_on` services that have no condition.
 
-The wait is limited because that service may be unable to start until the update is done.
+The wait is limited because such a dependency may be unable to start until the waiting service has been updated.
 """
 
 
@@ -45,7 +45,7 @@ class DeployAction(enum.Enum):
     RETRY = "retry"
     """Send an unchanged spec again, which resumes what the last deploy left unfinished."""
     FREE_PORTS = "free-ports"
-    """Give up ports or routes that move to another service, which is deployed earlier."""
+    """Remove ports or routes from this service, so that a service that is deployed before it can take them over."""
 
 
 @dataclass(frozen=True)
@@ -128,7 +128,7 @@ def must_not_overlap(pruned: Service, spec: ServiceSpec, *, is_new: bool) -> boo
 
 
 def takes_data(spec: ServiceSpec, old: ServiceSpec) -> bool:
-    """Return whether a spec writes to data to which the pruned service `old` needs exclusive access."""
+    """Return whether `spec` writes to data that `old`, a service about to be pruned, must not share with it."""
     return any(is_taken_over(mount, old, spec, is_same_file=True) for mount in contested_mounts(old, spec))
 
 
@@ -154,7 +154,8 @@ def _after_route_takers(desired: Sequence[StackService], existing: Mapping[str, 
 def _with_deployed_values(desired: StackService, existing: Mapping[str, Service]) -> ServiceSpec:
     """Return the desired spec, keeping environment values that the Docker CLI parsed differently in an earlier deploy.
 
-    Our reading of quotes and numbers must not change, for example, the password of an existing database.
+    swarmpy parses quotes and numbers differently. Otherwise a redeploy of the same file could change a value such as
+    the password of an existing database.
     """
     spec, service = desired.spec, existing.get(desired.spec.name)
     deployed = set(service.spec.task.container.env) if service is not None else set()

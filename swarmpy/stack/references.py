@@ -18,10 +18,10 @@ from swarmpy.stack.order import StackService
 def with_link_aliases(
     converted: Sequence[StackService], services: Mapping[str, YamlNode], diagnostics: StackDiagnostics
 ) -> list[StackService]:
-    """Return the services with the names that `links` such as `db:database` give them, as network aliases.
+    """Turn `links` into network aliases: the link `db:database` gives the service `db` the alias `database`.
 
-    A link applies to one client, but an alias applies to the whole network. A name that would then refer to two
-    services is left out, with a warning.
+    A link is visible only to the service that declares it, but an alias is visible on the whole network. An alias that
+    would refer to two services is therefore left out, with a warning.
     """
     links = []
     for short, declared in services.items():
@@ -76,7 +76,7 @@ def reject_volumes_from(services: Mapping[str, YamlNode], diagnostics: StackDiag
 
 
 def _short_mounts(service: YamlNode, *, read_only: bool) -> list[str]:
-    """Return a service's `volumes`, or nothing unless all are in the short syntax and have a source."""
+    """Return a service's `volumes` entries if all have the short form `SOURCE:TARGET`, and otherwise an empty list."""
     listed = service.mapping["volumes"].value if "volumes" in service.mapping else None
     entries = [item.value for item in listed] if isinstance(listed, list) else []
     mounts = [entry for entry in entries if isinstance(entry, str) and ":" in entry]

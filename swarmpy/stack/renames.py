@@ -34,8 +34,8 @@ def check_renames(
     """
     declared_names, deployed_names = {spec.name for spec in declared}, {spec.name for spec in deployed}
     leftovers = [spec for spec in deployed if spec.name not in declared_names]
-    # Several files can each deploy a part of one stack. In that case, a service that is missing from this file has not
-    # been renamed.
+    # Several files can each deploy part of one stack, so a deployed service that this file lacks may come from another
+    # file. Assume that it came from this file only with `prune`, or if this file declares some other deployed service.
     is_same_file = prune or not declared_names.isdisjoint(deployed_names)
     mounted = {
         mount.source for spec in declared for mount in spec.task.container.mounts if not renames.is_per_service(mount)

@@ -29,9 +29,10 @@ class RejectedKey(NamedTuple):
 
 
 class CollectionItemSchema(NamedTuple):
-    """The schema of each member of a list or mapping. Members that are not mappings are left to their parser.
+    """The schema that applies to each member of a list or mapping.
 
-    If `named` is set, the list form may contain only names.
+    A member that is not itself a mapping is not checked against `keys`; the code that parses its value checks it. If
+    `named` is set and the collection is written as a list, its items must be plain names.
     """
 
     keys: Keys

@@ -55,7 +55,10 @@ def select_services(stack: ConvertedStack, chosen: Collection[str]) -> Converted
 def check_dependencies(
     chosen: Sequence[StackService], whole: Sequence[StackService], deployed: Collection[str]
 ) -> Iterator[StackDiagnostic]:
-    """Yield an error for each dependency that is neither chosen nor deployed, and a warning for a job that is left out.
+    """Check the dependencies of the services that were chosen for a partial deploy.
+
+    Yield an error if a dependency is neither chosen nor deployed. Yield a warning if a chosen service depends on the
+    completion of a job that is not chosen, because that job will not run again.
 
     Args:
         whole: all services of the files.

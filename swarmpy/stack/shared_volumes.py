@@ -103,7 +103,7 @@ class GroupReview:
         return covers(*free, total_reservations(self.group.specs))
 
     def _sharing(self, name: str) -> str:
-        """Return `shares volume V with S`, for the volumes that a service mounts itself."""
+        """Return a phrase such as "shares volume data with web", about the group's volumes that `name` mounts."""
         mounts = {spec.name: shareable_mounts(spec.task).keys() for spec in self.group.specs}
         volumes = [volume for volume in self.group.volumes if volume in mounts[name]]
         others = [other for other, own in mounts.items() if other != name and not own.isdisjoint(volumes)]

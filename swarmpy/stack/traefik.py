@@ -27,7 +27,7 @@ def route_suggestions(services: Iterable[StackService]) -> Iterator[str]:
 
 
 def differences(labels: Mapping[str, str]) -> Iterator[str]:
-    """Yield what Traefik does for a service, and the suggested routes would not."""
+    """Yield a note on each feature in a service's Traefik labels that would work differently with swarmpy's routes."""
     settings = [setting for backend in _backends(labels).values() for setting in backend.items()]
     if any(key.startswith("sticky.cookie.") for key, _ in settings):
         yield "the sticky cookie's name and attributes cannot be set"
@@ -49,7 +49,7 @@ def _backends(labels: Mapping[str, str]) -> dict[str, dict[str, str]]:
 
 
 def _target(settings: Mapping[str, str], default_port: str) -> str:
-    """Return the `PORT[,OPTION...]` for a Traefik service."""
+    """Convert a Traefik service's load balancer settings to the target of a route, such as `8080,sticky`."""
     port = settings.get("server.port", "")
     has_cookie = any(key.startswith("sticky") for key in settings)
     is_sticky = has_cookie and "false" not in (settings.get("sticky"), settings.get("sticky.cookie"))

@@ -89,7 +89,10 @@ def docker_scalar_text(written: str) -> str:
 
 
 def _format_go_float(value: float) -> str:
-    """Format a float as Go does: the fewest digits, with an exponent below 0.0001 and from one million up."""
+    """Format a float as Go does, with as few digits as possible.
+
+    Nonzero magnitudes below 0.0001, and those of one million or more, are written in scientific notation.
+    """
     number = Decimal(repr(value)).normalize()
     exponent = number.adjusted()
     if not number or -4 <= exponent < 6:

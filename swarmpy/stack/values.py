@@ -76,7 +76,7 @@ def capabilities(node: YamlNode) -> tuple[str, ...]:
 
 
 def user(node: YamlNode) -> str:
-    """Parse `user`. Like Docker, accept what remains of `${UID}:${GID}` when the variables are unset."""
+    """Parse `user`. Like Docker, accept a value such as `:`, which `${UID}:${GID}` becomes if both are unset."""
     return normalize_user(text(node))
 
 

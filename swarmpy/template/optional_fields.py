@@ -41,7 +41,8 @@ class OmitEmptyDocument(dict[str, Any]):
 def with_zero_values(document: Any) -> Any:
     """Return a document with its omitted boolean, integer and string fields restored as zero values.
 
-    Go clients see no difference, but others, such as Ansible, compare each field with the desired value.
+    A Go client reads a missing field as its zero value anyway. Other clients, such as Ansible, need the field to be
+    present, because they compare it with the value that the user wants.
     """
     if isinstance(document, list):
         return [with_zero_values(item) for item in document]

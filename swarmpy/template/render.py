@@ -67,7 +67,7 @@ class TemplateStepBudget:
         return text
 
     def spend_on_value(self, value: Value) -> None:
-        """Deduct steps from the render budget for a function's argument, which it may print or compare in full."""
+        """Charge the budget for the size of an argument, since a template function may print or compare all of it."""
         if self._limit == math.inf:
             return
         if isinstance(value, str):

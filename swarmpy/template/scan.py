@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 def placeholder_spans(text: str) -> Iterator[tuple[int, int]]:
     """Yield the start and end of each placeholder, braces included.
 
-    A placeholder ends at the first `}}`. Braces around several lines are ordinary text.
+    A placeholder ends at the first `}}`. If the text between the braces spans several lines, it is not a placeholder.
     """
     position = 0
     while (start := text.find("{{", position)) >= 0 and (end := text.find("}}", start + 2)) >= 0:

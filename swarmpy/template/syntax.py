@@ -96,7 +96,8 @@ def parse_parts(source: str, functions: Mapping[str, Function], *, with_escapes:
     pieces: list[str | _ActionParser] = []
     escapes = _ESCAPES if with_escapes else {}
     position, trims = 0, False
-    # Searching would scan the rest of the text again from every unclosed `{{`; the first one is an error anyway.
+    # Use `find` and `match`, because `_ACTION.search` would rescan the rest of the text from every unclosed `{{`.
+    # Stopping at the first unclosed `{{` loses nothing, since it is a syntax error.
     while (start := source.find("{{", position)) >= 0 and (match := _ACTION.match(source, start)):
         pieces.append(_parse_text(source[position : match.start()], source, escapes, left=trims, right=bool(match[1])))
         if not match[2].strip().startswith("/*"):

@@ -64,7 +64,7 @@ class Base64Bytes(str):
 
 
 class LabelPairs(dict[str, Any]):
-    """Labels in a list row, which Docker prints as `a=b,c=d`."""
+    """The labels in a row of a listing such as `docker ps`. Docker prints them as `a=b,c=d`."""
 
 
 def format_value(value: Value) -> str:

@@ -34,8 +34,8 @@ def task_addresses(
 ) -> list[TaskAddress]:
     """Return the addresses to try for a task's target port, in order.
 
-    A program may listen on loopback only, or only on one of its own addresses. On the host network, a plain process
-    listens on the host port that it was given for a published port.
+    There are several addresses, because the program may listen only on loopback or only on one of the task's addresses.
+    A task that runs as a plain process on the host network listens on the host port assigned to it, if `port` has one.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if `port` is out of range.

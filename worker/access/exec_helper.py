@@ -6,8 +6,9 @@ Standard input is a socket to the worker:
 1. The worker sends the command's three standard streams and the write end of its stdin, then a line of JSON:
    `program`, `task_pid` and `grace_s`.
 2. The helper responds with a line of JSON, `pid` or `error`, and later with another, `exit_code`.
-3. In between, each byte from the worker is a signal to send, or 0 to close stdin. EOF hangs up: SIGHUP, then SIGKILL
-   after `grace_s`. Stdin stays open then, or the command would take truncated input as complete.
+3. In between, each byte from the worker is a signal to send, or 0 to close stdin. If the worker closes the socket, the
+   command gets SIGHUP, and SIGKILL after `grace_s`. The command's stdin stays open meanwhile, so that it does not take
+   truncated input as complete.
 
 The command is killed when the task's main process exits, as it would be in a container.
 """

@@ -52,7 +52,8 @@ class CommandStreams:
             grow_pipe_buffer(stdout)
         for descriptor in (stdin, *outputs.values()):
             os.set_blocking(descriptor, False)
-        # This process also keeps the command's ends of the streams open, because `OutputReader` expects no EOF.
+        # Keep the command's ends of the streams open in this process until cleanup. `OutputReader` does not expect EOF,
+        # which it would get once all copies of those ends were closed.
         for descriptor in self.descriptors:
             cleanup.callback(os.close, descriptor)
         self.stdin_descriptor = stdin

@@ -108,7 +108,10 @@ class DockerState:
         return volume is not None and volume.is_anonymous and host.has_files(Path(volume.path))
 
     async def writers(self, path: str) -> list[tuple[str, model.DockerObject]]:
-        """Return the containers that mount a path for writing and run now or after a reboot, with their ids."""
+        """Return the id and description of each container that has a writable mount of `path`, or of an entry in it.
+
+        A stopped container counts only if its restart policy is `always`, since it would start again after a reboot.
+        """
         writers = []
         for row in self._containers:
             sources = (self._directory(mount) for mount in _mounts(row) if not mount.read_only)

@@ -34,7 +34,7 @@ _PROCESS_GONE: Final = (FileNotFoundError, ProcessLookupError, PermissionError)
 
 
 class _Mount(NamedTuple):
-    """A line of mountinfo. `root` is the directory of the file system `device` that appears at `point`."""
+    """A line of /proc/PID/mountinfo: the directory `root` of the file system on `device` is mounted at `point`."""
 
     device: str
     root: PurePosixPath
@@ -140,7 +140,7 @@ def _locate(path: Path, mounts: list[_Mount]) -> tuple[str, PurePosixPath]:
 
 
 def _containers() -> Iterator[list[int]]:
-    """Yield the processes of each mount namespace that has another root directory than the host."""
+    """Yield the PIDs of each container, meaning a mount namespace whose root directory differs from the host's."""
     namespaces: defaultdict[int, list[int]] = defaultdict(list)
     for pid in proc.all_pids():
         with contextlib.suppress(*_PROCESS_GONE):

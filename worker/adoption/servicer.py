@@ -143,7 +143,10 @@ def _find_writers(
 def _find_docker_volumes(
     names: Mapping[str, Sequence[str]], docker: DockerState | None
 ) -> dict[str, model.DockerObject]:
-    """Return the Docker volume that matches each volume: the first of its candidate names that may have data."""
+    """Find the Docker volume that corresponds to each volume in `names`.
+
+    `names` maps a volume to the names that it may have in Docker. The first candidate that may hold data is chosen.
+    """
     counterparts = {}
     for name, candidates in names.items():
         for candidate in filter(is_volume_name, reversed(candidates)):

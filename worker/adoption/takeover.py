@@ -105,7 +105,7 @@ class ProjectTakeover:
     async def hand_back(self) -> list[str]:
         """Undo the takeover: withdraw the copied volumes, and restart the project's containers that were running.
 
-        A copy that a replica has used is kept under a new name. Return those names.
+        A copied volume that a swarm task has used is not deleted, but renamed. Return the new names of such volumes.
 
         Raises:
             SwarmError: FAILED_PRECONDITION, before any start, if a container is running on a copy.
@@ -189,7 +189,7 @@ class ProjectTakeover:
             raise precondition("the project's containers have changed since the plan was made: run the command again")
 
     async def _check_at_rest(self, copies: Sequence[DataCopy]) -> None:
-        """Raise if something has started the project again, or another engine's container writes to its data."""
+        """Raise if a container is writing to the source of any copy, as after an unexpected restart of the project."""
         paths = [copy.source for copy in copies]
         writers = await run_in_dedicated_thread(lambda: find_writers(paths, is_data=bool), _SCAN_TIMEOUT_S)
         for path, (writer, *_) in writers.items():
@@ -254,7 +254,7 @@ def _waves(containers: Sequence[OldContainer]) -> Iterator[list[OldContainer]]:
 
 
 async def _for_each(containers: Sequence[OldContainer], act: Callable[[OldContainer], Awaitable[None]]) -> None:
-    """Act on containers concurrently. A failure is raised only when all have finished."""
+    """Call `act` for all containers concurrently. Raise the first exception only after all calls have finished."""
     for result in await asyncio.gather(*map(act, containers), return_exceptions=True):
         if result is not None:
             raise result

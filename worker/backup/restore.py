@@ -22,7 +22,7 @@ _SCRATCH_DIRECTORY: Final = "_restore"
 
 
 async def restore_files(repository: Repository, point: BackupPoint, data: Path, clock: Clock) -> None:
-    """Replace the empty data directory of a volume with that of a backup, once all of it has been restored."""
+    """Restore a backup into a scratch directory, and then rename it over the volume's empty data directory."""
     scratch = data.with_name(_SCRATCH_DIRECTORY)
     try:
         scratch.mkdir(mode=0o700)

@@ -86,7 +86,10 @@ class VolumeSaver:
         ]
 
     async def _save_or_discard(self, directories: Mapping[str, Path]) -> list[str]:
-        """Save the volumes' files, and confirm the snapshots once all of them are known to be complete."""
+        """Save each volume as a restic snapshot, and return the snapshot ids.
+
+        The snapshots are marked as valid backups only after all volumes are saved. A SwarmError discards the backup.
+        """
         before = _inodes(directories.values())
         try:
             is_paused = self._policy.mode is BackupMode.PAUSE
@@ -154,8 +157,8 @@ class VolumeSaver:
         with unwrap_exception_group():
             async with asyncio.TaskGroup() as group:
                 passes = [group.create_task(save(name, path)) for name, path in directories.items()]
-                # Wait inside the group: on older Pythons, a failure while the group exits leaves this task marked as
-                # cancelled.
+                # Wait here, and not in the TaskGroup's exit. On older Python versions, a child task that fails during
+                # that exit leaves the current task marked as cancelled.
                 await asyncio.wait(passes)
         return [finished.result() for finished in passes]
 

@@ -55,7 +55,8 @@ class Containers:
 
     async def delete(self, container_id: str) -> None:
         """Delete a record. Raises FAILED_PRECONDITION if the container still has a task."""
-        # Delete the sandbox record first. If this is interrupted, cleanup finds leftovers only by the container record.
+        # Delete the container's sandbox record first. Cleanup after an interruption finds leftovers only through
+        # container records, so a sandbox record without its container record would never be removed.
         await self._sandboxes.delete(container_id)
         request = pb.DeleteContainerRequest(id=container_id)
         await self._transport.call(self._stub.Delete, request, f"delete container {container_id}")

@@ -192,8 +192,8 @@ class ContentWriter:
         """Commit the write as a blob and return its digest.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION if the size or digest differs from that given here or when opening;
-                ALREADY_EXISTS if another writer committed it first, which counts as success.
+            SwarmError: FAILED_PRECONDITION if the size or digest of the data is not the expected one;
+                ALREADY_EXISTS if another writer has committed the same blob, which callers can treat as success.
         """
         request = pb.WriteContentRequest(
             action=pb.COMMIT,

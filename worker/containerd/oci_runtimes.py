@@ -50,7 +50,7 @@ class OciRuntimes:
 
     @property
     def binaries(self) -> Mapping[str, str]:
-        """The binary of each runtime that uses runc's shim, by name. The default runtime also has the empty name."""
+        """The binary of each runtime that uses runc's shim, by runtime name. The key "" maps to the default runtime."""
         named = {RUNC: RUNC, **self._programs}
         programs = {"": named[self.default or RUNC], **named}
         return {name: program for name, program in programs.items() if not program.startswith(_SHIM_PREFIX)}

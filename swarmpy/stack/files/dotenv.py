@@ -224,7 +224,8 @@ def _read_entries(path: Path, budget: YamlExpansionBudget) -> Iterator[tuple[int
 def split_entries(text: str) -> Iterator[tuple[int, re.Match[str] | None, str]]:
     """Yield (line number, match, first line) for each entry. The match is None for an invalid line.
 
-    A match has the groups `name`, which a comment or a blank line lacks, and `given`, which a bare name lacks.
+    In a match, the group `name` is None for a comment or a blank line. The group `given` is None for a name without a
+    value.
     """
     position, number = 0, 1
     while position < len(text):

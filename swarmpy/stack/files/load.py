@@ -34,8 +34,9 @@ _PIPES: Final = ("/dev/fd/", "/dev/stdin", "/proc/self/fd/")
 class LoadedStack:
     """A merged Compose document, with its base directory and interpolation variables.
 
-    `found` holds the errors and warnings from loading. For `compose_volumes`, see `MergedStackFiles`.
-    `variable_warnings` holds the warnings about `.env` values that no interpolation has used yet, by variable.
+    `found` holds the errors and warnings from loading. `compose_volumes` holds each volume declaration that a later
+    file replaced, as Compose would have merged it. `variable_warnings` holds, by variable, the warnings about `.env`
+    values that are not reported yet, because no interpolation has used the variable.
     """
 
     document: YamlNode

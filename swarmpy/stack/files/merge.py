@@ -169,7 +169,7 @@ def _append(base: list[YamlNode], other: list[YamlNode], identity: MergeKey) -> 
 
 
 def _port_key(value: Any) -> Any:
-    """Return the merge key of a port entry. A later entry with the same key replaces it."""
+    """Return the merge key of a port entry. A later entry replaces an earlier entry with the same key."""
     if isinstance(value, Mapping):
         published = value.get("published")
         where = (str(value.get("host_ip") or ""), str(published or value.get("target")))
@@ -205,7 +205,10 @@ def _without_republished(earlier: list[YamlNode], later: list[YamlNode]) -> list
 
 
 def _published(item: YamlNode) -> tuple[PortSpec, ...]:
-    """Return the fixed published ports of a `ports` entry. Invalid entries are reported after the merge."""
+    """Return the ports of a `ports` entry that have an explicit published port number.
+
+    An invalid entry has no ports here. Its error is reported after the files have been merged.
+    """
     value = item.to_python()
     if isinstance(value, Mapping):
         value = "{host_ip}:{published}:{target}/{protocol}".format_map(defaultdict(str, {"protocol": "tcp", **value}))

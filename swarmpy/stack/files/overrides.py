@@ -72,7 +72,10 @@ def _children(node: YamlNode | None) -> dict[str, YamlNode]:
 
 
 def _mark_overrides(merged: MergedStackFiles, kind: str, later: Mapping[str, YamlNode]) -> dict[str, YamlNode]:
-    """Tag redeclared resources with `!override`, and warn about the keys that this drops."""
+    """Return `later` with `!override` on each declaration, such as a volume, that an earlier file also has.
+
+    The tag makes the later declaration replace the earlier one as a whole. Warn about the keys that are lost this way.
+    """
     earlier = _children(merged.document.mapping.get(kind))
     by_key = merged.compose_volumes if kind == "volumes" else {}
     found = dict(later)
@@ -110,7 +113,7 @@ def _has_tags(node: YamlNode) -> bool:
 
 
 def _dropped_keys(combined: YamlNode, later: YamlNode) -> Iterator[str]:
-    """Yield the keys whose value in `combined` does not come from `later` alone."""
+    """Yield the keys that would be lost or changed if `later` were used instead of the merged mapping `combined`."""
     own = _children(later)
     for key, node in _children(combined).items():
         if node.value is not None and (key not in own or as_pairs(own[key]).to_python() != as_pairs(node).to_python()):

@@ -63,7 +63,10 @@ def with_absolute_paths(document: YamlNode, directory: Path, home: Path) -> Yaml
 
 
 def _with_command_directories(secrets: YamlNode) -> YamlNode:
-    """Give each secret's command its default directory, which differs for an included file."""
+    """Set `.` as the default working directory of each secret's command.
+
+    The caller then makes that path absolute, so that a command in an included file runs in that file's base directory.
+    """
 
     def with_directory(secret: YamlNode) -> YamlNode:
         if not isinstance(secret.value, dict) or COMMAND_KEY not in secret.value:
@@ -146,7 +149,10 @@ def _absolute_volume(node: YamlNode, absolute: PathTransform) -> YamlNode:
 
 
 def _map_bind_source(node: YamlNode, transform: PathTransform) -> YamlNode:
-    """Transform a string that starts with the source of a mount, and note how a relative source was written."""
+    """Apply `transform` to a bind mount's `SOURCE` or `SOURCE:TARGET` string.
+
+    If this changes a relative source, keep the original source in the node's `relative_path`.
+    """
     changed, source = _map_string(node, transform), str(node.value).partition(":")[0]
     return changed if changed == node or source.startswith(("/", "~")) else replace(changed, relative_path=source)
 

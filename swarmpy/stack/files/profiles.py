@@ -48,7 +48,7 @@ def _profiles(service: YamlNode) -> tuple[str, ...]:
 def _disabled_dependency_errors(
     name: str, service: YamlNode, disabled: Mapping[str, tuple[str, ...]]
 ) -> Iterator[StackDiagnostic]:
-    """Yield an error for each required dependency of a service whose profiles are all disabled."""
+    """Yield an error for each service that `service` requires, but that is disabled by its profiles."""
     for other, node in _dependencies(service):
         if other in disabled and not is_optional(node):
             message = f": {other} is disabled by its profile: add --profile {disabled[other][0]}"

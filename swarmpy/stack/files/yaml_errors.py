@@ -77,7 +77,7 @@ def explain_yaml_error(error: yaml.MarkedYAMLError, text: str) -> YamlSyntaxProb
     for number in (line, line - 1):
         if not 0 <= number < len(lines):
             continue
-        # The previous line may be valid with any text in its value, so check only its key.
+        # On the line before the error, check only the key: the value there may validly contain any text.
         suspect = lines[number] if number == line else lines[number].partition(": ")[0]
         if reason := _non_yaml_message(suspect) or describe_lookalike(outside_quotes(suspect), "this line"):
             return YamlSyntaxProblem(number + 1, reason)

@@ -92,7 +92,7 @@ def _device(node: YamlNode) -> DeviceMapping:
     if "source" not in keys:
         raise invalid("a device needs a source")
     if not keys["source"].startswith("/"):
-        return parse_device(keys["source"])  # raises a specific error
+        return parse_device(keys["source"])  # raises an error that explains why this is not a device path
     return device_mapping(keys["source"], keys.get("target", ""), keys.get("permissions", "rwm"))
 
 

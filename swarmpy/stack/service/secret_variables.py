@@ -35,7 +35,10 @@ def with_secret_variables(
     source_keys: dict[str, str],
     diagnostics: StackDiagnostics,
 ) -> ContainerSpec:
-    """Turn the variables that refer to declared secrets into references, and warn about those that stay text."""
+    """Replace environment variables whose value is `secret://NAME` with references to the declared secret NAME.
+
+    Warn if such a value stays plain text, for example because the secret is not declared.
+    """
     nodes, written = _environment(keys), written_references(keys)
     secrets, replaced = list(container.secrets), set[str]()
     for variable, short in reference_texts(container.env).items():
