@@ -75,7 +75,7 @@ class _ForkServer:
         try:
             work: JobFunction = pickle.loads(data)  # imports happen here, once for all children
             self._fork(work, channel, fds)
-        except Exception:  # noqa: BLE001  # the worker sees that its channel ends
+        except Exception:  # noqa: BLE001  # closing the channel tells the worker that the job failed
             traceback.print_exc()
             os.close(channel)
         for descriptor in fds:
@@ -152,7 +152,7 @@ def _send(out: Any, message: tuple[Any, ...]) -> None:
 
 
 class _Pickler(pickle.Pickler):
-    """Pickles dataclasses as constructor calls, since the receiver may not have generated their methods yet."""
+    """Pickles each dataclass instance as a call to its constructor, with the field values as arguments."""
 
     def reducer_override(self, value: Any) -> Any:
         if dataclasses.is_dataclass(value) and not isinstance(value, type):

@@ -133,7 +133,7 @@ class RuntimeApi:
         return {line.split(" ")[0] for line in lines if not line.startswith("#")}
 
     async def add_certificate(self, name: str, host: str, pem: str, *, http2: bool) -> None:
-        """Serve a chain and key for one host, whatever other names the certificate has."""
+        """Load a certificate chain and key into HAProxy. It is served only for `host`, even if it has other names."""
         lines = [line for line in pem.splitlines() if line]
         if len(pem) > MAX_REQUEST_BYTES or not all(map(_PEM_LINE.fullmatch, lines)):
             raise SwarmError(Code.INVALID_ARGUMENT, f"it is not PEM text of at most {MAX_REQUEST_BYTES} bytes")
@@ -208,7 +208,7 @@ def _parse_address(text: str) -> tuple[str, int] | None:
 
 
 def _parse_stats(lines: list[str]) -> dict[Server, ServerStats]:
-    """Parse the CSV of `show stat`. It has 200 columns and can have thousands of rows, so only a few are picked."""
+    """Parse the CSV of `show stat`. Only a few of its 200 columns are read, since it can have thousands of rows."""
     columns = lines[0].removeprefix("# ").split(",")
     indexes = [columns.index(name) for name in _STAT_COLUMNS]
     pick, splits = itemgetter(*indexes), max(indexes) + 1

@@ -12,7 +12,7 @@ from swarmpy.worker.edge.runtime_api import ServerStats
 
 
 class RouteTraffic(NamedTuple):
-    """The counters of a task behind a route, which is given as host and path."""
+    """HAProxy's counters for one task that serves a route. `route` is the route's host and path."""
 
     route: str
     service_id: str
@@ -34,7 +34,10 @@ def traffic_between(before: Mapping[Server, ServerStats], now: Mapping[Server, S
 def route_counts_between(
     before: Mapping[Server, ServerStats], now: Mapping[Server, ServerStats], addresses: Mapping[str, str]
 ) -> tuple[RouteCounts, ...]:
-    """Return the responses between two readings by route. `addresses` has the current routes, by id."""
+    """Return each route's response counts and mean latency between two readings of HAProxy's counters.
+
+    `addresses` maps the ID of each current route to its host and path.
+    """
     responses: defaultdict[tuple[str, str], list[tuple[int, ...]]] = defaultdict(list)
     total_latency_s: defaultdict[tuple[str, str], float] = defaultdict(float)
     for server, stats in _changed(before, now):

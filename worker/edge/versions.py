@@ -17,11 +17,11 @@ from swarmpy.worker.edge.runtime_api import ServerStats
 
 
 class ResponseCounts(NamedTuple):
-    """The contents of `COUNTER_TABLES`, each by `Server.path`.
+    """Response counts from HAProxy's counter tables. Each mapping is keyed by `Server.path`.
 
     Attributes:
         fast: the responses that started within the latency limit.
-        grpc_error: the gRPC calls whose status blames the server.
+        grpc_error: the gRPC calls whose status is a server-side error.
         grpc_unknown: the gRPC calls whose status is in trailers, which HAProxy cannot read.
     """
 
@@ -61,7 +61,7 @@ class _ServerCounter:
         self.last = first
         self._max_latency_s = max_latency_s
         self._unended = first.started - first.ended  # includes every request that a client has ever abandoned
-        self._recent: deque[tuple[float, int]] = deque()  # the requests started, by monotonic time
+        self._recent: deque[tuple[float, int]] = deque()  # pairs of monotonic time and count of started requests
         self._due = 0
         self._missed = first.ended - first.fast
 
@@ -71,7 +71,7 @@ class _ServerCounter:
         return has_grown and backend.max_latency_s == self._max_latency_s
 
     def advance(self, backend: Backend, now: _Reading, now_s: float) -> VersionCounts:
-        """Return the increments up to a new reading."""
+        """Store a new reading of the server's counters, and return how much they grew since the last reading."""
         before, self.last = self.last, now
         fast = slow = 0
         if backend.max_latency_s:

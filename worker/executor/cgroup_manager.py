@@ -153,7 +153,10 @@ class CgroupManager:
         return int(limit) if limit.isdecimal() and int(limit) < _NO_LIMIT_BYTES else 0  # without a limit, v2 has "max"
 
     def _read_memory_file(self, task_id: str, names: Mapping[int, str]) -> str:
-        """Return a file of the task's memory cgroup, given its name in each cgroup version; empty if there is none."""
+        """Return the text of a file in the task's memory cgroup, or an empty string if it cannot be read.
+
+        `names` maps each cgroup version to the file's name in that version.
+        """
         hierarchy = self._hierarchies.get("memory")
         if hierarchy is None:
             return ""
@@ -215,7 +218,10 @@ def find_task_cgroup(parent: Path, task_id: str) -> Path:
 
 
 def _cgroup_names(task_id: str) -> tuple[str, ...]:
-    """Return a task's possible cgroup names: the Docker-style ID, and the task ID (processes and older releases).
+    """Return the names that a task's cgroup can have.
+
+    A container's cgroup has its Docker-style ID. Plain processes, and containers that an older release started, use the
+    task ID.
 
     `from_docker_id` must map each name back to the task ID, because `sweep` finds a cgroup's owner that way.
     """

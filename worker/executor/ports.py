@@ -34,7 +34,7 @@ _SOCKET_TYPES: Final = {Transport.TCP: socket.SOCK_STREAM, Transport.UDP: socket
 
 
 class PortPool:
-    """Allocates host ports to one worker's tasks. `close()` releases its blocks."""
+    """Allocates host ports to one worker's tasks. It claims ports in blocks, which `close()` releases."""
 
     def __init__(
         self,
@@ -51,7 +51,8 @@ class PortPool:
         Args:
             address: the node's data address, where tasks are reached.
             published_on: the default address for host-mode ports; empty means the data address.
-            public_address: for a host-mode port that cannot be bound on all addresses; empty means the data address.
+            public_address: the fallback address for a host-mode port that cannot be bound on all addresses; empty means
+                the data address.
             ephemeral: the kernel's ephemeral port range (`ip_local_port_range`), which the pool avoids.
             namespace: the name prefix of the sockets that claim blocks.
 

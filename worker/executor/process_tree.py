@@ -54,7 +54,7 @@ async def signal_tree(leader: int, signum: int, timeout_s: float) -> bool:
     Processes that ignore the signal are left alone, and so are their descendants.
 
     Returns:
-        Whether every process got the signal in time. If not, the others stay stopped: call again with SIGKILL.
+        Whether every process got the signal in time. If not, the rest stay suspended; call again with SIGKILL.
     """
     return await run_to_completion(run_in_dedicated_thread(lambda: _signal_tree(leader, signum, timeout_s)))
 
@@ -166,7 +166,7 @@ def _forbid_new_work(pid: int) -> None:
 
 
 def _has_exited(stat: proc.Stat) -> bool:
-    """Return whether a process can be reaped. It shows as a zombie as soon as its first thread has exited."""
+    """Return whether a process can be reaped. The zombie state alone only means that its main thread has exited."""
     return stat.zombie and stat.threads <= 1
 
 

@@ -104,7 +104,9 @@ class Executor(Protocol):
         """Monitor the processes and report their events to `listener`, until cancelled."""
 
     async def prepare(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
-        """Create everything the task needs except its process. Return its host ports, reusing `held` if given.
+        """Create everything the task needs except its process. Return its host ports.
+
+        `held` lists the host ports that the task already has, which are reused.
 
         The call is cancelled if the task is withdrawn; `release` then cleans up.
         """

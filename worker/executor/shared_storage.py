@@ -38,7 +38,10 @@ def describe_shared_mount(paths: Collection[str], mountinfo: str) -> str:
 
 
 async def find_shared_mount(paths: Collection[str]) -> str:
-    """Return `describe_shared_mount` for paths on this host. A path that cannot be examined counts as shared."""
+    """Return why one of these host paths may be on storage that other nodes share; empty if all are local.
+
+    A path that cannot be examined counts as shared.
+    """
 
     def examine() -> str:
         resolved = [os.path.realpath(path, strict=True) for path in paths]

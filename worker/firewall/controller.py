@@ -34,7 +34,7 @@ class FirewallController:
         route_rules: returns the rules for the ports on which the node serves routes.
 
     Attributes:
-        report: None unless the swarm manages its firewalls and a pass has run.
+        report: the result of the last reconcile pass. None before the first pass, or if the firewall is unmanaged.
     """
 
     busy: frozenset[str] = frozenset()
@@ -103,7 +103,7 @@ class FirewallController:
         self._checked.clear()
 
     async def stop(self) -> Set[PortRule]:
-        """Wait for the current pass, and stop changing rules. The session with the managers must have ended.
+        """Wait for the current reconcile pass, and stop changing rules. The session with the managers must have ended.
 
         Return the ports that were kept open for other programs but have long been unused, for `NodeUfwRules.remove`.
         """

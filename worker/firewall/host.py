@@ -34,11 +34,11 @@ class FirewallHost:
         self._node_env, self._key = node_env, key
 
     def tcp_ports(self) -> set[int]:
-        """Return the TCP ports in use, which is much faster than `listeners`."""
+        """Return the TCP ports that have a listener. This is much faster than calling `listeners`."""
         return {listener.port for listener in tcp_listeners()}
 
     def sockets(self, ports: Collection[PortRule]) -> set[int]:
-        """Return the inodes of the sockets that listen on these ports, which is much faster than `listeners`."""
+        """Return the inodes of the sockets that listen on these ports. This is much faster than `listeners`."""
         return {
             listener.inode
             for protocol, found in (("tcp", tcp_listeners()), ("udp", udp_listeners()))
@@ -86,9 +86,9 @@ class FirewallHost:
         return listeners
 
     def _is_own(self, port: int, pids: Sequence[int], processes: Sequence[tuple[str, str]]) -> bool:
-        """Return whether a port is the node's own, for DNS, routes, published ports or other nodes.
+        """Return whether swarmpy itself listens on a port, for DNS, routes, published ports or traffic between nodes.
 
-        The node's remaining ports, such as the metrics port, are kept open like those of any other program.
+        swarmpy's remaining ports, such as the metrics port, are treated like the ports of any other program.
         """
         if (supervisor := os.getppid()) != 1 and supervisor in pids:  # the supervisor holds the data plane's sockets
             return True

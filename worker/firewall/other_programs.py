@@ -1,8 +1,8 @@
 """The life cycle of the ufw rules that keep other programs' ports open. Pure.
 
-A rule's comment is its only record: `kept open for nginx (/usr/sbin/nginx)`. An unused port does not show that a
-program is gone, since it may be stopped. Nor does a missing executable, since an upgrade may move it. So a deletion
-needs both signs:
+Only a rule's comment records which program the rule is for: `kept open for nginx (/usr/sbin/nginx)`. An unused port
+does not prove that the program was uninstalled, since it may only be stopped. Nor does a missing executable, since an
+upgrade may move the file. So a rule is deleted only if both signs are present:
 
     on the port          its executable   the rule
     another program      any              stays, and names that program
@@ -122,7 +122,7 @@ class KeptOpenPortTracker:
     A worker restart resets these times, which only delays the deletion of rules.
 
     Attributes:
-        abandoned: the ports on which no other program had listened for `UNUSED_S` at the last step.
+        abandoned: the ports on which no other program had listened for `UNUSED_S`, as of the last call of `step`.
     """
 
     def __init__(self) -> None:

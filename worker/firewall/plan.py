@@ -1,7 +1,8 @@
 """Computes the rules that a node needs in ufw, and the changes to the existing rules. No I/O.
 
-The comment of a ufw rule names its owner. The node adds and deletes those with `OWN_COMMENT`. It adds those that start
-with `KEPT_COMMENT` for other programs, and `other_programs.py` decides when they end. All others are the user's.
+The comment of a ufw rule names its owner. The node adds and deletes the rules that have `OWN_COMMENT`. It also adds
+rules that keep other programs' ports open. Their comments start with `KEPT_COMMENT`, and `other_programs.py` decides
+when to delete them. All other rules are the user's.
 
 ufw applies the first rule that matches, and appends new ones. The user's rules affect the node's `allow 443/tcp` so:
 
@@ -52,8 +53,8 @@ class NeededRules(NamedTuple):
     """The rules that a node needs.
 
     Attributes:
-        nodes: for the other nodes.
-        clients: for clients. The user's rules take their place if they restrict or close the port.
+        nodes: the rules that admit the other nodes.
+        clients: the rules that admit clients. Such a rule is left out if the user's rules restrict or close its port.
         published: like `clients`, for the ports of the load balancer and HAProxy. A port stays closed while another
             program listens on it, since the rule would expose that program.
         private: not rules, but the ports of tunnels and tasks, which are never opened to all sources.
@@ -70,7 +71,10 @@ class NeededRules(NamedTuple):
 def node_rules(
     settings: FirewallSettings, control_port: int, mesh: MeshConfig | None, peers: Iterable[NodeAddress]
 ) -> frozenset[PortRule]:
-    """Return the rules for traffic from other nodes. The ports needed after an address change allow any source."""
+    """Return the rules for traffic from other nodes.
+
+    The ports that a node needs in order to reconnect after its address has changed are open to any source.
+    """
     rules = {manager_rule(control_port)} if settings.is_manager else set()
     if mesh is not None:
         rules.add(PortRule.for_port("udp", mesh.port))
@@ -130,7 +134,7 @@ def as_port_rule(rule: UfwRule) -> PortRule | None:
 
 
 def allowed_rules(needed: NeededRules, existing: Sequence[UfwRule]) -> set[PortRule]:
-    """Return the needed rules that would neither overwrite nor override one of the user's rules."""
+    """Return the needed rules that would neither replace one of the user's rules nor defeat its restrictions."""
     others = [rule for rule in existing if rule.comment != OWN_COMMENT]
     for_clients = {rule for rule in needed.clients | needed.published if not _is_decided(others, rule)}
     # ufw would replace a rule that differs only in its action or comment.

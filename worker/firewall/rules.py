@@ -1,8 +1,8 @@
 """Writes the node's rules in ufw. No other module changes them.
 
 ufw stores the rules, so they are in force during a boot and while no manager is reachable. The file `worker/firewall`
-exists while the node may have rules. It says `enabled` once ufw has been active, after which the node does not enable
-it again: an administrator who runs `ufw disable` gets an issue instead.
+exists while the node may have rules. The file contains `enabled` once ufw has been active. From then on, if an
+administrator runs `ufw disable`, the node reports a problem and does not enable ufw again.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ class NodeUfwRules:
         """Bring the rules up to date, and enable ufw if it never was active.
 
         Raises:
-            SwarmError: ufw is not in force with these rules. The message has the fix.
+            SwarmError: ufw cannot enforce these rules, or the user's rules conflict with them. The message has the fix.
         """
         if other := await asyncio.to_thread(self._host.other_firewall):
             raise precondition(

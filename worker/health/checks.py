@@ -113,7 +113,10 @@ def _port_check(ports: tuple[HostPort, ...], exposed: frozenset[int]) -> HealthC
 
 
 def with_host_ports(check: HealthCheckConfig, host_ports: Iterable[HostPort]) -> HealthCheckConfig:
-    """Return the check updated to the task's current host ports. A port equal to its target is left unchanged."""
+    """Return the check with its ports replaced by the task's current host ports.
+
+    A port whose host port number equals its target port number is left unchanged.
+    """
     current = {(port.target, port.transport): port for port in host_ports}
     ports = tuple(
         port if port.port == port.target else current.get((port.target, port.transport), port) for port in check.ports

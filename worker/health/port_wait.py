@@ -85,7 +85,7 @@ class ListeningPortTracker:
         closed = frozenset(self.closed)
         if not closed:
             return -math.inf
-        if history is None:  # any port may have been served before
+        if history is None:  # unknown history: earlier tasks may have listened on any of the ports
             return self._serving_since_s + SHORT_WAIT_S
         if not closed.isdisjoint(history.served):
             return min(self._started_s + SERVED_WAIT_S, self._serving_since_s + SERVED_SHORT_WAIT_S)

@@ -1,7 +1,8 @@
 """The blobs that this node keeps for the swarm. Each stack has a containerd lease, which no prune can remove.
 
-containerd stores a blob once, whoever has added it. A stack *has* a blob only if the blob is in the stack's lease, and
-it gets there in two ways: the stack uploads all its bytes, or the leader states that the stack has done so before.
+containerd stores a blob once, whoever has added it. A stack *has* a blob only if the blob is in the stack's lease. A
+blob is added to the lease when the stack uploads the whole blob, or when the leader confirms that the stack has
+uploaded it before.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ class HeldBlobs:
         return {stack: await self._leased(stack) & stored for stack in stacks}
 
     async def missing(self, stack: str, blobs: Collection[ImageBlob]) -> list[ImageBlob]:
-        """Return those of the blobs that a stack does not have."""
+        """Return the blobs that are not in the stack's lease, or whose content is missing on this node."""
         await self._open(stack)
         leased = await self._leased(stack)
         return [

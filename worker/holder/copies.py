@@ -133,7 +133,7 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
             await self._clock.sleep(REPORT_INTERVAL_S)
 
     async def report(self) -> None:
-        """Tell the leader which blobs this node has, and release the blobs that its response does not list."""
+        """Tell the leader which blobs this node has, and release every blob that the leader's response omits."""
         await self._images()
         async with self._reporting:
             present = await self._blobs.present()

@@ -23,7 +23,7 @@ from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 from swarmpy.worker.volume.peers import REQUEST_BYTES, VolumePeerServicer
 
 PORTS: Final = TASK_PORTS[:-101:-1]
-"""The last ports of the range that firewalls already allow between nodes. The first that is free is used."""
+"""The ports that this server tries, in order: the last 100 task ports, which firewalls already allow between nodes."""
 MAX_CONNECTIONS: Final = 512
 MAX_REQUEST_BYTES: Final = REQUEST_BYTES + 4096
 
@@ -69,7 +69,7 @@ class ImagePeerServicer(swarm_images_pb2_grpc.ImagePeerServicer):
             # The stream ends normally, because the reading node checks the digest itself and then tries another node.
             _log.error("swarm_image_blob_damaged", image=request.image_id, digest=request.digest)
             await content.delete(request.digest)
-            await self._report()  # the leader then replaces this copy
+            await self._report()  # the leader then arranges a new copy of the deleted blob
 
 
 @asynccontextmanager

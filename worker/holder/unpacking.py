@@ -30,7 +30,7 @@ _log: Final = structlog.get_logger()
 
 
 class UnpackedUploads:
-    """The snapshots of recent uploads, which leases keep until they expire."""
+    """Unpacks uploaded layers into snapshots, and keeps the snapshots for a limited time with containerd leases."""
 
     def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
         self._client, self._clock = client, clock

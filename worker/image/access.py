@@ -1,7 +1,7 @@
-"""The stacks that may run an image that was pulled with a service's credentials. Pure.
+"""Access control for private images, which are those pulled with a service's credentials. Pure.
 
-They are listed in a label of the image's records. A record without it, such as that of an image that an admin pulled,
-built or loaded, is open to every stack.
+A label on the image's containerd records lists the stacks that may run it. An image without this label, such as one
+that an admin pulled, built or loaded, is open to every stack.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ REASON_EXPIRED: Final = "expired"
 _CONTENT_PLUGIN: Final = "type==io.containerd.content.v1"
 
 ServiceImages = Callable[[Sequence[str]], Awaitable[Collection[str]]]
-"""Returns those of the image names that a stored service version refers to; raises SwarmError if that is unknown."""
+"""Takes image names, and returns the names that a stored service version uses. Raises SwarmError if unknown."""
 ExpiredImages = Callable[[Sequence[str]], Awaitable[Collection[str]]]
 """Takes names of swarm images, and returns the names that the swarm no longer keeps. Raises SwarmError if unknown."""
 DiskUsage = Callable[[str], Awaitable[float]]
@@ -137,7 +137,7 @@ class ImageGarbageCollector:
         )
 
     async def _remove(self, images: ImageStore, row: ImageEntry, reason: str) -> None:
-        # Checked for each image, because a pass can take long and services change meanwhile.
+        # Check just before each removal that no service uses the image, since services can change during a long pass.
         if await self._service_images(row.names) or not await images.catalog.collect(row):
             return
         self.removed[reason] += 1

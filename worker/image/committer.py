@@ -45,8 +45,8 @@ class ContainerCommitter:
         """Store the changes in container snapshot `key` as a new image on top of `base`.
 
         Args:
-            name: the image's name. If empty, it can be used and removed by ID.
-            pause: pauses the container so that its files are consistent; entered as briefly as possible.
+            name: the new image's name. Without a name, the image can be used and removed by its ID.
+            pause: pauses the container so that its files are consistent. The pause is kept as short as possible.
 
         Raises:
             SwarmError: INVALID_ARGUMENT for an invalid name or change; RESOURCE_EXHAUSTED if the disk is full;

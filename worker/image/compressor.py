@@ -33,7 +33,10 @@ _GZIP_WBITS: Final = 16 + zlib.MAX_WBITS
 
 
 class LayerCompressor:
-    """Makes gzip copies of layers, one at a time, because two images could need a copy of the same layer."""
+    """Makes gzip-compressed copies of image layers.
+
+    Only one copy is made at a time, because two images could need a copy of the same layer.
+    """
 
     def __init__(self, client: ContainerdConnection, clock: Clock) -> None:
         self._client, self._clock = client, clock
@@ -87,7 +90,7 @@ async def _gzip_copy(client: ContainerdConnection, layer: Descriptor, media_type
     digest = (await client.content.info(layer.digest)).labels.get(_GZIP_COPY_LABEL)
     if not digest or not await client.content.exists(digest):
         ref = f"swarmpy-gzip-{layer.digest}"
-        await abort_ingest(client, ref)  # left by an interrupted push; a compressor's state cannot be resumed
+        await abort_ingest(client, ref)  # discard an interrupted write, since compression cannot resume midway
         try:
             digest = await _write_gzip(client, layer, ref)
         except SwarmError as error:

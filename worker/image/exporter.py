@@ -26,7 +26,10 @@ NamedImage = tuple[ImageManifestAndConfig, list[Reference]]
 
 
 class Exporter:
-    """Exports images, one platform each: by default this node's, otherwise one that is available locally."""
+    """Exports images as tar archives, with one platform per image.
+
+    The default is this node's platform. If an image lacks it, another platform that is stored locally is used.
+    """
 
     def __init__(
         self,

@@ -108,7 +108,7 @@ class PeerReader:
     async def blob(
         self, name: Reference, wanted: Descriptor, offset: int = 0, *, verify: bool = False
     ) -> AsyncGenerator[bytes, None]:
-        """Yield a blob from `offset` on, continuing with the next node if one fails. The caller verifies it."""
+        """Yield a blob from `offset` on, trying the next node if one fails. The caller verifies the digest."""
         for source in sorted(self._location.sources, key=lambda peer: peer.node_id in self._unreachable()):
             if source.node_id in self._failures:
                 continue

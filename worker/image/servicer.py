@@ -96,7 +96,7 @@ class ImagesServicer(images_pb2_grpc.ImagesServicer):
         )
         await context.write(pb.PullImageResponse(image=pulled_image))
 
-    async def Push(self, request: pb.PushImageRequest, context: Any) -> None:  # type: ignore[override]  # the same
+    async def Push(self, request: pb.PushImageRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its responses
         components = await self._api.components()
 
         async def send_progress(event: PullEvent) -> None:

@@ -80,7 +80,7 @@ class TaskImageProvider:
             image = await self._images.ensure(
                 reference, auth=auth, watch=watch, for_service=bool(version_id), stack=user.stack
             )
-            holds.hold(task_id, image.config_digest)  # the tag may move before the container exists
+            holds.hold(task_id, image.config_digest)  # protect the image by ID too, since its tag may move
             if user.is_restricted:
                 key = (version_id, image.digest)
                 await self._checks.run(key, lambda: self._check_access(name, image, auth, user.stack))

@@ -16,11 +16,13 @@ from swarmpy.worker.image.config import ImageConfig
 IMAGE_LABEL: Final = "swarmpy.image"
 """The container label that holds the digest of the manifest from which the container was created."""
 SERVICE_LABEL: Final = "swarmpy.pulled-for-service"
-"""Label on image records created by a pull for a service. An image with any unlabelled record belongs to a user."""
+"""Label on image records created by a pull for a service. If any record of an image lacks this label, the image counts
+as a user's own.
+"""
 UPLOADED_LABEL: Final = "swarmpy.uploaded"
 """Label on the layers and snapshots of an image that was uploaded to the swarm.
 
-An image from a registry may share them only after the registry has sent the same content.
+An image from a registry may reuse these layers and snapshots only after the registry has sent the same content.
 """
 DIFF_ID_LABEL: Final = "swarmpy.diff-id"
 """Label on a layer. Its value is the layer's verified diff ID, the digest of its uncompressed content."""

@@ -41,7 +41,7 @@ class LogArchive:
         self._root = root
         self._clock = clock
         self._logs: dict[str, KeptLog] = {}
-        self._unsaved: set[str] = set()  # logs whose record did not fit on the disk
+        self._unsaved: set[str] = set()  # IDs of the tasks whose log metadata could not be written to disk
         self._saved_settings = _read_settings(root / SETTINGS)
         self._settings = self._saved_settings
         self._is_loaded = False
@@ -73,7 +73,7 @@ class LogArchive:
             await wait_with_timeout(self._clock, CHECK_INTERVAL_S, self._changed.wait())
 
     async def keep(self, source: Path, ending: TaskEnding, others: Iterable[TaskEnding]) -> None:
-        """Move a finished task's log directory here, unless it is empty or gone. A failure is only logged.
+        """Move a finished task's log directory to the archive, unless it is empty or gone. A failure is only logged.
 
         Args:
             others: the other tasks that have ended on this node, and have not been removed yet.
@@ -97,7 +97,7 @@ class LogArchive:
         self._changed.set()
 
     async def purge(self, task_id: str) -> int:
-        """Delete a log if it is here, and return its size. Raises OSError."""
+        """Delete a task's archived log, and return its size in bytes, or 0 if there is none. Raises OSError."""
         await self._load()
         async with self._writing:
             if (log := self._logs.get(task_id)) is None:
@@ -118,7 +118,7 @@ class LogArchive:
     async def _load(self) -> None:
         if not self._is_loaded:
             async with self._writing:
-                if not self._is_loaded:  # another caller may have loaded them meanwhile
+                if not self._is_loaded:  # another caller may have loaded the records meanwhile
                     self._logs, self._is_loaded = await run_tree_operation(_read_records, self._root), True
 
     async def _evict(self) -> None:

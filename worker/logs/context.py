@@ -1,7 +1,8 @@
 """Selection of the lines around a search's matches, as with grep's -A and -B. Sans-IO.
 
-Whether a line is selected depends only on the lines near it. So a reader can start anywhere in a log: it feeds
-`lookback_lines` earlier lines, and drops their output. With one line before and one after each match `M`:
+Whether a line is selected depends only on the lines near it. So a reader can start anywhere in a log: it first feeds
+`lookback_lines` earlier lines to the selector, and discards the result. In this example, a follower continues where a
+search ended, with one line of context on each side of a match `M`:
 
     log         a M b c d | M e f       a search ended at the bar
     search      a M b                   `d` is held back, in case a match follows

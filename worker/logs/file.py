@@ -168,7 +168,7 @@ class LogFile:
         for path in files[:1] if len(files) > 1 else ():
             path.unlink()
         if len(files) <= 2:
-            self._rotate()  # so that the next check can delete these lines, and keep newer ones
+            self._rotate()  # start a new file, so that the next check has an old file to delete
 
     def _rotate(self) -> None:
         self._close_descriptor()

@@ -91,7 +91,8 @@ def encode(at: float, stream: Stream, pieces: Sequence[bytes]) -> bytes:
 
 def decode(line: bytes) -> LogLine | None:
     """Decode one stored row, given without its newline. Return None if it is corrupt, as a file's last row may be."""
-    fields = line.lstrip(b"\0").split(b" ", 3)  # a power failure can zero the rows before it, newlines too
+    # A power failure can replace earlier rows, including their newlines, with NUL bytes. Skip those bytes.
+    fields = line.lstrip(b"\0").split(b" ", 3)
     if len(fields) < 4 or fields[1] not in _STREAM or fields[2] not in (b"F", b"P"):
         return None
     try:

@@ -73,7 +73,8 @@ def _make_row(piece: bytes, name: str, timestamp: str, attributes: dict[str, str
 
 def decode_json(line: bytes) -> LogLine | None:
     try:
-        row = _DECODER.decode(line.rpartition(b"\0")[2])  # a power failure can zero the rows before it, newlines too
+        # A power failure can replace earlier rows, including their newlines, with NUL bytes. Skip those bytes.
+        row = _DECODER.decode(line.rpartition(b"\0")[2])
         at = datetime.datetime.fromisoformat(row.time).timestamp()
         return LogLine(at, _STREAM[row.stream], row.raw or row.log.encode())
     except (msgspec.DecodeError, UnicodeDecodeError, ValueError, KeyError):

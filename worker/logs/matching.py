@@ -8,8 +8,8 @@ the text, and whatever may match a character that JSON escapes also matches any 
 
 Only the rows that this finds are decoded, and then tested with the real pattern.
 
-A pattern sees a line as its reader does: without colors, and without the carriage return that a terminal adds. So in a
-block with colors, the relaxed pattern also allows them after each character.
+A pattern is matched against the line as a user sees it: without color codes, and without the carriage return that a
+terminal adds. So in a block that has color codes, the relaxed pattern also allows such codes after each character.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from swarmpy.model.logs.long_lines import PART_BYTES
 from swarmpy.worker.logs.format import LogLine, Stream
 
 MIN_FRAGMENT_ROW_BYTES: Final = PART_BYTES
-"""A row that holds a fragment of a long line is longer than this, with its time and stream."""
+"""A stored row that holds a fragment of a long line is always longer than this, since it adds a time and a stream."""
 _MAX_MEMORY_BYTES: Final = 16 << 20
 _ESCAPE: Final = r"\\u....|\\."
 _COLOR: Final = re.compile(rb"\x1b\[[0-9:;]*[mK]")
@@ -45,7 +45,7 @@ def relax(pattern: str, gap: str = "") -> str:
     It matches the stored row of every line that `pattern` matches. `pattern` must be valid. `gap` matches what a row
     may have after any character of its text, such as a color code.
     """
-    import re2  # as in `_compile`
+    import re2  # imported late, since most log requests have no pattern
 
     def with_gap(character: str) -> str:
         return f"(?:{character}{gap})" if gap else character
@@ -57,7 +57,7 @@ def relax(pattern: str, gap: str = "") -> str:
             case "quoted":
                 text = token[0][2:].removesuffix(r"\E")
                 return "".join(with_gap(rf"(?:\x{{{ord(character):x}}}|{_ESCAPE})") for character in text)
-            case "escapable" if token[0] == r"\C":  # one byte, and an escape may stand for several
+            case "escapable" if token[0] == r"\C":  # matches one byte, which JSON may store as several
                 return r"(?:\C*)"
             case "escapable":
                 return with_gap(f"(?:{token[0]}|{_ESCAPE})")
@@ -123,7 +123,7 @@ _Search = Callable[[bytes, int], "re.Match[bytes] | None"]
 
 @lru_cache(8)
 def _compile(pattern: str) -> _Search:
-    import re2  # most readers of logs have no pattern
+    import re2  # imported late, since most log requests have no pattern
 
     options = re2.Options()
     options.log_errors, options.never_capture, options.never_nl = False, True, True

@@ -94,7 +94,7 @@ class LogCursor:
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         if "directory" in state:
-            self.__init__(**state)  # type: ignore[misc]  # as if it were made here
+            self.__init__(**state)  # type: ignore[misc]  # the initial seek was unfinished, so start it again
             return
         known, offset = state.pop("known"), state["_offset"]
         vars(self).update(state)

@@ -1,7 +1,8 @@
 """Records of the logs that are kept after their tasks were removed, and the choice of which to delete. Pure.
 
-A node over its budget deletes from the service that uses the most space, oldest first. A service's first failures go
-after its other logs, because the first error of a crash loop usually has the cause, and the rest only its consequence.
+When these logs exceed their disk budget, the node deletes logs of the service that uses the most space, oldest first.
+The log of the first failure in a crash loop is deleted after the service's other logs, because it usually shows the
+cause.
 With a budget of 100 MB:
 
     api     60 MB, 30 MB, 20 MB (oldest first)     the 60 MB log loses its oldest files

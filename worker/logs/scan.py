@@ -283,7 +283,7 @@ class LogScanner:
         size, step = file.size, self._block_bytes
         low = file.find(since)[0] if since else 0
         high = size if self._until == math.inf else file.find(math.nextafter(self._until, math.inf))[1]
-        # Blocks start at fixed offsets, so that a line is cut in the same way in every pass.
+        # Blocks start at fixed offsets, so that a long line is split at the same points each time the file is read.
         offsets = range(max(low - MAX_WHOLE_LINE_BYTES, 0) // step * step, high, step)
         wanted = dropwhile(lambda offset: _line_boundary(file, offset + step, size) <= low, offsets)
         return [_Block(file, offset, offset + step, size) for offset in wanted]
@@ -297,7 +297,7 @@ def _open_files(log: SearchedLog, stack: ExitStack) -> list[OpenLogFile]:
     """Open a log's files, newest first."""
     for directory in map(Path, log.directories):
         files = [stack.enter_context(closing(file)) for file in open_newest_first(directory)]
-        if files and directory.exists():  # otherwise it was moved, and some files may have been missed
+        if files and directory.exists():  # if the directory was moved meanwhile, some files may have been missed
             return files
     return []
 

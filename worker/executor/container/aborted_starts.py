@@ -33,7 +33,7 @@ _log = structlog.get_logger()
 
 
 class AbortedStartTracker:
-    """Tracks containers that may have an aborted start, and how long it has been blocking them."""
+    """Tracks the containers whose earlier start may have been aborted, and how long each has been unable to start."""
 
     def __init__(
         self, state: Path, namespace: str, cgroups: CgroupManager, clock: Clock, *, runc_root: Path = RUNC_ROOT
@@ -56,13 +56,14 @@ class AbortedStartTracker:
         self._suspected.add(task_id)
 
     async def translate_error(self, task_id: str, error: SwarmError) -> SwarmError:
-        """Return the error to raise for a failed start. It is retryable for a while if an aborted start may be the
-        cause.
+        """Return the error to raise for a failed container start.
+
+        If the leftovers of an earlier, aborted start may be the cause, the error is retryable for a while.
         """
         if is_aborted_start_error(error):
             await self.handle_conflict(task_id)
         elif error.retryable:
-            self.mark_suspect(task_id)  # containerd may still be working on it
+            self.mark_suspect(task_id)  # containerd may still be starting the container
         elif task_id in self._suspected:
             now_s = self._clock.monotonic()
             if now_s - self._since_s.setdefault(task_id, now_s) < ROLLBACK_TIMEOUT_S:
@@ -81,7 +82,10 @@ class AbortedStartTracker:
             raise SwarmError(Code.UNAVAILABLE, f"containerd is rolling back an aborted start of {task_id}")
 
     async def handle_conflict(self, task_id: str) -> None:
-        """Record that an aborted start is in the way, and clean it up by force after `ROLLBACK_TIMEOUT_S`."""
+        """Record that the leftovers of an aborted start block a container.
+
+        If they have blocked it for `ROLLBACK_TIMEOUT_S`, kill its shim and delete them.
+        """
         now_s = self._clock.monotonic()
         if now_s - self._since_s.setdefault(task_id, now_s) < ROLLBACK_TIMEOUT_S or not self._bundles.is_dir():
             return

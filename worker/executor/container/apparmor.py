@@ -93,7 +93,7 @@ class DefaultAppArmorProfile:
                 problem = f"new containers run without AppArmor, because its profile cannot be loaded: {error.message}"
                 if problem != self.problem:
                     _log.warning("apparmor_profile_not_loaded", error=error.message)
-                # The copy that an earlier worker loaded is better than none.
+                # If an earlier worker has loaded the profile, use that version rather than run without AppArmor.
                 is_loaded = DEFAULT_PROFILE in await asyncio.to_thread(_loaded_profiles, self._sys)
                 self.name, self.problem = (DEFAULT_PROFILE, "") if is_loaded else ("", problem)
             else:

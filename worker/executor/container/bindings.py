@@ -25,7 +25,9 @@ class PortReservations:
         self._reserved = pool.user_ports
 
     def reserve(self, assignment: Assignment, held: tuple[HostPort, ...]) -> tuple[HostPort, ...]:
-        """Reserve and return a host port for each binding, in order, reusing `held` if given.
+        """Reserve a host port for each of a container's port bindings, and return the ports in the same order.
+
+        If the container already has ports, given in `held`, it keeps them.
 
         A container on the host network gets none, because it binds ports itself.
 

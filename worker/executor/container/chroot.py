@@ -39,7 +39,7 @@ _libc = ctypes.CDLL(None, use_errno=True)
 class RootfsSubmount(NamedTuple):
     """A mount inside a container's root file system. Without a `source` it is a tmpfs, which appears empty.
 
-    `recursive` is as in `swarmpy.worker.oci.inputs.BindMountSpec`.
+    `recursive` sets how a bind mount treats the mounts below its source; see `swarmpy.worker.oci.inputs.BindMountSpec`.
     """
 
     target: str

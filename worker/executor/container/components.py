@@ -109,7 +109,7 @@ class LazyImageStore:
             if self._components is None:
                 await self._client.wait_until_serving(
                     CONTAINERD_START_TIMEOUT_S
-                )  # it starts concurrently with the worker
+                )  # containerd starts at the same time as the worker
                 await self._client.namespaces.ensure(self._client.namespace)
                 driver = await choose_driver(self._client, self._state_dir, self._driver)
                 registry = read_registry_settings(self._state_dir)
@@ -126,7 +126,8 @@ class LazyImageStore:
 
     async def prefetch(self, reference: str, auth: Credentials | None, stack: str) -> None:
         """Pull a missing image for a stack's task that is about to come to this node."""
-        # An image that is stored in the swarm cannot be prefetched: nodes send it only to a node that has the task.
+        # An image that was uploaded to the swarm cannot be prefetched. Other nodes send it only after a task that uses
+        # it has been assigned to this node.
         if not is_swarm_image(reference):
             await (await self.open()).ensure(reference, auth=auth, for_service=True, stack=stack)
 
@@ -144,8 +145,9 @@ class LazyImageStore:
         return await tasks.ensure(reference, task_id=task_id, version_id=version_id, auth=auth, watch=watch, user=user)
 
     async def snapshot(self, key: str, image: Image) -> RootfsSnapshot:
-        """Return the snapshot for a container's root file system, and write its layer name where Docker tools expect
-        it.
+        """Return the snapshot for a container's root file system.
+
+        Also write the snapshot's key to the file in which tools for Docker look up a container's layer.
         """
         root = await (await self.open()).snapshot(key, image)
         file = layer_file(self._state_dir, self.snapshotter, key)

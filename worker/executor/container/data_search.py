@@ -59,7 +59,10 @@ class SearchRoot(NamedTuple):
 
 
 class DataFile(NamedTuple):
-    """A file that has data, or a directory if `path` ends with `/`. `path` is the path inside the container."""
+    """A file or directory with data that a task has written.
+
+    `path` is the path inside the container, and ends with `/` for a directory.
+    """
 
     root: SearchRoot
     path: str

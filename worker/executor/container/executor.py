@@ -278,7 +278,8 @@ class ContainerExecutor:
             may_be_mismatch = not error.retryable and not is_runtime_error(error)
             if (fault := await self._programs.diagnose(uses, has_failed_start=may_be_mismatch)) is not None:
                 self._aborted_starts.mark_suspect(assignment.id)
-                # After a timeout, the container may be running, so the task must not be given to another node.
+                # Keep the error retryable if it was. After a timeout the container may be running, so the task must not
+                # fail and be given to another node.
                 return SwarmError(fault.code, fault.message, retryable=error.retryable, reason=fault.reason)
         return await self._aborted_starts.translate_error(assignment.id, error)
 
@@ -308,12 +309,13 @@ class ContainerExecutor:
         if size is not None:
             await self._client.tasks.resize(task_id, *size)
         await self._client.tasks.start(task_id)
-        # Track it again, in case a listing of the containers has begun meanwhile and will lack the started process.
+        # Track the process again. The exit watcher may have begun to list the containers during the start, and that
+        # list may lack this process.
         self._exit_watcher.track(task_id, pid)
         return started
 
     async def _resume_start(self, task_id: str) -> StartedProcess:
-        """Resume a start whose containerd task was created by an earlier attempt, unless it is being rolled back."""
+        """Finish starting a containerd task that an earlier attempt created, unless containerd is rolling it back."""
         self._aborted_starts.mark_suspect(task_id)
         try:
             return await self._start_existing_task(task_id)

@@ -58,8 +58,8 @@ class ContainerFiles:
     def host_files_dir(self) -> Path:
         """The directory with hostname, hosts and resolv.conf.
 
-        Its path includes `containers/<id>`, because programs find their own container ID by searching their mounts for
-        it.
+        Its path includes `containers/<id>`, because some programs read their container ID from the paths of their
+        mounts.
         """
         legacy = self.root / "hosts"  # older releases' location; a running container may have it mounted
         return self.root if legacy.exists() else self.root / "containers" / to_docker_id(self._task.name)

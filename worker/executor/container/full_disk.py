@@ -5,7 +5,7 @@ steps prevent that:
 
     the new task cannot be prepared     it reports DISK_HELD_BY_SERVICE, and keeps trying
     the leader stops the old task       although its successor is not ready
-    the old task is released            its layer is emptied; if the data is in a volume, the node's reserve helps out
+    the old task is released            its layer is emptied; if the data is in a volume, reserved disk space is freed
     the new task starts
 """
 
@@ -38,12 +38,12 @@ _log: Final = structlog.get_logger()
 
 
 def is_out_of_space(error: SwarmError) -> bool:
-    """Return whether an error quotes ENOSPC, for which containerd and runc have no code."""
+    """Return whether an error's message reports a full disk. containerd and runc have no error code for that."""
     return "no space left" in error.message.lower()
 
 
 class FullDiskRelief:
-    """Frees space on a full disk as tasks stop, and refills the node's disk reserve.
+    """Frees space on a full disk as tasks stop, and restores the space that the node reserves for such emergencies.
 
     `tasks` returns the node's tasks.
     """

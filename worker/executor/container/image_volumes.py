@@ -45,7 +45,11 @@ _log: Final = structlog.get_logger()
 
 
 class ImageVolumes:
-    """Finds the paths that need a named volume, and renames anonymous volumes. Every method is idempotent."""
+    """Helps to turn a service's anonymous volumes into named volumes, so that their data outlives each task.
+
+    It finds the paths at which a task writes to an anonymous volume, and renames such volumes. Every method is
+    idempotent.
+    """
 
     def __init__(
         self,
@@ -69,7 +73,7 @@ class ImageVolumes:
 
     async def require_names(self, task: Assignment, image: Image, root: _Root) -> None:
         """Raise MissingImageVolumesError if the leader must first give names to a task's anonymous volumes."""
-        await self._check_data_directory(task, image, root)  # first, so that a refused image adds no volume
+        await self._check_data_directory(task, image, root)  # first, so that no volume is added for a rejected task
         if task.reports_image_volumes and (paths := await self.unnamed_paths(task, image.config.volumes, root)):
             raise MissingImageVolumesError(paths)
 
@@ -118,10 +122,12 @@ class ImageVolumes:
         return find_unused_data(directory, str(found.relative_to(home))) if found else ""
 
     async def rename_for_running_task(self, task: Assignment, files: ContainerFiles) -> list[str]:
-        """Rename a running task's anonymous volumes, if its version now mounts named volumes at their paths.
+        """Rename a running task's anonymous volumes, if its spec now mounts named volumes at their paths.
 
-        An existing volume that has the new name is renamed and kept. If a successor task is using that volume, the
-        rename is left to `rename_for_stopped_task`. Return the new names, including those from earlier calls.
+        If another volume already has the new name, that volume is kept under a different name. But if another task is
+        using it, the anonymous volume is renamed only when this task stops.
+
+        Return the new names, including those from earlier calls.
         """
         # Create the volumes that the container has not mounted, since a replica can claim only an existing volume.
         for mount, name in self._unmounted(task, files):

@@ -19,12 +19,12 @@ def link_host_entries(assignment: Assignment, files: ContainerFiles) -> tuple[st
 
 
 def link_env(assignment: Assignment, files: ContainerFiles) -> dict[str, str]:
-    """Return the environment variables for a container's links. GitLab Runner, for example, finds ports by them."""
+    """Return the environment variables for a container's links. GitLab Runner, for example, reads ports from them."""
     found: dict[str, str] = {}
     seen = set()
     for other, name, address in _iter_links(assignment, files):
         if other in seen:
-            continue  # also linked under its own name
+            continue  # a container that is linked under several names gets variables only for the first
         seen.add(other)
         image, spec = files.for_task(other).image_config(), files.for_task(other).spec() or {"process": {"env": ()}}
         found |= env_for_link(name, address, image.exposed_ports if image else (), spec["process"]["env"])

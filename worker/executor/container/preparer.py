@@ -240,9 +240,9 @@ class ContainerPreparer:
         container = assignment.version.task.container
         hostname = expand_hostname(container.hostname, assignment, self._node())
         if container.isolation.uts is NamespaceMode.HOST or not (hostname or attachment.netns):
-            hostname = socket.gethostname()  # also on the host network, where agents identify the host by it
-        # Keep an existing hostname: release 0.1.0 had another default, and programs such as RabbitMQ key their data by
-        # it.
+            hostname = socket.gethostname()  # monitoring agents on the host network identify the host by this name
+        # Keep the container's existing hostname, because programs such as RabbitMQ store their data under that name. It
+        # can differ from today's default if swarmpy 0.1.0 created the container.
         hostname = hostname or files.hostname() or assignment.hostname or default_task_hostname(assignment.id)
         files.save_attachment(attachment)
         hosts = (*container.hosts, *link_host_entries(assignment, files))
@@ -274,7 +274,7 @@ class ContainerPreparer:
         """Return the OCI resources for updating a running container, without device rules."""
         pids_reset = (
             {"pids": {"limit": -1}} if before.limits.pids else {}
-        )  # some crun versions reject this on cgroup v1
+        )  # reset the PID limit only if one was set, since some crun versions reject -1 on cgroup v1
         wanted = {**pids_reset, **build_resources(task, self._features, (), host_config)}
         del wanted["devices"]
         return wanted

@@ -71,8 +71,8 @@ async def kill_exec_tree(pid: int, main_pid: int) -> None:
 class ExecProber:
     """Runs health check commands in containers.
 
-    Only starting a command is expensive, so only starts are limited in number. Hung checks do not block other
-    containers.
+    The number of concurrent starts is limited, because starting a command is the expensive step. The number of running
+    commands is not limited, so a hung check does not delay the checks of other containers.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class ExecProber:
                 return await self._probe(task_id, files, check, process)
         try:
             return await self._probe(task_id, files, check, process)
-        except _RuntimeUnavailableError as error:  # containerd came back each time, so the shim is unresponsive
+        except _RuntimeUnavailableError as error:  # containerd responded between attempts, so the shim is at fault
             return ProbeResult(False, f"the check could not be run: {error.message}")
 
     async def _probe(
@@ -121,13 +121,13 @@ class ExecProber:
             try:
                 result = await self._execute(task_id, exec_id, process, check, (str(stdout), str(stderr)))
             except _RuntimeUnavailableError:
-                # The shim still processes the request, and may open the command's FIFOs only now.
+                # The shim may still be handling the exec request, so keep the FIFOs open until after the cleanup.
                 await self._wait_for_containerd()
                 await self._clean_up(task_id, exec_id)
                 raise
             text_before_kill = output.text()  # a script that is being killed prints errors of its own
-            # The shim flushes remaining output before it deletes the exec process. After a cancelled probe, the
-            # container's exit or the next probe with this ID cleans up.
+            # Deleting the exec process makes the shim flush the remaining output. If this probe is cancelled first, the
+            # exec process is deleted when the container exits, or by the next probe with this ID.
             await self._clean_up(task_id, exec_id)
             if result.code == TIMED_OUT:
                 return timeout_result(check, text_before_kill)

@@ -137,7 +137,10 @@ class RootfsAccess:
 
 
 def _in_thread(enter_root: EnterRoot, function: Callable[[], _T]) -> _T:
-    """Run `enter_root` and `function` in a new thread and join it. Its mounts and chroot disappear when it exits."""
+    """Run `enter_root` and `function` in a new thread, and wait for the result.
+
+    The mounts and the chroot belong to that thread, so they disappear when it exits.
+    """
     done: list[_T] = []
     failed: list[OSError | SwarmError] = []
 

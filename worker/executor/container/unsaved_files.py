@@ -1,8 +1,8 @@
 """Finds the data that service tasks write outside their volumes, reports it, and keeps it when they stop.
 
-the task runs        a search now and then finds /app/notes.db     the node reports it, and the leader has an issue
+the task runs        a search now and then finds /app/notes.db     the node reports it, and the leader warns the user
 it is released       a full search, also after a crash or reboot   the file is linked into a new named volume
-it is removed        its layer and its sent files are deleted      the volume stays, and is reported instead
+it is removed        its layer and uploaded files are deleted      the volume stays, and is reported instead
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class RunningTaskSearch:
             await self._clock.sleep(await self._search_next(started_tasks()))
 
     async def _search_next(self, started: Iterable[Assignment]) -> float:
-        """Search the task that has been due the longest, if any, and return how long to pause."""
+        """Search the most overdue task for data outside its named volumes. Return the seconds until the next call."""
         tasks = {container.id: container for container in started if container.keeps_files}
         now_s = self._clock.monotonic()
         self._due_s = {key: self._due_s.get(key, now_s + POLL_INTERVAL_S) for key in tasks}
@@ -220,7 +220,7 @@ class UnsavedFileTracker:
             ) from error
         try:
             files.searched_marker.touch()
-        except OSError as error:  # without the marker, a restarted worker merely repeats the rescue
+        except OSError as error:  # without the marker, a restarted worker merely saves the files again
             _log.warning("task_search_not_recorded", task=task.id, error=error.strerror)
 
     async def _keep(self, task: Assignment, found: UnsavedFiles, roots: Sequence[SearchRoot]) -> None:

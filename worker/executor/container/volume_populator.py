@@ -46,7 +46,7 @@ class VolumePopulator:
     async def _copy_from_image(self, path: Path, target: str, root: Sequence[Mount]) -> None:
         """Copy the image's directory at `target` into `path`.
 
-        Even an empty directory's metadata is copied, because a non-root image needs the ownership to write there.
+        If the directory is empty, its owner and mode are still copied, so that a non-root container can write there.
         """
         found = await self._rootfs.find_directory(root, target)
         if found is not None and found.is_empty:

@@ -1,7 +1,7 @@
 """Copies a new image's files into a task's named volumes (a refill), or warns that a volume hides them.
 
-prepare   lists the image's files at the path of each volume
-start     the previous task has stopped by now, so an image volume gets the new files, if that is safe
+When a task is prepared, the image's files are listed at the path of each volume. When the task starts, the previous
+task has stopped. A volume that was added automatically for a `VOLUME` path then gets the new files, if that is safe.
 """
 
 from __future__ import annotations
