@@ -30,7 +30,8 @@ from swarmpy.worker.logs.sending.source import LogSource
 from swarmpy.worker.logs.stored_file import list_oldest_first
 from swarmpy.worker.logs.tap import AttachOutputBuffer
 
-# With 500 busy tasks, one loop iteration reads 16 MiB in about 20 ms. A single task still gets 300 MB/s.
+# The size of one read from a task's FIFO. It is small enough that an event loop iteration with 500 busy tasks takes
+# about 20 ms (16 MiB), and large enough that a single task can log 300 MB/s.
 READ_BYTES: Final = 32 * 1024
 MAX_FIFO_BYTES: Final = 1024 * 1024
 FINISH_TIMEOUT_S: Final = 5.0
@@ -131,7 +132,7 @@ class TaskLog:
             asyncio.get_running_loop().remove_reader(descriptor)
             os.close(descriptor)
         self._descriptors.clear()
-        for stream, splitter in self._splitters.items():  # the next worker continues mid-line
+        for stream, splitter in self._splitters.items():  # the next worker reads the rest of a partial line
             self._write(stream, splitter.flush())
         self.closed = True
         self.file.close()
@@ -212,7 +213,7 @@ class LogStore:
         return self._tasks / task_id / "logs"
 
     def locate(self, task_id: str) -> Path:
-        """Return the directory that has a task's log files now: the archive's, once the task has been removed."""
+        """Return the current directory of a task's log files. They move to the archive when the task is removed."""
         kept = self.archive.directory(task_id)
         return kept if task_id not in self._open and kept.is_dir() else self.directory(task_id)
 

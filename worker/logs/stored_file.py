@@ -63,7 +63,7 @@ class OpenLogFile:
         return LogRowBlock(offset, offset + last + 1, data[:last].split(b"\n"))
 
     def read_before(self, offset: int) -> LogRowBlock:
-        """Return about one block of the complete rows before `offset`, at least one if there is any."""
+        """Return about `BLOCK_BYTES` of the complete rows just before `offset`, and at least one row if any exists."""
         start, data = offset, b""
         while start > 0:
             size = min(start, BLOCK_BYTES)
@@ -132,7 +132,7 @@ class OpenLogFile:
 
 
 def list_oldest_first(directory: Path) -> list[Path]:
-    """Return the files of a log that is not being rotated."""
+    """Return a log's files, oldest first. The log must not be rotated during the call."""
     files: list[Path] = []
     for layout in LAYOUTS:
         rotated = (path for path in directory.glob(f"{layout.file_name}.*") if path.suffix[1:].isdigit())

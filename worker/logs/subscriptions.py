@@ -146,8 +146,8 @@ class LogSubscriptions:
 
     async def _serve_task(self, subscription: Subscription, task_id: str) -> None:
         if not self._is_live(task_id) and not self._store.locate(task_id).is_dir():
-            # Report no problem for a resumed subscription. It lists removed tasks too, and a removed task that wrote
-            # nothing has no log.
+            # A subscription that is resumed (`since` is set) also lists tasks that have been removed. Such a task has
+            # no log if it wrote nothing, so a missing log is not reported then.
             if not subscription.since.get(task_id):
                 problem = f"task {task_id} has no log on this node"
                 await self._send(LogChunk(subscription.id, task_id, problem=problem))

@@ -17,7 +17,8 @@ _TIMEOUT_S: Final = 2.0
 def find_docker_socket() -> str:
     """Return the socket of the dockerd that root runs on this host; empty if there is none.
 
-    Trying the default path instead would make systemd start a stopped dockerd, and with it the old containers.
+    This looks for a dockerd process, because connecting to the default socket would make systemd start a stopped
+    dockerd, and with it Docker's old containers.
     """
     for pid in proc.all_pids():
         if proc.read(pid, "comm") != b"dockerd\n":

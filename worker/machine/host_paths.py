@@ -23,7 +23,10 @@ class NodePathsServicer(host_paths_pb2_grpc.NodePathsServicer):
 
 
 def _may_exist(path: str) -> bool:
-    """Return False only if the path is known to be missing. A file server may deny access to root, or be down."""
+    """Return False only if the path is known to be missing.
+
+    Other errors prove nothing, because the path may be on a file server that is down or denies access to root.
+    """
     try:
         os.stat(path)  # noqa: PTH116  # an empty Path would be the working directory
     except (FileNotFoundError, NotADirectoryError, ValueError):

@@ -18,7 +18,7 @@ _log: Final = structlog.get_logger()
 
 
 class NodeHostname:
-    """The name that the node reports and gives to templates.
+    """The hostname that the node reports to the managers, and that `{{.Node.Hostname}}` expands to.
 
     Once a task has a mount such as `data-{{.Node.Hostname}}`, the name is stored and no longer changes. Otherwise the
     task's successor would start on an empty volume.
@@ -32,7 +32,7 @@ class NodeHostname:
         self.refresh(())
 
     def refresh(self, mounts: Iterable[Mount]) -> None:
-        """Re-read the hostname, or pin it if one of the `mounts` of the node's tasks uses it in a template."""
+        """Re-read the hostname. If the source of any mount uses `Node.Hostname`, keep the current name for good."""
         try:
             pinned = self._path.read_text(errors="replace").strip() if self._path.exists() else ""
             if not pinned and any("Node.Hostname" in mount.source for mount in mounts):

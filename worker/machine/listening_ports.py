@@ -64,7 +64,7 @@ def udp_listeners() -> list[Listener]:
             for row in map(str.split, Path("/proc/thread-self/net", name).read_text().splitlines()[1:]):
                 if row[3] == _UNCONNECTED:
                     address, _, port = row[1].partition(":")
-                    words = struct.iter_unpack("!I", bytes.fromhex(address))  # each is printed as a native number
+                    words = struct.iter_unpack("!I", bytes.fromhex(address))  # printed as host-order 32-bit words
                     packed = b"".join(struct.pack("=I", *word) for word in words)
                     found.append(Listener(socket.inet_ntop(family, packed), int(port, 16), int(row[9])))
     return found

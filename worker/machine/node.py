@@ -9,7 +9,10 @@ from swarmpy.model.node import Platform
 
 @dataclass(frozen=True, slots=True)
 class NodeInfoForTasks:
-    """A node as its tasks see it. Tasks are reached at `data_addr`; `dns` is its DNS server's `host:port`, or empty."""
+    """The details of a node that are exposed to its tasks.
+
+    The tasks are reached at `data_addr`. `dns` is the `host:port` of the node's DNS server, or empty.
+    """
 
     id: str
     hostname: str

@@ -37,7 +37,7 @@ class MachineRebooter(node_pb2_grpc.MachineServicer):
         try:
             path = read_node_file(self._node_env.state_dir).reboot_required_file
         except SwarmError:
-            return ()  # `Reboot` and the next start report the error
+            return ()  # a bad node.toml is reported by the `Reboot` RPC, and when the node next starts
         is_required = await asyncio.to_thread(os.path.exists, path)
         found = {Capability.REBOOT.value: not await self._refusal(), REBOOT_REQUIRED: is_required}
         return tuple(name for name, holds in found.items() if holds)

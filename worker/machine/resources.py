@@ -153,7 +153,10 @@ class _DockerDaemonConfig(msgspec.Struct, rename="kebab"):
 
 
 def read_docker_resources(directory: Path) -> Mapping[str, int | tuple[str, ...]]:
-    """Return Docker's generic resources as a count or names per kind. Return none if the file is missing or invalid."""
+    """Return the generic resources in Docker's daemon.json, or {} if the file is missing or invalid.
+
+    Each kind of resource, such as `gpu`, maps to a count or to the names of the individual resources.
+    """
     try:
         config = lenient_json.decode((directory / "daemon.json").read_bytes() or b"{}", _DockerDaemonConfig)
         values: defaultdict[str, list[str]] = defaultdict(list)

@@ -53,7 +53,8 @@ def parse(text: str, own_link_prefix: str) -> tuple[str, ...]:
 def _merge_siblings(networks: Iterable[IPv4Network]) -> set[IPv4Network]:
     """Merge sibling subnets into their supernet, since a router may have thousands of adjacent ones.
 
-    A subnet inside a larger one is kept, because the machine may be directly attached to part of a gateway's range.
+    A subnet that lies inside a larger subnet is still listed separately. The machine may be directly attached to the
+    small subnet, while it reaches the rest of the large one through a gateway.
     """
     merged = set(networks)
     for bits in range(31, 1, -1):

@@ -35,10 +35,11 @@ def host_addresses() -> tuple[str, ...]:
 def local_sources(node_address: str, tables: Path = Path("/proc/net")) -> set[IPv4Network | IPv6Network]:
     """Return the machine's own addresses, and the networks that it routes to containers or into the mesh.
 
-    A container can connect to its host only from an address for which the responses are routed back to it.
+    These networks cover every source address from which a container can connect to its host, since a connection works
+    only if the host routes the responses back to the container.
     """
     found = set(map(ip_network, all_addresses()))
-    # A node on a loopback address is in a local swarm, where other loopback addresses are other nodes.
+    # A node on a loopback address shares its machine with other nodes, which use the other loopback addresses.
     if not ip_address(node_address).is_loopback:
         found.add(IPv4Network("127.0.0.0/8"))
     for row in map(str.split, (tables / "route").read_text(errors="replace").splitlines()):

@@ -14,7 +14,7 @@ from swarmpy.aio.cancellation import wait_readable
 from swarmpy.clock import Clock, wait_with_timeout
 
 CLOSED_TASK_PORT: Final = 1
-"""The port to probe on a task's network address. A closed port responds even if the program is overloaded."""
+"""The port to probe on a task's address. The kernel resets a connection to a closed port even if the task is busy."""
 SERIES_PROBES: Final = 13
 """The number of probes in a series.
 

@@ -53,7 +53,7 @@ class TcpSockets:
         self._sock.close()
 
     def connections(self) -> list[TcpConnection]:
-        """Return the open connections that belong to a program."""
+        """Return the open IPv4 connections, except those whose socket no process holds."""
         rows = (row for family in _FAMILIES for row in self._dump(family, _OPEN_STATES))
         return [connection for connection in map(_decode, rows) if connection is not None]
 

@@ -13,7 +13,10 @@ SHORTAGE_ERRNOS: Final = frozenset({errno.EAGAIN, errno.EINTR, errno.EMFILE, err
 
 
 def retryable_for_errno(number: int | None) -> bool | None:
-    """Return the `retryable` value for a `SwarmError`: True for a shortage errno, else None for the code's default."""
+    """Return the `retryable` argument for a `SwarmError` that this errno caused.
+
+    It is True for a resource shortage. Otherwise it is None, which selects the default for the error's code.
+    """
     return True if number in SHORTAGE_ERRNOS else None
 
 

@@ -52,8 +52,8 @@ class UfwRule(NamedTuple):
 def parse_rules(text: str) -> list[UfwRule]:
     """Return the incoming rules of a `user.rules` file, in order. Raises ValueError for a malformed rule.
 
-    ufw keeps each rule in a comment, from which it generates the rest of the file. `ufw status` would take a tenth of
-    a second, and hide the ports of application profiles.
+    Only the comments are parsed: ufw stores each rule in a comment, and generates the rest of the file from those.
+    Running `ufw status` instead would take a tenth of a second, and would hide the ports of application profiles.
     """
     rules = []
     for line in text.splitlines():

@@ -72,7 +72,10 @@ class NodeCredentials:
         self._save(msgspec.structs.replace(self.identity, managers=tuple(managers), contact_addr=""))
 
     def on_role(self, assigned: AssignedRole) -> None:
-        """Handle a role update: renew the certificate if its role differs, and check the manager's Raft membership."""
+        """Handle the role that the leader has assigned to this node.
+
+        The certificate is renewed if it has another role. The Raft membership of the node's manager is checked too.
+        """
         self._role = assigned.role
         self._role_watch.update(assigned)
         self._renewal.trigger()

@@ -33,7 +33,7 @@ class NodeDeparture:
     """Takes the node out of service, with the managers' help if they are reachable.
 
     Args:
-        removed: is set whenever the managers confirm that this node was removed from the cluster.
+        removed: an event that is set whenever the managers confirm that this node was removed from the cluster.
     """
 
     def __init__(
@@ -107,7 +107,7 @@ class NodeDeparture:
         return [task for task_id, task in self._runner.assignments.items() if self._runner.is_live(task_id)]
 
     async def _stop_accepting_tasks(self) -> None:
-        """Notify the manager that this node accepts no tasks, so that it does not schedule replacements here."""
+        """Notify the manager that this node accepts no tasks, so that no replacement tasks are scheduled here."""
         self._describer.is_leaving = True
         before = self._session.sessions
         self._session.resend_description("the node no longer accepts tasks")

@@ -84,7 +84,10 @@ class NodeDescriber:
                 group.create_task(_report_volume_drivers(session, self._runtime.api.containers.volume_drivers))
 
     async def report_container_runtime(self, session: Session) -> None:
-        """Report containerd's version once it responds, if it was restarting or slow when the node was described."""
+        """Send the node's description again once containerd responds, if the last one lacked containerd's version.
+
+        The version is missing if containerd was restarting or slow at the time.
+        """
         while True:
             await self._lacks_container_runtime.wait()
             for attempt in itertools.count():

@@ -43,7 +43,10 @@ class IdentityStore:
         return self._stored.unlock_key if self._stored is not None else ""
 
     def load(self, addr: str) -> Identity | None:
-        """Load this node's identity, updated to address `addr`. It is returned locked if it needs the unlock key."""
+        """Load this node's identity, and update it to the node's current address `addr`.
+
+        If decrypting the identity needs the unlock key, it is returned still encrypted (`is_locked`).
+        """
         found = identities.load(self._state_dir)
         if found is None:
             return None
@@ -59,7 +62,7 @@ class IdentityStore:
             try:
                 self.save(identity)
             except SwarmError as error:
-                log.warning("node_address_save_failed", reason=error.message)  # the next start updates it again
+                log.warning("node_address_save_failed", reason=error.message)  # the next start tries again
         return identity
 
     def save(self, identity: Identity) -> None:
@@ -73,9 +76,9 @@ class IdentityStore:
         return seal(self._key, purpose, data, os.urandom) if self._key else data
 
     def set_unlock_key(self, unlock_key: str) -> bool:
-        """Protect the node key with a new unlock key; an empty one disables locking.
+        """Protect the node key, which encrypts this node's data on disk, with a new unlock key ("" disables locking).
 
-        Return whether previously saved data must be saved again.
+        Return True if the node key had to be created. Data that was saved earlier must then be saved again, encrypted.
         """
         if unlock_key_id(unlock_key) == self.unlock_key:
             return False

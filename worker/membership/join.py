@@ -115,7 +115,8 @@ async def _fetch_root(address: Address, token: JoinToken, deadline_s: float) -> 
             f"the token is not for the cluster at {address}, or predates the rotation of its root certificate; get "
             "the current token there with `swarmpy swarm join-token worker`",
         )
-    # A user-supplied root does not contain the cluster ID, so prefer the server's. A false ID fails TLS verification.
+    # Prefer the cluster ID that the server reports, because a user-supplied root certificate does not contain one.
+    # This is safe: a false ID would fail TLS verification later.
     is_reported = found.cluster_id.isascii() and found.cluster_id.isalnum()
     return (found.cluster_id if is_reported else read_cluster_id(found.root_pem)), found.root_pem
 

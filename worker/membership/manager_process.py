@@ -35,7 +35,7 @@ CONTACT_TIMEOUT_S: Final = 20.0
 STOP_DEADLINE_S: Final = 15.0
 LEAVE_DEADLINE_S: Final = 20.0
 LEAVE_TOTAL_TIMEOUT_S: Final = 30.0
-"""Total timeout for leaving the Raft group. The client's timeout must also cover a minute for stopping tasks."""
+"""Total timeout for leaving the Raft group. The client's timeout must cover this, plus a minute for stopping tasks."""
 POLL_INTERVAL_S: Final = 0.02
 CONSENSUS_DEADLINE_S: Final = 5.0  # the manager may wait for a leader before responding
 
@@ -75,7 +75,7 @@ class ManagerProcess:
         return self._node_env.state_dir / "manager"
 
     async def start(self, advertise_addr: str = "") -> None:
-        """Start the manager and wait until it serves. A busy machine gets minutes, as long as there is progress.
+        """Start the manager and wait until it serves. The wait extends to minutes while its start-up makes progress.
 
         Args:
             advertise_addr: the `host:port` advertised to the other managers; empty if there are none.

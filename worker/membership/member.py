@@ -204,7 +204,7 @@ class ClusterComponents:
         lag = EventLoopLagMonitor()
         metrics = MetricsEndpoint(self._runtime, self.session, self.endpoints, self.edge, self._peers, lag)
         self.runner.follow_down_tasks(self.endpoints.set_down_tasks)
-        self.runner.drain(0, ())  # discard revisions from a previous cluster
+        self.runner.drain(0, ())  # reset the applied endpoints revision, which may be from a previous cluster
         with self._runtime.use_name_server(self._name_server):
             async with (
                 metrics.serve(self._node_env.metrics_address),
@@ -326,6 +326,6 @@ class ClusterComponents:
 
 
 async def connect_data_plane(node_env: NodeEnvironment, node_id: str, cluster_id: str) -> DataPlaneClient:
-    """Connect to this node's data plane. It discards its state if `cluster_id` differs from the previous one."""
+    """Connect to this node's data plane process, which discards its state if that belongs to another cluster."""
     path = node_env.state_dir / "run" / DATA_PLANE_SOCKET
     return await DataPlaneClient.connect(path, node_id=node_id, cluster_id=cluster_id)

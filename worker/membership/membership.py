@@ -374,7 +374,7 @@ class Membership:
             log.warning("raft_leave_failed", reason=error.message)
 
     async def force_new_cluster(self, addresses: AddressOptions) -> tuple[Identity, tuple[str, ...]]:
-        """Make this node the only manager. Return its identity and messages on what was and was not kept.
+        """Make this node the only manager. Return its identity, and messages for the user about what state survived.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the node is not a manager, the cluster has a leader, or the state cannot

@@ -66,7 +66,7 @@ class ClusterRecovery:
         )
 
     async def force(self) -> tuple[str, ...]:
-        """Restart the manager as a single-member cluster with its current state. Return messages on what was kept.
+        """Restart the manager as a single-member cluster. Return messages for the user about what state survived.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the manager refuses; UNAVAILABLE if it does not come up in time.
@@ -95,7 +95,7 @@ class ClusterRecovery:
         return verified.header
 
     async def restore(self, *, is_drill: bool = False) -> tuple[str, ...]:
-        """Start the manager from the received snapshot. Return messages on what was kept.
+        """Start the manager from the uploaded snapshot. Return messages for the user about what was restored.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the manager refuses; UNAVAILABLE if it does not come up in time.
@@ -123,7 +123,8 @@ class ClusterRecovery:
         try:
             async with asyncio.timeout(DEADLINE_S):
                 while True:
-                    # Read the report first: a manager that serves before the report exists is still the old process.
+                    # Read the recovery report before checking that the manager serves. In the other order, the check
+                    # could be answered by the old manager process, from before the restart.
                     report = _read_report(path)
                     if await self._manager.is_serving() and report is not None and report.order_id == order.id:
                         return report.kept

@@ -26,7 +26,7 @@ from swarmpy.security.identity import Identity
 log = structlog.get_logger()
 
 MAX_CHECK_INTERVAL_S: Final = 60.0
-"""Recheck this often because the wall clock can jump, especially soon after boot."""
+"""The maximum time between checks of whether renewal is due. The wall clock can jump, especially soon after boot."""
 RETRY_S: Final = 60.0
 RETRY_OVERDUE_S: Final = 0.5
 RETRY_OVERDUE_MAX_S: Final = 8.0

@@ -65,7 +65,10 @@ async def _tasks_keep_running(state_dir: Path) -> bool:
 
 
 async def _notify(identity: Identity, address: str, clock: Clock, deadline_s: float) -> str:
-    """Send the notice to one manager until the leader has accepted it. Return the last error, or ""."""
+    """Announce this node's restart to the leader, through the manager at `address`. Retry until `deadline_s`.
+
+    Return the message of the last error, or "" on success.
+    """
     while True:
         async with manager_channel(identity, address, PING_S) as channel:
             try:

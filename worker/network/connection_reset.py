@@ -10,7 +10,8 @@ The load balancer and HAProxy handle an aborted socket like any other failure of
 
 A forwarded client's socket is on another machine, and accepts only a reset with the exact sequence number, which
 conntrack does not reveal. So the node deletes the flow and sends the client a SYN-ACK. The client responds with a
-challenge ACK (RFC 5961), which reaches another task or this host. That knows no such connection, and sends the reset.
+challenge ACK (RFC 5961), which reaches another task or this host. The receiver knows no such connection, so it
+sends the reset.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ T = TypeVar("T")
 
 
 class LocalNamespace(NamedTuple):
-    """A network namespace on this node, and the networks that it is attached to. `path` None is the host's."""
+    """A network namespace on this node, and the networks that it is attached to. For the host, `path` is None."""
 
     path: Path | None
     networks: tuple[str, ...] = ()

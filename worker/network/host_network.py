@@ -279,7 +279,7 @@ class HostNetwork:
             self.links.join_network(wiring.task_id, link.row.id, _interface(link), link.inner, link.mac)
 
     def delete_links(self, wiring: TaskNetworkConfig) -> None:
-        """Delete a task's links explicitly, because other containers keep its namespace alive."""
+        """Delete a task's links. They would otherwise remain while other containers share the task's namespace."""
         for link in wiring.links:
             self.links.leave_network(wiring.task_id, link.row.id)
         self.links.leave_gateway(wiring.task_id)
@@ -298,7 +298,7 @@ class HostNetwork:
         return "" if wiring.router == str(self._config.public_address) else wiring.router
 
     def _update_task_sets(self, *wirings: TaskNetworkConfig) -> None:
-        """Update the host table's sets of tasks on the default bridge, and of tasks that route via a LAN."""
+        """Update two nftables sets of task addresses: tasks on the default bridge, and tasks that use a LAN router."""
         tasks = {wiring.task_id for wiring in wirings}
         self._bridged = self._bridged - tasks | {wiring.task_id for wiring in wirings if wiring.bridged}
         self._lan_routed = self._lan_routed - tasks | {wiring.task_id for wiring in wirings if self._router(wiring)}
@@ -383,7 +383,7 @@ class HostNetwork:
             except SwarmError as error:
                 if error.code is not Code.FAILED_PRECONDITION:
                     raise
-                # The network's last task has just left, or it is a LAN, which uses ordinary ARP.
+                # Either the network's last task has just left this node, or it is a macvlan network, which uses ARP.
                 del self._neighbours[network_id]
 
     def publish(

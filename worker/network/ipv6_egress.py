@@ -24,7 +24,7 @@ from swarmpy.worker.network.nft.ipv6_rules import SETS, Ipv6Layout, build_table,
 from swarmpy.worker.network.nft.legacy_iptables import IPV6_IN_USE, IPV6_PROGRAMS, LegacyIptables
 from swarmpy.worker.network.snapshot import PrivatePort
 
-if TYPE_CHECKING:  # a node's teardown loads this module, and needs no model of tasks
+if TYPE_CHECKING:  # not imported at run time, since tearing down a node's network needs no task model
     from swarmpy.worker.network.wiring import TaskNetworkConfig
 
 _log = structlog.get_logger()
@@ -117,7 +117,7 @@ class Ipv6Egress:
         self._firewalls.remove()
 
     def _ensure_table(self) -> None:
-        """Create, repair or update the table. Its sets of ports stay as they are until `set_task_ports` is called."""
+        """Create, repair or update the IPv6 nftables table. Leave its port sets alone while the ports are unknown."""
         layout = Ipv6Layout(self._prefix, self._tunnel_ports, ipv6.is_router(), ipv6.routing_interfaces())
         existing = {nft_set.name: self._keys(nft_set.name) for nft_set in SETS}
         wanted = existing if self._ports is None else set_keys(self._ports, str(self._config.data_address))

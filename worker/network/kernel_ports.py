@@ -79,7 +79,7 @@ class PublishedPortDnatRules:
         self._udp_flows = UdpFlowMigrator(self._table, conntrack, clock_s)
 
     def set_ports(self, ports: Mapping[PortAddress, tuple[PortAddress, ...]]) -> None:
-        """Set all published ports and their backends. Those that cannot use DNAT stay with the load balancer.
+        """Set all published ports and their backends. The userspace load balancer serves ports that cannot use DNAT.
 
         Raises:
             SwarmError: the kernel rejects the change.

@@ -76,7 +76,9 @@ class KernelNetworkSync:
         self.reset(_noop)
 
     def reset(self, on_applied: Callable[[], None]) -> None:
-        """Discard all endpoints, as when joining another cluster. The kernel is untouched until a complete update.
+        """Discard all known endpoints, as when joining another cluster.
+
+        The kernel's state is not changed until an update with the complete list of endpoints arrives.
 
         Args:
             on_applied: called whenever `applied` changes, except from within `apply_update`.
@@ -94,7 +96,10 @@ class KernelNetworkSync:
         return self._view
 
     def apply_update(self, update: EndpointsUpdate) -> None:
-        """Accept an update. `applied` advances once it is in effect, or immediately if no task is attached."""
+        """Accept an update of the cluster's endpoints.
+
+        `applied` advances to the update's revision once the kernel reflects it, or at once if no task is on a network.
+        """
         self._view.apply(update)
         self._on_view_changed()
 
@@ -144,7 +149,7 @@ class KernelNetworkSync:
         return NetworkSnapshot(neighbours, self._view.vips(wiring.networks), self._view.nodes, self._view.private_ports)
 
     def resync(self) -> None:
-        """Schedule a full resync, after the tables were reopened."""
+        """Schedule a sync of all endpoints to the kernel. Call this after the `HostNetwork` has been reopened."""
         self._full_sync_tasks |= self._records.rows.keys()
         self._needs_full_sync = True
         self._wake.set()

@@ -75,7 +75,7 @@ class NetworkThread:
         return () if self._machine is None else self._machine.problems
 
     async def wait_for_check(self) -> None:
-        """Wait until the host has been checked again, after which `problems` may have changed."""
+        """Wait for the next check and repair of the host's network state, after which `problems` may have changed."""
         await self._checked.wait()
         self._checked.clear()
 
@@ -111,7 +111,7 @@ class NetworkThread:
         self._requested.set()
         try:
             async with asyncio.timeout(_OPEN_TIMEOUT_S):
-                while self._machine is None:  # `reopen` may already have closed it again
+                while self._machine is None:  # `reopen` may close the `HostNetwork` before this task wakes up
                     await self._opened.wait()
         except TimeoutError as error:
             message = self._problem or "the node's networking is not ready yet"

@@ -96,7 +96,7 @@ class LogDrivers:
 
         Args:
             on_drained: called when the sender may no longer be full.
-            runs: the task is already running, so a missing journal is retried instead of raising an error.
+            runs: whether the task is already running. If so, a missing journal is no error, and the sender retries.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the driver is journald and the node has no journal.
@@ -122,7 +122,7 @@ class LogDrivers:
         """Run the senders until cancelled, then give healthy receivers `FLUSH_TIMEOUT_S` to accept the queued lines.
 
         Args:
-            stop_reading: closes all senders.
+            stop_reading: called on cancellation. It must stop reading the tasks' output, and close all senders.
         """
         async with asyncio.TaskGroup() as group:
             try:

@@ -52,7 +52,7 @@ class LineFragmentCounter:
         self._previous: dict[Stream, LineFragment] = {}
 
     def next_fragment(self, line: LogLine) -> LineFragment | None:
-        """Return an entry's fragment id and number, or None if it is a whole line."""
+        """Return the id and number of `line` if it is a fragment of a longer line, or None if it is a whole line."""
         before = self._previous.pop(line.stream, None)
         if before is None and not line.is_fragment:
             return None
@@ -140,7 +140,7 @@ def _gelf_compressor(options: Mapping[str, str]) -> Callable[[bytes], bytes]:
 
 
 def split_chunks(message: bytes, random_bytes: Callable[[int], bytes]) -> list[bytes]:
-    """Split a message into GELF chunks that each fit in a packet. Return none if it exceeds the chunk limit."""
+    """Split a message into GELF chunks that each fit in a packet. Return [] if it would need too many chunks."""
     if len(message) <= GELF_DATAGRAM_BYTES:
         return [message]
     size = GELF_DATAGRAM_BYTES - _GELF_HEAD_BYTES

@@ -18,10 +18,10 @@ BASE_BYTES: Final = 1024 * 1024
 
 TASK_BYTES: Final = 8 * BASE_BYTES
 NODE_BYTES: Final = 32 * BASE_BYTES
-"""By default a task may queue up to `TASK_BYTES`, as long as all tasks together have queued less than this."""
+"""The total queue size of a node's tasks up to which each queue may, by default, grow to `TASK_BYTES`."""
 
 _OVERRUN_BYTES: Final = 16 * BASE_BYTES
-"""The size limit of a queue in blocking mode after its task has exited, when the remaining output is read at once."""
+"""The hard size limit of a queue in blocking mode. It is high because an exited task's output is read all at once."""
 
 
 @dataclass(slots=True)
@@ -66,7 +66,8 @@ class LogLineQueue:
         """Queue lines, and drop those that exceed the limits. An empty queue takes a line of any size.
 
         Args:
-            blocking: the writer pauses while the queue `is_full`, so the lines it has already read are all kept.
+            blocking: whether the caller stops reading the task's output while the queue is full. If so, much higher
+                limits apply, so that the lines that the caller has already read are kept.
         """
         max_bytes, max_lines = self._capacity(blocking=blocking)
         before_bytes = self._size_bytes
@@ -80,13 +81,13 @@ class LogLineQueue:
         self._totals.queued_bytes += self._size_bytes - before_bytes
 
     def remove(self, count: int) -> None:
-        """Remove the oldest lines, which were sent."""
+        """Remove the oldest `count` lines after they have been sent."""
         size_bytes = sum(max(len(self._lines.popleft().data), MIN_LINE_BYTES) for _ in range(count))
         self._size_bytes -= size_bytes
         self._totals.queued_bytes -= size_bytes
 
     def drop(self, count: int) -> None:
-        """Remove the oldest lines, which will not be sent."""
+        """Discard the oldest `count` lines without sending them, and count them as dropped."""
         self.remove(count)
         self._count_dropped(count)
 

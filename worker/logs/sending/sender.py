@@ -35,8 +35,8 @@ class LogDestination:
     Attributes:
         name: the task and the receiver, for the node's log.
         encode: returns the messages for a line; called once for each line, in order.
-        batch_bytes: a batch ends with the line that brings its messages to this size.
-        batch_text_bytes: a batch of several lines has at most this much text.
+        batch_bytes: lines are sent in batches. A batch is complete once its encoded messages reach this size.
+        batch_text_bytes: the size limit of a batch's lines before encoding. A single longer line is sent alone.
     """
 
     name: str
@@ -53,7 +53,7 @@ class LogSendPolicy:
     Attributes:
         blocking: whether the task waits for a healthy receiver. It never waits for one that is down.
         first_retry_s: the longest delay before the first retry; later ones back off.
-        max_failures: after this many failures in a row the queued lines are dropped; None is never.
+        max_failures: the queued lines are dropped when more sends than this fail in a row. None means no limit.
     """
 
     blocking: bool = True
@@ -83,7 +83,7 @@ class LogSender:
         self._clock = clock
         self._rng = rng
         self._on_progress = on_progress
-        self._batch_lines = 0  # the first lines of the queue, encoded as `_batch`
+        self._batch_lines = 0  # how many lines at the front of the queue are encoded in `_batch`
         self._batch: list[bytes] = []
         self._wake = asyncio.Event()
         self._closed_s: float | None = None
@@ -99,7 +99,7 @@ class LogSender:
 
     @property
     def is_full(self) -> bool:
-        """Whether the task's output should not be read for now."""
+        """Whether the caller should pause reading the task's output until the receiver has caught up."""
         return self._blocks and self._queue.is_full
 
     @property
@@ -132,7 +132,7 @@ class LogSender:
                     async with self._destination.connect() as link:
                         while await self._wait_for_lines():
                             await self._send_batch(link)
-                except (OSError, ValueError, RuntimeError) as error:  # also an invalid host name, or no thread left
+                except (OSError, ValueError, RuntimeError) as error:  # a network error, bad hostname or thread limit
                     await self._back_off(error)
         finally:
             self._drop(len(self._queue), "the node's worker is stopping")
@@ -148,7 +148,7 @@ class LogSender:
         return True
 
     async def _send_batch(self, link: LogReceiverConnection) -> None:
-        if not self._batch_lines:  # otherwise this is a retry
+        if not self._batch_lines:  # after a failed send, the same batch is sent again
             self._encode_batch()
         try:
             await link.send(self._batch)

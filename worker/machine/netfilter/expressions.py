@@ -47,7 +47,8 @@ class ConntrackKey(enum.IntEnum):
     STATUS = 2
     PROTOCOL = 10  # layer 4 protocol
     DESTINATION_PORT = 12  # this key and DESTINATION_IPV4 need a direction
-    # Not the family-independent key 9: `nft` does not know its size, and fails an assertion if it is in a set's key.
+    # The kernel also has a destination key for any address family (9). It is not used because the `nft` command does
+    # not know its size, and crashes on a set whose key includes it.
     DESTINATION_IPV4 = 20
 
 
@@ -302,7 +303,10 @@ class NumberGenerator:
 
 @dataclass(frozen=True)
 class LoadConntrackField:
-    """Loads a conntrack property. `original` selects the direction, and is None for keys that have none."""
+    """Loads a conntrack property into a register.
+
+    `original` is True for the connection's original direction, False for replies, and None if `key` has no direction.
+    """
 
     key: ConntrackKey
     register: int = FIRST_REGISTER

@@ -124,7 +124,7 @@ class IpsecManager:
         own = self._config.data_address
         current = self._current if self._current is not None else self.read(own)
         if self._ring:
-            # While any network's peers are unknown, keep all existing peers.
+            # Remove no peer from the kernel while any network's peers are unknown, since that network may need it.
             existing_peers = current.peers if None in peers.values() else frozenset[IPv4Address]()
             known = (nodes for nodes in peers.values() if nodes is not None)
             desired = desired_state(own, existing_peers.union(*known), self._ring)

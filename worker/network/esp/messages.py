@@ -49,7 +49,8 @@ _ATTRIBUTE_CIPHER: Final = 2
 _ATTRIBUTE_TEMPLATE: Final = 5
 _ATTRIBUTE_HASH: Final = 20
 _ATTRIBUTE_FLAGS: Final = 24
-# A fast link exhausts the 32-bit sequence number before key rotation. Wrapping is safe: there is no replay check.
+# Let ESP's 32-bit sequence number wrap around, because a fast link exhausts it before the keys are rotated. This is
+# safe because replay protection is off.
 _COUNTER_MAY_WRAP: Final = 2
 
 _ALGORITHM: Final = struct.Struct("=64sI")

@@ -181,7 +181,7 @@ class BridgeAndVxlanManager:
         network = self._network(network_id)
         if not network.tunnel:
             return ForwardingEntriesDiff(ForwardingEntries(), ForwardingEntries())
-        self.ensure(network.segment)  # a tunnel must never pair its old source address with new destinations
+        self.ensure(network.segment)  # first update the tunnel's source address, which must suit the destinations
         network = self._network(network_id)
         remote_neighbours = [n for n in neighbours if n.node_address != self._source]
         wanted = forwarding.build_entries(

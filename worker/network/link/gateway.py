@@ -76,7 +76,7 @@ class EgressLinkManager:
             rtnl: an rtnetlink socket in the host's namespace.
             clock: returns seconds since boot, the same for every worker on this machine.
             pools: the address pools to choose the node's subnet from.
-            avoid: subnets in use elsewhere, for which the host may have no route (see `HostNetworkOperations`).
+            avoid: subnets in use elsewhere, for which the host may have no route (see `SubnetConstraints`).
         """
         self._rtnl = rtnl
         self._config = config
@@ -149,7 +149,7 @@ class EgressLinkManager:
         )
         sysctl.write(_host_end_settings(name), missing_ok=True)
         link = None if existing is None else messages.read_link(existing)
-        if link is None or link.index != index or not link.up:  # if the link is already in use, keep its IPv6
+        if link is None or link.index != index or not link.up:  # a link that is already in use may need IPv6
             sysctl.write({f"net/ipv6/conf/{name}/disable_ipv6": "1"}, missing_ok=True)
         self._rtnl.run(
             messages.new_address(index, IPv4Interface(gateway.address.ip), name),
@@ -161,7 +161,7 @@ class EgressLinkManager:
             self._rtnl.run(
                 *(messages.new_address(anchor, local_address.gateway, self._device) for local_address in homes)
             )
-            # This replaces any route to a previous owner of the address whose link still exists.
+            # A task that had the address before may still have its link. The new route replaces the route to that link.
             routes = ((IPv4Network(local_address.address), local_address.gateway.ip) for local_address in homes)
             self._rtnl.run(*(messages.new_route(to, index, name, source=source) for to, source in routes))
         return veth
@@ -210,7 +210,10 @@ class EgressLinkManager:
         self._gateway = None
 
     def _egress_mtu(self) -> int:
-        """Return the egress links' MTU. The mesh does not lower it, because tasks get a route with the mesh's MTU."""
+        """Return the MTU for the tasks' links to the host.
+
+        The WireGuard mesh's smaller MTU is ignored here, because it is set on each task's route to the mesh instead.
+        """
         every_link = map(messages.read_link, self._rtnl.dump(messages.dump(messages.GET_LINK)))
         links = [link for link in every_link if link.name != names.mesh(self._config.key)]
         addresses = map(messages.read_address, self._rtnl.dump(messages.dump(messages.GET_ADDRESS)))
@@ -232,7 +235,7 @@ class EgressLinkManager:
             subnet = self._recorded_subnet()
             if subnet is None or _overlaps(subnet, taken) or not any(map(subnet.subnet_of, self._pools)):
                 subnet = pick_subnet(taken, self._pools, start=start + attempt)
-                # Delete first, so that the device never has an address other than the recorded one.
+                # Delete the gateway device first, so that its address is never outside the subnet saved on disk.
                 self._drop_anchor()
                 self._record(subnet)
             self._make_anchor(subnet)

@@ -1,8 +1,9 @@
 """IPv6 on the tasks' egress links, and the host settings that forward it.
 
-The kernel forwards IPv6 only if `all/forwarding` is set. Writing that also turns every interface into a router's, which
+The kernel forwards IPv6 only if `all/forwarding` is set. Writing it also puts every interface in router mode, which
 deletes the routes that the host has learned from router advertisements, and ignores later ones. But forwarding does not
-depend on an interface's own setting, so each is protected during the write, and then gets its former value back:
+depend on an interface's own setting. So each interface's settings are changed to protect its routes during the write,
+and are restored afterwards:
 
     setting            before   during   after
     all/forwarding     0        2        2

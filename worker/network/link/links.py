@@ -54,7 +54,7 @@ class NetworkLinkManager:
         Args:
             clock: returns seconds since boot.
             pools: the address pools to choose the tasks' subnet from.
-            avoid: subnets in use elsewhere, for which the host may have no route (see `HostNetworkOperations`).
+            avoid: subnets in use elsewhere, for which the host may have no route (see `SubnetConstraints`).
 
         Raises:
             SwarmError: rtnetlink is unavailable.

@@ -91,7 +91,8 @@ _SCOPE_LINK: Final = 253
 _SCOPE_NOWHERE: Final = 255  # matches any scope in a deletion
 _UNICAST: Final = 1
 _UNREACHABLE: Final = 7
-# NUD_NOARP | NUD_REACHABLE: what iproute2 calls `static`, as opposed to the bridge's own addresses.
+# NUD_NOARP | NUD_REACHABLE: the state of a forwarding entry that iproute2 calls `static`. The entries for a bridge's
+# own addresses are `permanent` instead.
 _STATIC: Final = 0x40 | 0x02
 _PERMANENT: Final = 0x80
 _SELF: Final = 0x02

@@ -24,7 +24,7 @@ _MAX_MTU: Final = 65535 - OVERHEAD
 
 
 def for_address(address: IPv4Address, addresses: Iterable[tuple[int, IPv4Interface]], links: Iterable[Link]) -> int:
-    """Return the MTU of the link that has `address`, or 1500 if none has. Loopback has all of 127.0.0.0/8."""
+    """Return the MTU of the link that has `address`, or 1500 if none has. Any 127.x.x.x address matches `lo`."""
     mtus = {link.index: link.mtu for link in links}
     found = [
         mtus[index]

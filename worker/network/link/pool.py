@@ -47,8 +47,8 @@ class SubnetConstraints:
     def avoid(self) -> frozenset[IPv4Network]:
         """The ranges that the node's subnet must not overlap.
 
-        Future nodes are assumed to be near existing ones, so a range around each peer is avoided, unless pools are
-        configured.
+        Unless pools are configured, a whole range around each peer's address is avoided. Nodes that join later are
+        likely to have addresses in that range.
         """
         bits = 32 if self.pools else CLOUD_PREFIX_LENGTH
         return self.networks | {IPv4Network((peer, bits), strict=False) for peer in self.peers}
@@ -67,8 +67,8 @@ def conflicting_networks(
 ) -> list[IPv4Network]:
     """Return the networks that a subnet from `pools` must not overlap.
 
-    A non-connected route that is wider than a whole pool says as little about that pool as the default route does. For
-    example, a VPN may add two routes that cover everything, or a company router one for all private addresses. Such
+    A route that is not directly connected and is wider than a whole pool does not show that the pool is in use. For
+    example, a VPN may add two routes that cover everything, or one route may cover all private addresses. Such
     routes are ignored, widest first, until a subnet is free.
 
     Args:

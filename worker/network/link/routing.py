@@ -19,7 +19,7 @@ _ON, _OFF = "1", "0"
 
 
 def enable_forwarding() -> bool:
-    """Enable IP forwarding. Return whether the host is also a router, which forwards other traffic than tasks'.
+    """Enable IP forwarding. Return whether the host is a router, meaning that it does not forward only for tasks.
 
     Raises:
         SwarmError: PERMISSION_DENIED if this process may not change the sysctls.

@@ -52,11 +52,12 @@ PROBLEM_DELAY_S: Final = 1.5
 HANDSHAKE_TIMEOUT_S: Final = 15.0
 JOIN_TIMEOUT_S: Final = 60.0
 PAUSE_S: Final = 15.0
-"""How long a machine that may be a clone of another node drops its WireGuard peers. The managers refuse a clone's
-sessions more often than this, and each refusal extends the pause.
+"""How long a machine goes without WireGuard peers after the managers reject it as a possible clone of another node.
+
+Each rejected session extends the pause. A clone is rejected more often than this, so it stays paused.
 """
 OVERLAP_CHECK_INTERVAL_S: Final = 5.0
-"""How often a node on the mesh reads all of the machine's routes."""
+"""How often a node on the mesh checks whether any of the machine's routes overlaps the mesh's address range."""
 
 SetGuards = Callable[[MeshLayout | None], Awaitable[None]]
 _log: Final = structlog.get_logger()

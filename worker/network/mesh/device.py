@@ -38,9 +38,9 @@ class MeshDevice:
         self._userspace_request = state_dir / "run" / wireguard_go.DEVICE_FILE
 
     def set_up(self, address: IPv4Interface, mtu: int) -> MeshDriver:
-        """Create the device if it is missing, give it only this address, its route and this MTU, and return its driver.
+        """Create the WireGuard device if it is missing, set its address, route and MTU, and return its driver.
 
-        For wireguard-go, this writes the file that tells swarmpyd to run it.
+        Other addresses are removed. If the driver is wireguard-go, write the file that tells swarmpyd to run it.
         """
         with RtnetlinkSocket() as sock:
             link = self._read(sock) or self._create(sock)

@@ -26,7 +26,7 @@ class GuardedPorts(NamedTuple):
 
 
 def guarded_ports(services: Iterable[ServiceEndpoint], tasks: Iterable[TaskHostPorts], own: str) -> GuardedPorts:
-    """Return the ports for the node whose mesh address is `own`."""
+    """Return the ports that the mesh's firewall rules open or restrict, on the node whose mesh address is `own`."""
     ingress = frozenset(
         (port.transport, port.published)
         for service in services
@@ -39,7 +39,8 @@ def guarded_ports(services: Iterable[ServiceEndpoint], tasks: Iterable[TaskHostP
         for port in task.ports:
             if port.address in (WILDCARD_ADDRESS, task.node_addr):
                 host_mode.update((node, port.transport, port.port) for node in ipv4_addresses([task.node_addr]))
-            # A task on the host's network listens on its target port, and may be meant for outside clients.
+            # A port that equals its target port is not made private: that task is on the host's network, and may be
+            # meant for outside clients.
             elif task.node_addr == own and not port.address and port.port != port.target:
                 private.add((port.transport, port.port))
     return GuardedPorts(ingress, frozenset(host_mode), frozenset(private))

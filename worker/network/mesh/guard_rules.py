@@ -101,7 +101,7 @@ def _protocol(transport: Transport) -> int:
 
 
 def add_layout(batch: NftBatch, key: str, layout: MeshLayout) -> None:
-    """Add the table of the node with this key to `batch`, with its chains and empty sets."""
+    """Add the mesh's nftables table, with its chains and empty sets, to `batch`. `key` identifies the node."""
     table, device, tasks = table_name(key), names.mesh(key), names.prefix(key)
     chains = {
         "arrival": (NftBaseChain("filter", NetfilterHook.PREROUTING, -300), _arrival(layout, device, tasks)),
@@ -167,7 +167,7 @@ def _translate(layout: MeshLayout, device: str) -> list[Expressions]:
 def _departure(layout: MeshLayout, device: str, tasks: str) -> list[Expressions]:
     from_wireguard = (*protocol(UDP), source_port(FIRST_REGISTER), CompareRegister(layout.port.to_bytes(2, "big")))
     return [
-        (*out_interface(device), *from_wireguard, DROP),  # the tunnel would run through itself
+        (*out_interface(device), *from_wireguard, DROP),  # WireGuard's own packets must not enter its tunnel
         (*out_interface(device), ACCEPT),
         (*out_interface(_LOOPBACK), ACCEPT),
         (*out_interface(tasks), ACCEPT),

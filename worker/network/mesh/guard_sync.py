@@ -72,7 +72,7 @@ class MeshGuardSync:
         async with self._kernel:
             if layout is not None and (layout != self.layout or not self._is_installed):
                 await self._install(layout)
-            elif layout is None:  # even if `self.layout` is None: the worker restarts after leaving the mesh
+            elif layout is None:  # even if `self.layout` is None, since a previous worker may have left the rules
                 from swarmpy.worker.network.mesh.guards import remove_guards
 
                 await run_to_completion(asyncio.to_thread(remove_guards, self._key))

@@ -4,7 +4,7 @@ The functions block, and act on the calling thread's network namespace.
 
 There are two guards, as each can fail alone. An `unreachable` route takes over while the device is gone, and survives
 `nft flush ruleset`. The nftables table (`guard_rules`) also holds against routing policies and more specific routes.
-The kernel has all state, so the functions are idempotent.
+The functions are idempotent, because all state is kept in the kernel.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def remove_guards(key: str) -> None:
         SwarmError: the kernel rejects a change.
     """
     with NetfilterSocket.open() as sock, RtnetlinkSocket() as rtnl:
-        # A client's flow would keep its DNAT to a mesh address, and follow the default route in plaintext.
+        # Delete the flows that are DNATed to a mesh address. They would otherwise take the default route in plaintext.
         subnets = _guarded_subnets(rtnl)
         for transport in ("tcp", "udp"):
             Conntrack(sock).delete_flows(transport, lambda flow: any(flow.backend in subnet for subnet in subnets))

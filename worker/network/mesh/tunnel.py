@@ -50,7 +50,7 @@ class MeshTunnel:
 
     Attributes:
         public_key: empty until `ensure_key` has been called.
-        driver: that of the device, once it exists.
+        driver: the device's WireGuard implementation (kernel or wireguard-go), once the device exists.
         connected: the public keys of the peers that have completed a handshake.
     """
 
