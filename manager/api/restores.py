@@ -128,7 +128,7 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
 
         def change(tx: Transaction) -> None:
             found = lost_data.find_lost_data(tx, inventory)
-            restores.return_to_data(tx, [point for point in found if point.node_id == request.node_id])
+            restores.return_to_data(tx, [lost for lost in found if lost.node_id == request.node_id])
 
         await self._store.update(change, request_id=checked_request_id(request))
         return pb.AdoptDataResponse()

@@ -175,7 +175,7 @@ def next_feature_level(
     The new level is the one that all Raft members have reached.
     """
     managers = {node.id: node.manager for node in nodes if node.manager is not None}
-    if upgrade and (not upgrade.state.is_final or any(member.node_id in managers for member in upgrade.not_restored)):
+    if upgrade and (not upgrade.state.is_final or any(node.node_id in managers for node in upgrade.not_restored)):
         return None  # a rollback needs the previous release to read everything that is stored
     levels = {manager.raft_id: manager.feature_level for manager in managers.values()}
     members = member_ids_of(status.conf)

@@ -133,7 +133,7 @@ def _drain(view: StoreView, node: Node) -> Operation | None:
     if node.spec.availability is not Availability.DRAIN or node.state is NodeState.DOWN:
         return None
     tasks = sorted(
-        (task for task in view.find(TASKS, "node_id", node.id) if task.occupies_node), key=lambda activity: activity.id
+        (task for task in view.find(TASKS, "node_id", node.id) if task.occupies_node), key=lambda task: task.id
     )
     if not tasks:
         return None

@@ -29,7 +29,7 @@ def place_after_transfers(
     because of a `service==` constraint. They wait for the node as long as the transfer lasts. Tasks that the result
     omits may go anywhere.
     """
-    oldest_first = sorted(view.all(VOLUME_TRANSFERS), key=lambda task: task.created_at)
+    oldest_first = sorted(view.all(VOLUME_TRANSFERS), key=lambda transfer: transfer.created_at)
     latest = {slot_key: transfer for transfer in oldest_first for slot_key in transfer.stopped}
     successors: defaultdict[str, list[str]] = defaultdict(list)
     for task in tasks if latest else ():
@@ -38,7 +38,7 @@ def place_after_transfers(
             successors[transfer.id].append(task.id)
     chosen: dict[str, str] = {}
     waiting: defaultdict[PendingReason, list[str]] = defaultdict(list)
-    for transfer in (task for task in oldest_first if task.id in successors):
+    for transfer in (transfer for transfer in oldest_first if transfer.id in successors):
         info = node_set.nodes.get(transfer.node_id if transfer.is_committed else transfer.old_node_id)
         if transfer.holds_tasks:
             waiting[_held_reason(transfer)] += successors[transfer.id]

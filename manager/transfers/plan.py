@@ -174,5 +174,5 @@ def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransf
     """End the `cleaning` step and the transfer. Delete the oldest ended transfer if too many are stored."""
     ended = [transfer for transfer in tx.all(VOLUME_TRANSFERS) if transfer.has_ended]
     if len(ended) >= MAX_ENDED:
-        tx.delete(VOLUME_TRANSFERS, min(ended, key=lambda task: task.updated_at).id)
+        tx.delete(VOLUME_TRANSFERS, min(ended, key=lambda transfer: transfer.updated_at).id)
     return replace(transfer, step=TransferStep.ENDED, message=sanitize_text(message))

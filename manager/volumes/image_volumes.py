@@ -131,11 +131,11 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
         for change in commit.changes_to(SERVICE_VERSIONS)
         if change.before is not None and change.after is not None and change.before.task != change.after.task
     }
-    for service in commit.changes_to(SERVICES):
-        if service.before and service.after and service.after.has_safe_defaults > service.before.has_safe_defaults:
-            service_ids.add(service.id)
-    for cluster in commit.changes_to(CLUSTERS):
-        if cluster.before and cluster.after and cluster.before.feature_level != cluster.after.feature_level:
+    for change in commit.changes_to(SERVICES):
+        if change.before and change.after and change.after.has_safe_defaults > change.before.has_safe_defaults:
+            service_ids.add(change.id)
+    for change in commit.changes_to(CLUSTERS):
+        if change.before and change.after and change.before.feature_level != change.after.feature_level:
             service_ids.update(
                 service.id for service in view.all(SERVICES) if service.stack and service.has_safe_defaults
             )

@@ -102,7 +102,11 @@ async def create_network(client: Client, spec: NetworkSpec, *, is_own: bool) -> 
     """
     if spec.config_from:
         local = (await client.local_networks.known()).networks
-        named = (view.spec for view in local if spec.config_from in (view.name, view.id) and view.spec.config_only)
+        named = (
+            network.spec
+            for network in local
+            if spec.config_from in (network.name, network.id) and network.spec.config_only
+        )
         configuration = next(named, None)
         if configuration is None:
             raise not_found(

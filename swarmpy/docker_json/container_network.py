@@ -241,9 +241,8 @@ def has_port(text: str, bindings: Iterable[PortBinding], *, exposed: bool = Fals
     numbers, _, protocol = text.partition("/")
     requested = parse_port_range(numbers)
     return any(
-        (container.target if exposed else container.port) in requested
-        and protocol in ("", enum_name(container.transport))
-        for container in bindings
+        (binding.target if exposed else binding.port) in requested and protocol in ("", enum_name(binding.transport))
+        for binding in bindings
     )
 
 

@@ -58,4 +58,4 @@ def _expired_while_down(node: Node, now_s: float) -> bool:
 
 
 def _sort_by_name(nodes: Iterable[Node]) -> list[Node]:
-    return sorted(nodes, key=lambda service: (service.name, service.id))
+    return sorted(nodes, key=lambda node: (node.name, node.id))

@@ -161,7 +161,7 @@ class Installer:
         mesh = spec.mesh
         manager_login = cluster.remote.manager_host if cluster.remote else None
         peer_ports = (manager, bootstrap_address(manager))
-        examined = await self._examine(logins, manager.host, [port.port for port in peer_ports])
+        examined = await self._examine(logins, manager.host, [address.port for address in peer_ports])
 
         async def check(host: ExaminedHost) -> None:
             if host.facts.node_id:

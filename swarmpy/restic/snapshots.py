@@ -126,7 +126,7 @@ def owner_records(snapshots: Sequence[Snapshot]) -> list[OwnerRecord]:
             records.append(
                 OwnerRecord(number=int(number), owner=owner, accepted=accepted, created_at=snapshot.point.created_at)
             )
-    return sorted(records, key=lambda point: (point.number, point.created_at))
+    return sorted(records, key=lambda record: (record.number, record.created_at))
 
 
 def expired(

@@ -144,7 +144,7 @@ def _after_route_takers(desired: Sequence[StackService], existing: Mapping[str, 
     for service in desired:
         if (holder := existing.get(service.spec.name)) is None or not holder.spec.routes:
             continue
-        for taker in (step for step in routed if _takes_route(step.spec, holder)):
+        for taker in (service for service in routed if _takes_route(service.spec, holder)):
             names = tuple(dict.fromkeys((*after[service.short], taker.short)))
             if not find_cycle(after | {service.short: names}):
                 after[service.short] = names

@@ -335,7 +335,7 @@ class EdgeController:
             for port in (port for port in service.ports if port.published in ports and port.transport is Transport.TCP):
                 if port.mode is PublishMode.INGRESS:
                     publishers.append(Publisher(service.name, port.published))
-                elif any(task.address == own_address for task in self._endpoints.backends(service.service_id)):
+                elif any(backend.address == own_address for backend in self._endpoints.backends(service.service_id)):
                     publishers.append(Publisher(service.name, port.published, port.address in ("", WILDCARD_ADDRESS)))
         return publishers
 

@@ -75,6 +75,6 @@ async def _docker_host(client: Client, access: AccessSpec) -> str:
     if not access.port:
         raise precondition("the user port is off: open it with `swarmpy swarm update --user-port PORT`")
     managers = [node.manager for node in await client.nodes.list() if node.manager is not None]
-    manager = max(managers, key=lambda raft: raft.leader)
+    manager = max(managers, key=lambda status: status.leader)
     host = access.names[0] if access.names else parse_address(manager.addr, "a manager's address").host
     return f"tcp://{Address(host, access.port)}"

@@ -80,7 +80,7 @@ def _filter_services(services: Iterable[Service], filters: queries.Filters) -> d
     """Return the services that match the `service` and `label` filters, by ID."""
     known = {service.id: service for service in services}
     named = queries.resolve_refs(
-        filters["service"], {network.id: network.name for network in known.values()}, "service"
+        filters["service"], {service.id: service.name for service in known.values()}, "service"
     )
     return {
         service_id: service

@@ -304,7 +304,7 @@ def _records(name: ResolvedName, qtype: int) -> tuple[list[bytes], list[bytes]]:
         return [wire.address_record(wire.OWNER, a) for a in name.addresses if (":" in a) == v6], []
     if qtype == QType.SRV:
         ports = [(wire.encode_name((*map(_encode_label, p.target), *_ZONE)), p) for p in name.srv_targets()]
-        found = dict.fromkeys((target, port.address) for target, port in ports)
+        found = dict.fromkeys((target, record.address) for target, record in ports)
         answers = [wire.srv_record(target, port.port) for target, port in ports]
         return answers, [wire.address_record(target, address) for target, address in found]
     if qtype == QType.PTR and name.pointer:

@@ -82,11 +82,11 @@ class RunningTaskSearch:
 
     async def _search_next(self, started: Iterable[Assignment]) -> float:
         """Search the most overdue task for data outside its named volumes. Return the seconds until the next call."""
-        tasks = {container.id: container for container in started if container.keeps_files}
+        tasks = {task.id: task for task in started if task.keeps_files}
         now_s = self._clock.monotonic()
         self._due_s = {key: self._due_s.get(key, now_s + POLL_INTERVAL_S) for key in tasks}
         self.found = {key: files for key, files in self.found.items() if key in tasks}
-        task = min(tasks.values(), key=lambda container: self._due_s[container.id], default=None)
+        task = min(tasks.values(), key=lambda task: self._due_s[task.id], default=None)
         if task is None or self._due_s[task.id] > now_s:
             return until_tick_s(self._clock, POLL_INTERVAL_S) if task is None else POLL_INTERVAL_S
         self._due_s[task.id] = now_s + SEARCH_INTERVAL_S
