@@ -296,7 +296,8 @@ def _covered_volume(view: StoreView, volume: str) -> BackupSubject | None:
 def _check_backups_are_unused(view: StoreView, volume: str, target: BackupTarget) -> None:
     """Raise if a service still backs up the volume to this target, or a restore is reading the volume's backups.
 
-    A stack that is denied access to these backups does not count: it is waiting for them to be deleted.
+    A service does not count if its backups are blocked because another stack has backups under the same volume name.
+    Deleting those backups is what unblocks it.
     """
     if (covered := coverage(view).get(volume)) is not None and covered.target and covered.target.id == target.id:
         fix = f"run `swarmpy service update --backup-schedule none {covered.service_name}` first"

@@ -68,7 +68,7 @@ class SessionWriter(sso_pb2_grpc.SessionWriterServicer):
 def find_session(view: StoreView, digest: str) -> Token | None:
     token = next(iter(view.find(TOKENS, "digest", digest)), None)
     if token is not None and token.kind is not TokenKind.SESSION:
-        raise invalid("the digest is already in use: generate a new secret")
+        raise invalid("the secret of this login session is already used by another credential: log in again")
     return token
 
 

@@ -34,7 +34,8 @@ def mark_silent(causes: Mapping[str, AbsenceCause], now: float, tx: Transaction,
     message = f"missed {MAX_MISSED_HEARTBEATS} consecutive heartbeats"
     if node.is_restarting and not node.is_unconfirmed:
         message = "swarmpyd was stopped and has not returned"
-    # In a restored swarm, many silent nodes are no sign of a partition: these managers have never heard from them.
+    # An unconfirmed node has not connected since the swarm was restored from a backup. Its silence is not a sign of a
+    # network partition, so its entry in `causes` is ignored.
     mark_down(tx, node_id, message, AbsenceCause.SILENT if node.is_unconfirmed else causes[node_id], now)
 
 

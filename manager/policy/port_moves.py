@@ -42,7 +42,9 @@ def task_ports(spec: ServiceSpec) -> set[TargetPort]:
 
 
 def port_aliases(own: ServiceSpec, served: ServiceSpec) -> dict[TargetPort, TargetPort]:
-    """Map the target ports of the spec `served` to the ports on which tasks of the spec `own` listen instead.
+    """Map the ports that load balancers forward to, to the ports on which tasks of another version listen instead.
+
+    The load balancers follow the spec `served`, while the tasks were created from the spec `own`.
 
     Two ports correspond if the same route or published port leads to both. A target port that corresponds to several of
     the tasks' ports gets no alias: any choice would send some clients to a port that was not meant for them, and that

@@ -26,8 +26,8 @@ def find_matching_version(spec: ServiceSpec, versions: Iterable[ServiceVersion])
 def find_rollback_version(service: Service, versions: Collection[ServiceVersion]) -> ServiceVersion | None:
     """Return the version that matches the service's `previous_spec`, which a rollback restores.
 
-    Other commands may since have added or removed target ports in that spec. In that case, return the earlier version
-    with the same task and the most similar ports.
+    No version may match exactly, because the target ports in `previous_spec` can change after it has been stored. In
+    that case, return the earlier version with the same task and the most similar ports.
     """
     spec = service.previous_spec
     if spec is None:

@@ -70,7 +70,10 @@ def _admit(view: StoreView, node: Node) -> None:
     # Do not queue a reboot during the conversion to the WireGuard mesh while a manager may run an earlier release. As
     # leader, that manager would start the reboot without waiting for the conversion to end.
     if blocker is not None and blocker.kind is OperationKind.CONVERSION and cluster_level(view) < features.ARBITER:
-        raise precondition(f"{blocker.operation.label} has not ended: follow it with `swarmpy swarm update --mesh`")
+        raise precondition(
+            f"cannot reboot the node while {blocker.operation.label} has not ended: wait for it with "
+            "`swarmpy swarm update --mesh`, and try again"
+        )
 
 
 def _starts_over(node: Node) -> bool:

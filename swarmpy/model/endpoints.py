@@ -95,11 +95,12 @@ class TargetPort(Model, frozen=True):
 
 
 class SmokeTest(Model, frozen=True):
-    """The HTTP request that tests a new task's `port`, and the address of an old task whose response is the reference.
+    """An HTTP request that tests a new task's `port`. The response is compared with that of an old task.
 
     Attributes:
         scheme, prefix: what a route would put into `X-Forwarded-Proto` and `X-Forwarded-Prefix`.
-        is_http: whether the port is known to speak HTTP. Otherwise it is tested only if the previous version did.
+        is_http: whether the port is known to speak HTTP. If not, it is tested only if the previous version
+            spoke HTTP on it.
         previous_status: the last stored status of the previous version, in case none of its tasks responds.
         only_warns: whether the task becomes ready even if this test fails.
     """

@@ -124,7 +124,7 @@ def _create_parents(data_dir: Path, relative: Path, source: Path, top: Path) -> 
 def _create_directory(path: Path) -> bool:
     """Create a directory if the path is free, and return whether the path is a directory.
 
-    A symlink may already be at the path, copied from task files that were hidden below another mount.
+    The path may already hold a symlink that was copied from the task's files. It does not count as a directory.
     """
     if not os.path.lexists(path):
         path.mkdir(mode=0o755)
