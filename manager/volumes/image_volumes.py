@@ -134,8 +134,12 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
     for change in commit.changes_to(SERVICES):
         if change.before and change.after and change.after.has_safe_defaults > change.before.has_safe_defaults:
             service_ids.add(change.id)
-    for change in commit.changes_to(CLUSTERS):
-        if change.before and change.after and change.before.feature_level != change.after.feature_level:
+    for cluster_change in commit.changes_to(CLUSTERS):
+        if (
+            cluster_change.before
+            and cluster_change.after
+            and cluster_change.before.feature_level != cluster_change.after.feature_level
+        ):
             service_ids.update(
                 service.id for service in view.all(SERVICES) if service.stack and service.has_safe_defaults
             )
