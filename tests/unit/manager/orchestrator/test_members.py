@@ -93,7 +93,7 @@ async def test_an_ordinary_update_reports_no_wait():
         script(swarm, TaskBehavior.NEVER_READY, lambda task: task.spec_version == 2)
         await swarm.settle()
         assert (versions(swarm), waiting(swarm)) == ({2: 1, 3: 1}, None)
-        with pytest.raises(SwarmError, match="no update or operation of db is waiting"):
+        with pytest.raises(SwarmError, match="no update or operation of service db is waiting"):
             await proceed(swarm)
 
 
