@@ -29,6 +29,9 @@ MINUTE_S = 60.0
 async def swarm() -> AsyncIterator[Swarm]:
     async with Swarm(3) as swarm:
         job = ("service", "create", "--process", "--name", "tick", "--mode", "replicated-job")
+        # A test powers off the node `late`. A run that was assigned to it just then would block the schedule for the
+        # five minutes that a job waits for a silent node.
+        job += ("--constraint", "node.hostname!=late")
         made = await swarm.manager.cli(*job, "--schedule", "* * * * *", "-e", "PATH=/usr/bin:/bin", "true")
         assert "next run at " in made.out
         yield swarm
