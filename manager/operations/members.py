@@ -1,4 +1,4 @@
-"""Decides whether a member may stop, for updates, drains, reboots, mesh conversions, moves and backups. Pure.
+"""Decides whether a member may stop, for updates, drains, reboots, mesh conversions, transfers and backups. Pure.
 
 A member that serves may be stopped or paused only while no other member of its service is missing. `service proceed`
 overrides that for the operations that have begun by then.
@@ -32,7 +32,7 @@ class StopRequest:
     """The time at which an operation that stops replicas was requested.
 
     With `service proceed`, a user overrides the wait for missing replicas, but only for operations requested earlier. A
-    drain, a reboot and a mesh conversion record a store `revision`, and a volume move records a Unix time, `at`.
+    drain, a reboot and a mesh conversion record a store `revision`, and a volume transfer records a Unix time, `at`.
     Backups record neither, since they recur: an override covers them until a missing replica has been ready again.
 
     Attributes:

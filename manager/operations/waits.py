@@ -54,7 +54,7 @@ class Operations:
         return self.turn_wait(activity) or ("" if members is None else members.message)
 
     def member_waits(self, now: float) -> list[AwaitedMembers]:
-        """Return the members that reboots, conversions, moves and backups are waiting for."""
+        """Return the members that reboots, conversions, volume transfers and backups are waiting for."""
         found = (self._awaited_members(activity, now) for activity in (*self._activities, *self._due_backups(now)))
         return list(filter(None, found))
 

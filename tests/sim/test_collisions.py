@@ -334,6 +334,39 @@ async def test_one_override_lets_each_operation_stop_a_member(world, kind):
     world.model.violations.clear()
 
 
+@pytest.mark.parametrize("ending", ["return", "override"])
+@scenario
+async def test_a_restore_does_not_stop_a_member_while_another_is_missing(world, ending):
+    await world.back_up(name=QUORUM)
+    lost, kept, _ = world.member_nodes()
+    volume = world.member_on(kept)
+    await world.lose(lost, loses_power=False)
+    await world.restore(volume)
+    await world.cluster.wait(60)
+    assert not world.model.violations
+    assert f"run `swarmpy service proceed {QUORUM}`" in world.operations()[f"restore/{volume}"].waits_for
+    if ending == "return":
+        world.cluster.workers[lost].is_reachable = True
+    else:
+        await world.proceed()
+    await world.all_ended()
+    assert bool(world.model.violations) == (ending == "override")
+    world.model.violations.clear()
+
+
+@scenario
+async def test_the_restore_of_a_missing_member_does_not_wait_for_another(world):
+    await world.back_up(name=QUORUM)
+    first, second, _ = world.member_nodes()
+    volume, spare = world.member_on(first), world.spare
+    await world.lose(first, loses_power=False)
+    await world.lose(second, loses_power=False)
+    await world.restore(volume, node=spare)
+    await world.all_ended()
+    assert world.member_on(spare) == volume
+    world.model.violations.clear()
+
+
 @scenario
 async def test_backups_continue_while_a_move_only_copies(world):
     await world.back_up(EVERY_MINUTE)
