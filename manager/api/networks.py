@@ -165,6 +165,6 @@ def check_overlap(view: StoreView, spec: NetworkSpec) -> None:
         for route in node.description.subnets:
             if range_contains(wanted, parse_range(route)):
                 raise invalid(
-                    f"subnet {subnet} contains {route}, which node {node.name} has a route to and its tasks could "
-                    "not reach: choose another one"
+                    f"subnet {subnet} contains {route}, to which node {node.name} has a route. Tasks on that node "
+                    "would be unable to reach those addresses: choose another subnet"
                 )

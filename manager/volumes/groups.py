@@ -351,7 +351,9 @@ def group_of_service(view: StoreView, service: Service) -> VolumeGroup | None:
 
 
 def placement_affinity(view: StoreView, task: Task, version: ServiceVersion | None = None) -> VolumeNodeAffinity:
-    """Return the volume affinity that places a task. If its service shares volumes, the whole group's data counts.
+    """Return the volume affinity that places a task.
+
+    If the task's service shares volumes with other services, the location of their data is considered too.
 
     Args:
         version: the version that the task would have; by default its own.

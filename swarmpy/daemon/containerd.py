@@ -6,7 +6,7 @@ explicitly or if a private one cannot be started. A node that has used a private
 binaries are missing, because that instance holds the node's containers and images.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

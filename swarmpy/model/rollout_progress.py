@@ -82,7 +82,10 @@ def awaits_verdict(service: Service) -> bool:
 
 
 def awaits_hook(service: Service) -> bool:
-    """Return whether the current version's before-update command has yet to succeed, or may still have to run."""
+    """Return whether the current version waits for its before-update command.
+
+    This includes the time before the rollout has started, when the command has not been run yet.
+    """
     if service.spec.release.before_update is None:
         return False
     if service.release.spec_version == service.spec_version:

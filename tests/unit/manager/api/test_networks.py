@@ -95,8 +95,8 @@ async def test_overlapping_subnet_is_rejected() -> None:
         )
         error = await expect_error(create(made, "b", subnet="10.5.0.0/16"))
         assert error.message == (
-            "subnet 10.5.0.0/16 contains 10.5.1.0/24, which node w1 has a route to and its tasks could not reach: "
-            "choose another one"
+            "subnet 10.5.0.0/16 contains 10.5.1.0/24, to which node w1 has a route. Tasks on that node would be "
+            "unable to reach those addresses: choose another subnet"
         )
         assert (await create(made, "b", subnet="10.4.7.0/24")).spec.subnet == "10.4.7.0/24"
 
