@@ -46,8 +46,8 @@ def proceed(session: Session, refs: Sequence[str]) -> int:
     """Let updates and operations stop the members of a service although another member is missing.
 
     Members are replicas with per-slot volumes. If they form a quorum, it may be lost. This applies to the update,
-    drains, reboots and moves that are in progress now and to the node that is switching to the mesh, not to later
-    ones. It applies to backups until the missing member returns.
+    drains, reboots and volume transfers that are in progress now and to the node that is switching to the mesh, not to
+    later ones. It applies to backups until the missing member returns.
     """
 
     async def proceed_one(client: Client, ref: str) -> None:
