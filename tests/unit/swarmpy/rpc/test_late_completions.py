@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import io
 
 import pytest
@@ -27,6 +28,7 @@ def run_in_blocking_client(state_dir, work):
 
 @pytest.fixture(params=[run_in_command, run_in_blocking_client])
 def run_on_new_loop(request, tmp_path):
+    gc.collect()  # a failed future of an earlier test logs when it is collected, which must not happen during this test
     with FakeServer(FakeCluster(), tmp_path):
         yield lambda work: request.param(tmp_path, work)
 
