@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import gzip
 import io
 
@@ -42,6 +43,8 @@ async def test_a_layer_has_the_same_digests_however_it_arrives(tmp_path, parts):
 
 @pytest.mark.parametrize("size_bytes", [0, 100, 400_000, 3_000_000])
 async def test_an_upload_logs_nothing(tmp_path, caplog, size_bytes):
+    gc.collect()  # a failed future of an earlier test logs when it is collected
+    caplog.clear()
     async with receive_pushes(tmp_path) as receiver:
         await push(receiver, gzip.compress(tar_bytes([Entry("a", bytes(size_bytes))])))
     assert caplog.messages == []
