@@ -57,7 +57,7 @@ _NO_ID_ALIAS_API_VERSION: Final = (1, 45)
 async def inspect(call: ApiCall) -> web.Response:
     ref = call.path_param("id")
     # Look on other nodes too, because `docker exec` inspects its container first. A task's ID must give 404, so that
-    # `docker inspect` goes on to show the task.
+    # `docker inspect` then shows the task.
     container, task = await locate_container(call, size=call.query_bool("size"), by_task_id=False)
     node = call.client if task is None else call.client.on_node(task.task.node_id)
     if container_ids.refers_to_task(ref, container):
