@@ -334,17 +334,18 @@ async def test_one_override_lets_each_operation_stop_a_member(world, kind):
     world.model.violations.clear()
 
 
+@pytest.mark.parametrize("kind", ["restore", "import"])
 @pytest.mark.parametrize("ending", ["return", "override"])
 @scenario
-async def test_a_restore_does_not_stop_a_member_while_another_is_missing(world, ending):
+async def test_replacing_a_volume_does_not_stop_a_member_while_another_is_missing(world, kind, ending):
     await world.back_up(name=QUORUM)
     lost, kept, _ = world.member_nodes()
     volume = world.member_on(kept)
     await world.lose(lost, loses_power=False)
-    await world.restore(volume)
+    await (world.restore(volume) if kind == "restore" else world.import_(kept, volume))
     await world.cluster.wait(60)
     assert not world.model.violations
-    assert f"run `swarmpy service proceed {QUORUM}`" in world.operations()[f"restore/{volume}"].waits_for
+    assert f"run `swarmpy service proceed {QUORUM}`" in world.operations()[f"{kind}/{volume}"].waits_for
     if ending == "return":
         world.cluster.workers[lost].is_reachable = True
     else:
@@ -352,6 +353,39 @@ async def test_a_restore_does_not_stop_a_member_while_another_is_missing(world, 
     await world.all_ended()
     assert bool(world.model.violations) == (ending == "override")
     world.model.violations.clear()
+
+
+@each_restart
+@scenario
+async def test_a_restart_behind_a_restore_that_waits_for_a_member_follows_when_the_member_returns(world, kind):
+    await world.back_up(name=QUORUM)
+    failing, kept, _ = world.member_nodes()
+    volume, worker = world.member_on(kept), world.cluster.workers[failing]
+    worker.fails_new_tasks = True
+    worker.crash(next(process for process in world.cluster.serving(QUORUM) if process.node == failing))
+    await world.cluster.wait(5)
+    await world.restore(volume)
+    await world.start(kind, kept)
+    await world.cluster.wait(60)
+    assert "service proceed" in world.operations()[f"restore/{volume}"].waits_for
+    assert kept not in world.restarted()
+    worker.fails_new_tasks = False
+    await world.until(lambda: kept in world.restarted())
+    await world.finalize()
+    await world.all_ended()
+
+
+@scenario
+async def test_a_restore_waits_for_the_member_whose_node_is_rebooting(world):
+    await world.back_up(name=QUORUM)
+    rebooted, kept, _ = world.member_nodes()
+    volume = world.member_on(kept)
+    await world.reboot(rebooted)
+    await world.until(lambda: world.step(rebooted) is RebootStep.REBOOTING)
+    await world.restore(volume)
+    await world.until(lambda: world.transfer.is_committed)
+    assert rebooted in {process.node for process in world.cluster.serving(QUORUM)}
+    await world.all_ended()
 
 
 @scenario
