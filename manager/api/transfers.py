@@ -152,7 +152,9 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
 def _only_data_node(view: StoreView, volume: str, flag: str) -> str:
     nodes = data_nodes(view, volume)
     if not nodes:
-        raise not_found(f"no replica of a service has written to a local volume {volume}: name the node with {flag}")
+        raise not_found(
+            f"cannot tell which node has volume {volume}, since no service has written to it: name the node with {flag}"
+        )
     if len(nodes) > 1:
         raise precondition(f"{_several_copies(view, volume, nodes)}: choose one with {flag}")
     return nodes[0]

@@ -101,9 +101,7 @@ class _ImageReader:
         for entry in document.manifests:
             manifest = decode(self._read(entry), entry.media_type, self._where)
             if isinstance(manifest, Index):
-                raise invalid(
-                    f"{self._where} has an index within its index, which is not supported: upload the inner image index"
-                )
+                raise invalid(f"{self._where} has a nested image index, which is not supported: upload the inner index")
             self._add_manifest(manifest)
 
     def _add_manifest(self, manifest: Manifest) -> None:

@@ -48,7 +48,8 @@ def lasting_template(spec: ServiceSpec) -> Template:
     """
     replace, container = msgspec.structs.replace, spec.task.container
     secrets, configs = (
-        tuple(replace(reference, payload="") for reference in ones) for ones in (container.secrets, container.configs)
+        tuple(replace(reference, payload="") for reference in references)
+        for references in (container.secrets, container.configs)
     )
     task = replace(spec.task, force_update=0, container=replace(container, secrets=secrets, configs=configs))
     return task_template(task, target_ports(spec))
@@ -57,10 +58,11 @@ def lasting_template(spec: ServiceSpec) -> Template:
 def _as_read_only(reference: FileReference) -> FileReference:
     """Return the reference with its mode set to read-only, if it refers to an archive of uploaded project files.
 
-    This makes comparisons of task templates ignore an archive's mode. Otherwise, the first deploy after an upgrade of
-    swarmpy could restart a database.
+    Releases of swarmpy differ in the mode that they store for the same archive. If that counted as a change of the
+    task template, the first deploy after an upgrade would restart the service, which may be a database.
 
-    Adding or removing `:ro` still replaces the tasks, since it changes the names of the secrets.
+    A user who adds or removes `:ro` on the bind mount still gets new tasks, because the secrets that hold the archive
+    then have other names.
     """
     return msgspec.structs.replace(reference, mode=READ_ONLY_ARCHIVE) if reference.archive_part else reference
 

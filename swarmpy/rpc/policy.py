@@ -30,7 +30,8 @@ class Runs(enum.Enum):
     """Where a call to a manager is executed."""
 
     HERE = enum.auto()  # on this manager, at once; the handler waits for a quorum or the leader if it needs to
-    # Here, or relayed to the leader for a node that cannot reach the leader. The handler must look up the caller.
+    # On this manager, unless the calling node asks it to relay the call to a leader that the node cannot reach. The
+    # peer of a relayed call is the relaying manager, so the handler must get the calling node from the metadata.
     HERE_OR_RELAYED = enum.auto()
     READ = enum.auto()  # here, after a read barrier unless the caller accepts a stale read
     LEADER = enum.auto()  # writes, and reads of state that only the leader has

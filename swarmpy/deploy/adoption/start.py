@@ -104,7 +104,7 @@ def choose_project(
     others = sorted({name for projects in surveyed.values() for name in projects})
     fix = f"name one of {', '.join(others)} with --from-project NAME"
     if not others:
-        fix = "its server must be a node of this release, with Docker running as root"
+        fix = "check that the project's server has joined the swarm, runs this release, and runs Docker as root"
     where = f"node {nodes[node_id].name} has no" if node_id else "no node has a"
     raise not_found(
         f"{where} Compose project {names[0]}: {fix}; if the project is down, run `docker compose create` on its server"

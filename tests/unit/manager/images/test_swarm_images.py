@@ -309,7 +309,7 @@ async def test_a_swarm_of_one_node_keeps_one_copy_without_complaint():
         ({"level": 7}, built(), "upgrade"),
         ({}, built(platform="linux/arm64"), "is built for linux/arm64, but the nodes are linux/amd64"),
         ({}, built(platform="linux/"), "names no architecture"),
-        ({}, index(index(built())), "an index within its index"),
+        ({}, index(index(built())), "a nested image index"),
         ({}, built(rootfs={"diff_ids": []}), "its configuration has 0 layers"),
     ],
 )
