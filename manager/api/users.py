@@ -144,7 +144,7 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         def change(tx: Transaction) -> Token:
             token = find_named(tx, TOKENS, request.ref, least=MIN_SPEC_ID_PREFIX)
             if token.user_id or token.issuer_id:
-                raise precondition(f"token {token.name} has no role of its own: change its user or its issuer's rules")
+                raise precondition(f"token {token.name} gets its roles from its user or SSO issuer: change them there")
             if not grants:
                 raise invalid(
                     f"token {token.name} must keep at least one role: to remove all of its access, revoke the token"

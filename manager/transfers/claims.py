@@ -102,9 +102,10 @@ def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mappin
 
 
 def left_copies(view: StoreView, transfer: VolumeTransfer) -> list[VolumeClaim]:
-    """Return the claims on the copies that a transfer has left behind on nodes other than its old node.
+    """Return the claims on the copies that a transfer has superseded on nodes other than its source node.
 
-    Those copies were written by slots that had restarted there without their data (see `strays`).
+    Such a copy exists if a replica had restarted on a third node with an empty volume. The transfer points the replica
+    at the transferred data, so what the replica wrote on the third node is no longer used.
     """
     claims = claims_on(view, transfer.volumes)
     left = (claim for claim in claims if claim.is_superseded and claim.left_at >= transfer.created_at)

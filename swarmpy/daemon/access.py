@@ -4,7 +4,7 @@ The socket directory belongs to that group, and the processes that create the tw
 All other sockets in it stay private to the node's user.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

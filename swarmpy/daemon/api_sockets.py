@@ -4,7 +4,7 @@ The server starts on the first connection, which waits in the backlog meanwhile.
 sockets, so a socket mounted into a container keeps working when swarmpyd restarts.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A supervised child process: start, reattach, restart with backoff, stop."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The record of whether the administrator allows privileged containers, and which host devices are allowed."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

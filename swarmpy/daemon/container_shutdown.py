@@ -1,6 +1,6 @@
 """Container shutdown: a helper process stops all containers through containerd, then containerd is stopped."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

@@ -4,7 +4,7 @@ A task that keeps writing takes any freed block or inode at once. So the files t
 such as its socket, are kept in memory, and the reserve is released only when a task has stopped.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

@@ -6,7 +6,7 @@ an older release. The fork exits after a timeout, so clients do not hang if swar
 The data plane keeps serving DNS and ports meanwhile. The next swarmpyd replaces it, or the fork stops it on timeout.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

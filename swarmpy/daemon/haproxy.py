@@ -3,7 +3,7 @@
 The worker writes HAProxy's configuration file, and swarmpyd runs HAProxy while that file exists.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ systemd therefore starts the release that is known to work. A trial ends in one 
 to `current`, or the watchdog (`watchdog.py`) unlinks it. If both try at once, exactly one succeeds.
 """
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

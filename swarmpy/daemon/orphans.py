@@ -1,6 +1,6 @@
 """The exit statuses of tasks that swarmpyd reaped because their parent process, the task host, had been killed."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """The publish driver setting: published ports are served by the data plane's load balancer or by nftables."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

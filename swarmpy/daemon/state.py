@@ -1,6 +1,6 @@
 """The state directory: creation, locking, and access to `node.json`."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

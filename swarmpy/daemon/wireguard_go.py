@@ -1,6 +1,6 @@
 """The wireguard-go that serves the mesh on a kernel without WireGuard. swarmpyd runs it at the worker's request."""
 
-# pathlib would cost this process memory that it needs for nothing else.
+# This module avoids importing pathlib, to save memory in a process that has no other use for it.
 
 from __future__ import annotations
 

@@ -50,7 +50,7 @@ class TaskFate(enum.Enum):
 
 
 class FateDecision(NamedTuple):
-    """What happens to a task whose node may be down, and the Unix time `until` which that holds if nothing changes."""
+    """What happens to a task whose node may be down. Unless something changes, it is valid until Unix time `until`."""
 
     fate: TaskFate
     until: float = math.inf

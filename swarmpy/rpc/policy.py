@@ -300,7 +300,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "SessionWriter": {"StoreSession": _between_nodes(Runs.HERE, Nodes.MANAGERS)},
     "Raft": {"Stream InstallSnapshot": _between_nodes(Runs.HERE, Nodes.RAFT_PEERS)},
 }
-"""The rows of each gRPC service. A key is one or more method names."""
+"""The policies of each gRPC service's methods. An inner key is one or more method names, separated by spaces."""
 
 _ROWS: Final = [
     (f"{PACKAGE}{service}/{name}", policy)

@@ -250,7 +250,8 @@ class NetworkView:
 
     def _affected_services(self, change: EndpointDiff) -> frozenset[str]:
         touched = change.changed | change.removed | change.moves.services
-        if networks := change.moves.networks:  # a network may have turned out to be node-local
+        # Rebuild the VIPs on changed networks too, since a VIP on a node-local network has only this node's tasks.
+        if networks := change.moves.networks:
             touched |= {
                 s for s, vip_addresses in self._vips_by_service.items() if not networks.isdisjoint(vip_addresses)
             }

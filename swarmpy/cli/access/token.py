@@ -109,8 +109,8 @@ def update(session: Session, /, ref: str, **flags: Sequence[str]) -> None:
     if found is None:
         raise not_found(f"token {ref} not found: see `swarmpy token ls`")
     if found.user_id or found.issuer_id:
-        command = "user grant" if found.user_id else "sso grant"
-        raise precondition(f"token {found.name} has no role of its own: change its roles with `swarmpy {command}`")
+        owner, command = ("user", "user grant") if found.user_id else ("SSO issuer", "sso grant")
+        raise precondition(f"token {found.name} gets its roles from its {owner}: change them with `swarmpy {command}`")
     if len(found.grants) != 1:
         raise precondition(f"token {found.name} has several roles: change them with `client.tokens.update` in Python")
     grants = [changed_grant(session, found.grants[0], GrantChange(**flags))]

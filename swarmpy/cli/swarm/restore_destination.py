@@ -100,9 +100,9 @@ class _NewHost(RestoreDestination):
         host = self._host.prepare(spec)
         if host.facts.node_id:
             raise precondition(
-                f"{host.login} is a manager already, so nothing was restored: name an empty server. If an earlier "
-                f"restore was interrupted, `swarmpy swarm init --host {host.login}` creates the CLI context "
-                "for that server"
+                f"{host.login} is a manager already, so nothing was restored: name an empty server. To connect to "
+                "its swarm instead, such as after an interrupted restore, run `swarmpy swarm init --host "
+                f"{host.login}`, which leaves an existing manager unchanged"
             )
         self._advertise_addr = self._advertise_addr or host.nat_address
         self._spec = spec

@@ -67,8 +67,8 @@ class _RestoreAttempts:
     """Detects when the attempts to restore the missing images have failed.
 
     An attempt counts only if it began during this wait, after the nodes that held the image were marked down. An
-    earlier `problem` proves nothing: it may be from the snapshot, from the backup target's outdated credentials, or
-    from a copy that did not try the backups yet.
+    older error in the image's `problem` field proves nothing. It may have been restored with the swarm's state, or come
+    from an attempt that used outdated credentials or did not look in the backups.
     """
 
     def __init__(self) -> None:

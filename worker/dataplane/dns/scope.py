@@ -12,8 +12,9 @@ These names resolve in addition to those in `view`, with or without the `.swarm`
 A task's own names (<host name>, <slot>.<service> and <task id>.<service>) resolve to the ready tasks that have them, or
 else to those that are not ready. Members of a cluster such as etcd become ready only after they have found each other.
 
-Stacks that share a network may each have a `db`, or a task `pg-1`. A task resolves such a name to its own stack's,
-and to nothing while its own `pg-1` is missing: a client that tries `pg-1,pg-2` would write to the wrong database.
+Stacks that share a network may each have a service `db`, or a task `pg-1`. A task resolves such a name only within its
+own stack, and gets no answer while that stack's `pg-1` is missing. Otherwise, a client that tries `pg-1,pg-2` could
+write to another stack's database.
 
 A task sees all tasks of its own service, also those that its node cannot reach. Such a query is peer discovery, and a
 member of a database that found only its side of a partition might start a second cluster.

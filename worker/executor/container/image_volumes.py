@@ -200,7 +200,11 @@ class ImageVolumes:
         return [(mount, name) for mount, name in volumes if mount.target not in mounted]
 
     def _renames(self, task: Assignment) -> Iterator[tuple[Mount, str, str]]:
-        """Yield the mount, anonymous name and permanent name of each volume that is added to keep a task's data."""
+        """Yield the mount, anonymous name and permanent name of each of a task's image volumes.
+
+        The manager adds such a volume to a service for a data path of its image, such as a `VOLUME`. A task that
+        started before that keeps the path's data in an anonymous volume.
+        """
         mounts = () if is_hook_job(task.version.name) else task.version.task.container.mounts
         for mount in filter(is_image_volume, mounts):
             yield mount, anonymous_name(task.id, normalize_path(mount.target)), expand(mount.source, task, self._node())
