@@ -18,6 +18,8 @@ T = TypeVar("T")
 class SessionConsole(Console):
     """A `Console` that uses a CLI session's streams and clock, for commands that never prompt the user."""
 
+    shows_stderr = True
+
     def __init__(self, session: Session) -> None:
         self._session, self.clock = session, session.clock
 

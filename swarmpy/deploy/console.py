@@ -18,10 +18,13 @@ T = TypeVar("T")
 class Console:
     """The console of a Python program: it asks no questions, and leaves signals alone. The CLI overrides it.
 
-    `clock` is the clock for waits; None means the system clock.
+    Attributes:
+        clock: the clock for waits; None means the system clock.
+        shows_stderr: a secret's command may write to this process's standard error.
     """
 
     clock: Clock | None = None
+    shows_stderr: bool = False
 
     def is_interactive(self) -> bool:
         """Return whether a user can answer questions on standard input."""

@@ -101,6 +101,8 @@ def _split_file_list(cwd: Path, files: Sequence[str]) -> list[str]:
 def _find_default_file(listener: MessageListener, cwd: Path, environ: Mapping[str, str]) -> str:
     found = [name for name in DEFAULT_FILES if not is_missing(cwd / name)]
     if not found:
+        if not cwd.is_dir():
+            raise OptionsError(f"{cwd} is not a directory: give the directory that has the Compose file")
         others = _listed_files(environ) or _find_above(cwd.resolve())
         fix = f"add {_file_options(others)}" if others else "name the Compose file with -c"
         raise OptionsError(f"this directory has no compose.yaml or docker-compose.yml: {fix}")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import shlex
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import KW_ONLY, dataclass, field, replace
 from functools import partial
 from pathlib import Path
@@ -15,6 +15,7 @@ from swarmpy.deploy.images import StackImages
 from swarmpy.deploy.project import OptionsError, convert_project, load_project
 from swarmpy.deploy.secret_commands import run_secret_commands
 from swarmpy.deploy.state import take_ticket
+from swarmpy.model.states import enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.stack.configs_secrets import load_data
 from swarmpy.stack.selection import select_services
@@ -45,10 +46,10 @@ class DeployOptions:
     """
 
     name: str
-    directory: Path
+    directory: Path | str
     environ: Mapping[str, str] = field(repr=False)
     _: KW_ONLY
-    files: Sequence[str] = ()
+    files: Sequence[Path | str] = ()
     services: Sequence[str] = ()
     profiles: Sequence[str] = ()
     build: bool = False
@@ -67,8 +68,15 @@ class DeployOptions:
     share_data: bool = False
 
     def __post_init__(self) -> None:
-        if any(isinstance(names, str) for names in (self.files, self.services, self.profiles)):
-            raise OptionsError("files, services and profiles are lists: put a single name in a list too")
+        for names in (self.files, self.services, self.profiles):
+            if isinstance(names, str) or not isinstance(names, Collection):
+                raise OptionsError("files, services and profiles are lists: put a single name in a list too")
+        for variable, text in self.environ.items():
+            if not isinstance(text, str):
+                raise OptionsError(f"the value of the variable {variable} must be a string: convert it with str()")
+        policies = [enum_name(policy) for policy in ResolveImagePolicy]
+        if self.resolve_image is not None and self.resolve_image not in policies:
+            raise OptionsError(f"--resolve-image cannot be {self.resolve_image!r}: use one of {', '.join(policies)}")
         for flag, value in {"--builder": self.builder, "--no-cache": self.no_cache, "--pull": self.pull}.items():
             if value and not self.build:
                 raise OptionsError(f"{flag} needs --build")
@@ -157,8 +165,8 @@ async def read_request(
         upload: see `StackImages`.
         adoption: the flags that only `--adopt` has.
     """
-    name, environ, cwd, started_at = options.name, options.environ, options.directory.absolute(), listener.console.now()
-    loaded, source = await load_project(listener, cwd, environ, options.files, options.profiles)
+    name, environ, cwd, started_at = options.name, options.environ, _directory(options), listener.console.now()
+    loaded, source = await load_project(listener, cwd, environ, list(map(str, options.files)), options.profiles)
     stack = await convert_project(listener, environ, loaded, name, strict=options.strict, build=options.build)
     desired = _selected_stack(stack, options)
     whole = stack.services if len(desired.services) < len(stack.services) else []
@@ -203,17 +211,25 @@ async def read_request(
     )
 
 
+def _directory(options: DeployOptions) -> Path:
+    return Path(options.directory).absolute()
+
+
 def _selected_stack(stack: ConvertedStack, options: DeployOptions) -> ConvertedStack:
     """Return the services that the options select, with the build flags applied to their images."""
     selected = select_services(stack, options.services)
     return replace(selected, images=tuple(_with_build_flags(image, options) for image in selected.images))
 
 
+def _file_flags(options: DeployOptions) -> list[str]:
+    """Return the flags that make another command read the same files, with the same profiles."""
+    files = (word for file in options.files for word in ("-c", str(file)))
+    return [*files, *(word for profile in options.profiles for word in ("--profile", profile))]
+
+
 def _upgrade_command(options: DeployOptions, service: str) -> str:
     """Return the command that updates one service to the latest image with the same tag."""
-    words = ["swarmpy", "stack", "deploy", "--resolve-image", "always"]
-    words += (word for file in options.files for word in ("-c", file))
-    words += (word for profile in options.profiles for word in ("--profile", profile))
+    words = ["swarmpy", "stack", "deploy", "--resolve-image", "always", *_file_flags(options)]
     words += ["--with-registry-auth"] if options.with_registry_auth else []
     return shlex.join([*words, options.name, service])
 
@@ -222,8 +238,7 @@ def _migration_options(options: DeployOptions, loaded: LoadedStack, adoption: Mi
     named = loaded.document.mapping.get("name")
     derived = loaded.variables.get("COMPOSE_PROJECT_NAME") or (named and named.value) or loaded.directory.name
     projects = (options.name.lower(), re.sub(r"[^-_a-z0-9]", "", str(derived).lower()).lstrip("-_"))
-    words = [word for file in options.files for word in ("-c", file)]
-    words += (word for profile in options.profiles for word in ("--profile", profile))
+    words = _file_flags(options)
     if adoption.project:
         words += ["--from-project", adoption.project]
     if adoption.node:

@@ -8,11 +8,13 @@ import select
 import shlex
 import signal
 import subprocess
+import tempfile
+import threading
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import IO, TYPE_CHECKING, Final
 
 from swarmpy.deploy.console import Console, format_effects
 from swarmpy.errors import SwarmError, precondition
@@ -30,6 +32,7 @@ TERMINAL_TIMEOUT_S: Final = 300.0
 
 _POLL_INTERVAL_S: Final = 0.1
 _CHUNK_BYTES: Final = 1 << 16
+_QUOTED_BYTES: Final = 1024
 _SSH_KEY_END: Final = b"-----END OPENSSH PRIVATE KEY-----\n"
 
 
@@ -55,12 +58,31 @@ async def run_secret_commands(
         program = printable(declared.command.arguments[0])
         if not listener.is_quiet:
             listener.warn(f"Running {program} for secret {declared.name}")
-        try:
-            output = await console.run_blocking(partial(read_output, console, environ, declared.command))
-        except SwarmError as error:
-            raise precondition(f"{_location(declared)}: {program} {error.message}; nothing was changed") from error
+        output = await _run(console, environ, declared.command, f"{_location(declared)}: {program}")
         found.append(replace(declared, text=output.decode(errors="surrogateescape")))
     return found
+
+
+async def _run(console: Console, environ: Mapping[str, str], command: SecretCommand, subject: str) -> bytes:
+    """Return a command's output, and kill the command if this call is cancelled. An error begins with `subject`."""
+    is_abandoned = threading.Event()
+    with contextlib.nullcontext() if console.shows_stderr else tempfile.TemporaryFile() as stderr:
+        try:
+            return await console.run_blocking(
+                partial(read_output, console, environ, command, stderr=stderr, is_abandoned=is_abandoned.is_set)
+            )
+        except SwarmError as error:
+            messages = "" if stderr is None else _last_lines(stderr)
+            raise precondition(f"{subject} {error.message}; nothing was changed{messages}") from error
+        finally:
+            is_abandoned.set()
+
+
+def _last_lines(file: IO[bytes]) -> str:
+    """Return the end of a file as indented lines, each preceded by a newline."""
+    file.seek(max(0, file.seek(0, os.SEEK_END) - _QUOTED_BYTES))
+    text = file.read(_QUOTED_BYTES).decode(errors="replace")
+    return "".join(f"\n  {printable(line)}" for line in text.splitlines())
 
 
 def _ask_permission(console: Console, data: Sequence[StackConfigOrSecret]) -> None:
@@ -82,9 +104,19 @@ def _location(secret: StackConfigOrSecret) -> str:
 
 
 def read_output(
-    console: Console, environ: Mapping[str, str], command: SecretCommand, timeout_s: float | None = None
+    console: Console,
+    environ: Mapping[str, str],
+    command: SecretCommand,
+    timeout_s: float | None = None,
+    *,
+    stderr: IO[bytes] | None = None,
+    is_abandoned: Callable[[], bool] = lambda: False,
 ) -> bytes:
-    """Run a command, and return its standard output as a secret's data. Its standard error is passed through.
+    """Run a command, and return its standard output as a secret's data.
+
+    Args:
+        stderr: the file for the command's standard error. By default, it is this process's standard error.
+        is_abandoned: once it returns True, the command is killed as after a timeout.
 
     Raises:
         SwarmError: FAILED_PRECONDITION. The message has no subject: the caller puts the program's name before it.
@@ -98,6 +130,7 @@ def read_output(
             env=environ,
             stdin=None if console.is_interactive() else subprocess.DEVNULL,
             stdout=subprocess.PIPE,
+            stderr=stderr,
             start_new_session=not on_terminal,  # only a process in the terminal's foreground group can prompt
         )
     except OSError as error:
@@ -108,10 +141,11 @@ def read_output(
         )
         reason = f"{printable(str(error.filename))}: {(error.strerror or str(error)).lower()}"
         raise precondition(f"cannot be run ({reason}): {fix}") from error
+    deadline_s = time.monotonic() + timeout_s
     with process:
         try:
-            output = _wait_for_output(process, time.monotonic() + timeout_s)
-        except subprocess.TimeoutExpired:
+            output = _wait_for_output(process, lambda: time.monotonic() >= deadline_s or is_abandoned())
+        except TimeoutError:
             raise precondition(
                 f"did not finish within {timeout_s:g} s: if it is waiting for a password, unlock its vault, or log "
                 "in first"
@@ -122,7 +156,7 @@ def read_output(
                     (os.kill if on_terminal else os.killpg)(process.pid, signal.SIGKILL)
     if status := process.returncode:
         outcome = f"exited with status {status}" if status > 0 else f"was killed by signal {-status}"
-        raise precondition(f"{outcome}: see its messages above, or run it by hand")
+        raise precondition(f"{outcome}: see its messages, or run it by hand")
     if not (output := _without_final_newline(output)):
         raise precondition("printed nothing: it must write the secret to standard output")
     return output
@@ -136,24 +170,25 @@ def _without_final_newline(output: bytes) -> bytes:
     return output.removesuffix(b"\r\n" if output.endswith(b"\r\n") else b"\n")
 
 
-def _wait_for_output(process: subprocess.Popen[bytes], deadline_s: float) -> bytes:
+def _wait_for_output(process: subprocess.Popen[bytes], is_expired: Callable[[], bool]) -> bytes:
     """Read a process's output until it exits. An agent that it has started may keep the pipe open for longer.
 
     Raises:
-        subprocess.TimeoutExpired: the deadline has passed.
+        TimeoutError: `is_expired` has returned True.
         SwarmError: FAILED_PRECONDITION if the output is too large for a secret.
     """
     assert process.stdout is not None, "it was started with a pipe"
     output = bytearray()
-    while time.monotonic() < deadline_s:
+    while not is_expired():
         has_exited = process.poll() is not None
-        if select.select([process.stdout], [], [], 0 if has_exited else _POLL_INTERVAL_S)[0]:
-            if not (chunk := os.read(process.stdout.fileno(), _CHUNK_BYTES)):
-                break
+        is_readable = select.select([process.stdout], [], [], 0 if has_exited else _POLL_INTERVAL_S)[0]
+        if is_readable and (chunk := os.read(process.stdout.fileno(), _CHUNK_BYTES)):
             output += chunk
             if len(output) > MAX_SECRET_BYTES + len(b"\r\n"):
                 raise precondition(f"printed more than a secret can hold ({MAX_SECRET_BYTES // 1024} KiB)")
         elif has_exited:
-            break
-    process.wait(max(0.0, deadline_s - time.monotonic()))
-    return bytes(output)
+            return bytes(output)
+        elif is_readable:  # the process has closed its output, but is still running
+            with contextlib.suppress(subprocess.TimeoutExpired):
+                process.wait(_POLL_INTERVAL_S)
+    raise TimeoutError

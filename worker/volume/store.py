@@ -427,7 +427,7 @@ class VolumeStore:
         This is slow for a large volume, but the name can be reused for a new volume immediately.
 
         Args:
-            gives_up_data: the user has removed this volume by name, so services that used it may start with an empty one.
+            gives_up_data: the user has removed this volume by name, so its services may start with an empty volume.
 
         Raises:
             SwarmError: NOT_FOUND.

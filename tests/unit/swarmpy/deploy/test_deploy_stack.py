@@ -1,6 +1,8 @@
 """The call with which a Python program deploys Compose files. The CLI's tests cover the steps of a deploy."""
 
+import asyncio
 import os
+import select
 import signal
 from pathlib import Path
 
@@ -37,7 +39,7 @@ async def api():
 
 
 async def deploy(api, directory, environ=None, listener=None, **flags):
-    options = DeployOptions("shop", directory, environ or {}, detach=True, resolve_image="never", **flags)
+    options = DeployOptions("shop", directory, environ or {}, detach=True, **{"resolve_image": "never"} | flags)
     await deploy_stack(api.admin, options, listener)
 
 
@@ -57,10 +59,11 @@ async def test_a_deploy_uses_its_arguments_and_reports_only_to_its_listener(api,
     assert "shop_web" not in "".join(capsys.readouterr())
 
 
-async def test_files_start_at_a_relative_directory(api, tmp_path, monkeypatch):
+@pytest.mark.parametrize("path_type", [str, Path])
+async def test_files_start_at_a_relative_directory(api, tmp_path, monkeypatch, path_type):
     write_files(tmp_path, {"shop/prod.yaml": "services: {web: {image: a}}"})
     monkeypatch.chdir(tmp_path)
-    await deploy(api, Path("shop"), files=["prod.yaml"])
+    await deploy(api, path_type("shop"), files=[path_type("prod.yaml")])
     assert [service.name for service in api.store.view().all(SERVICES)] == ["shop_web"]
 
 
@@ -74,6 +77,36 @@ async def test_commands_run_only_if_they_are_allowed(api, tmp_path):
     assert [secret.name for secret in api.store.view().all(SECRETS)] == ["shop_key"]
 
 
+async def deploy_with_command(api, directory, script):
+    write_files(directory, {"compose.yaml": WITH_COMMAND.replace("touch ran; printenv TOKEN", script)})
+    await deploy(api, directory, {"PATH": os.environ["PATH"]}, allow_commands=True)
+
+
+async def test_the_messages_of_a_command_are_in_the_error_and_are_not_printed(api, tmp_path, capfd):
+    with pytest.raises(SwarmError, match=r"(?s)exited with status 1.*the vault is locked$") as raised:
+        await deploy_with_command(api, tmp_path, "seq 100000 >&2; echo the vault is locked >&2; exit 1")
+    assert len(raised.value.message) < 2000
+    await deploy_with_command(api, tmp_path, "echo the vault is open >&2; echo key")
+    assert "the vault" not in "".join(capfd.readouterr())
+
+
+@pytest.mark.parametrize("redirection", ["", ">&-"])
+async def test_cancelling_the_call_kills_a_command(api, tmp_path, redirection):
+    os.mkfifo(tmp_path / "held")
+    call = asyncio.create_task(deploy_with_command(api, tmp_path, f"exec 3>held {redirection}; sleep 20 & wait"))
+    with await asyncio.to_thread((tmp_path / "held").open) as held:
+        call.cancel()
+        await asyncio.wait([call])
+        assert call.cancelled()
+        assert select.select([held], [], [], 10)[0], "the last writer has closed it"
+
+
+async def test_a_file_is_refused_as_the_directory(api, tmp_path):
+    write_files(tmp_path, {"compose.yaml": "services: {web: {image: a}}"})
+    with pytest.raises(SwarmError, match=r"compose\.yaml is not a directory"):
+        await deploy(api, tmp_path / "compose.yaml")
+
+
 @pytest.mark.parametrize(
     ("flags", "message"),
     [
@@ -81,6 +114,10 @@ async def test_commands_run_only_if_they_are_allowed(api, tmp_path):
         ({"files": ["-"]}, "standard input"),
         ({"files": ["gone.yaml"]}, "cannot read stack file gone.yaml"),
         ({"files": "compose.yaml"}, "are lists"),
+        ({"files": Path("compose.yaml")}, "are lists"),
+        ({"services": iter(["web"])}, "are lists"),
+        ({"environ": {"PORT": 8080}}, "the variable PORT must be a string"),
+        ({"resolve_image": "now"}, "--resolve-image cannot be 'now': use one of always, changed, never"),
         ({"pull": True}, "--pull needs --build"),
     ],
 )
