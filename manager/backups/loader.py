@@ -102,10 +102,16 @@ def create_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now
 
 
 def loader_task(view: StoreView, loader_id: str) -> Task | None:
-    """Return the loader's task, or None if it has none yet. Raises if it can no longer load anything."""
+    """Return the loader's task, or None if it has none yet. Raises if it can no longer load anything.
+
+    A task that its node rejected because a program was missing does not count: it never ran, and is replaced.
+    """
     if view.get(SERVICES, loader_id) is None:
         raise precondition("the service that loads the dump was removed: restore again")
-    task = min(view.find(TASKS, "service_id", loader_id), key=lambda task: task.created_at, default=None)
+    tasks = (
+        task for task in view.find(TASKS, "service_id", loader_id) if not (task.node_id and task.has_program_fault)
+    )
+    task = min(tasks, key=lambda task: task.created_at, default=None)
     if task is not None and (task.state.is_stopped or not task.is_wanted):
         cause = task.error or task.desired_reason or task.message
         if task.exit_code is None:

@@ -304,6 +304,20 @@ async def test_a_dump_that_does_not_reach_the_volume_replaces_nothing(world):
     assert world.cluster.serving(DATABASE) == tasks and world.copies() == [(world.home, DATA)]
 
 
+@pytest.mark.parametrize("is_noticed", [True, False])
+@scenario
+async def test_the_load_of_a_dump_waits_while_a_program_of_its_node_is_missing(world, is_noticed):
+    await world.back_up(DUMP)
+    worker = world.cluster.workers[world.other]
+    await world.restore(node=world.other)
+    worker.break_runtime(is_noticed=is_noticed)
+    await world.cluster.wait(60)
+    assert not world.transfer.error
+    assert "runc needs a repair" in world.transfer.message
+    worker.repair_runtime()
+    await world.assert_runs_on_the_backup(world.other)
+
+
 @scenario
 async def test_a_restore_whose_node_is_lost_removes_its_loader(world):
     await world.back_up(DUMP)
