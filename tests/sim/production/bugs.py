@@ -16,6 +16,7 @@ from swarmpy.manager.deploys import applying, undoing
 from swarmpy.manager.deploys import loop as deploy_loop
 from swarmpy.manager.dispatcher import assignments, dispatcher
 from swarmpy.manager.operations import arbiter, holds
+from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.orchestrator import judge, slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.reboots import plan as reboot_plan
@@ -92,6 +93,13 @@ def _pausing_any_member(original):
         return any(operations.turn_wait(holds.of_backup(view, one, job.work)) for one in statuses)
 
     return must_wait
+
+
+def _exempting_restores(original):
+    def awaited_members(self, activity, now):
+        return None if activity.hold.kind is OperationKind.RESTORE else original(self, activity, now)
+
+    return awaited_members
 
 
 def _waiting_for_any_backup(conflicts):
@@ -183,6 +191,12 @@ BUGS = {
         needed={"back_up"},
         symptom="rule 3: .* was paused",
         seed=2,
+    ),
+    "a restore takes away a quorum": Bug(
+        (Patch(Operations, "_awaited_members", _exempting_restores),),
+        needed={"restore"},
+        symptom=r"rule 3: .* \(stopped for the restore",
+        seed=399,
     ),
     "backups starve a conversion": Bug(
         (Patch(arbiter, "CONFLICTS", _waiting_for_any_backup),),

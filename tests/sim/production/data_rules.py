@@ -147,9 +147,9 @@ class DataObserver(TaskObserver):
                     self._report(f"rule 13: backup {point.id} lacks the newest data of {volume}")
 
     def _missing_members(self, process: Process) -> list[int]:
-        """A restore is a repair, which waits for no member. A node that returns off the mesh was missing itself."""
-        is_exempt = process.reason.startswith("stopped for the restore") or process.reason.endswith("not on the mesh")
-        return [] if is_exempt or self._model.is_restoring_state else super()._missing_members(process)
+        """A node that returns off the mesh was missing itself."""
+        is_exempt = process.reason.endswith("not on the mesh") or self._model.is_restoring_state
+        return [] if is_exempt else super()._missing_members(process)
 
     def pausing(self, process: Process) -> None:
         """Members that have stopped or become ready since the backup began do not count."""

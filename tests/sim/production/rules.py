@@ -111,12 +111,16 @@ class TaskObserver:
         """No rule of this class concerns a pause."""
 
     def ticked(self) -> None:
-        """Note the missing members when a stop is ordered for a node without a session, which learns of it later."""
+        """Note the missing members when a stop is ordered for a node without a session, which learns of it later.
+
+        A member on a node that is down is missing itself, so its stop cannot cost a quorum.
+        """
         view = self.cluster.store.view()
         for worker in (worker for worker in self.cluster.workers.values() if not worker.has_session):
             for process in (process for process in worker.processes.values() if process.version.name == QUORUM):
                 if (task := view.get(TASKS, process.id)) is not None and not task.is_wanted:
-                    self._missing_at_order.setdefault(process.id, self._missing_members(process))
+                    is_down = (node := view.get(NODES, process.node)) is not None and node.state is NodeState.DOWN
+                    self._missing_at_order.setdefault(process.id, [] if is_down else self._missing_members(process))
 
 
 async def check_rules(cluster: SimulatedCluster, model: Model) -> None:
