@@ -22,8 +22,7 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.data_moves import node_warnings, replica_data
-from swarmpy.manager.volumes.users import only_copies
+from swarmpy.manager.volumes.data_moves import node_warnings, only_copies, replica_data
 from swarmpy.model.access import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
 from swarmpy.model.node import DrainImpact, Node, NodeAbsence, NodeSpec, with_spec

@@ -33,7 +33,7 @@ from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
-from swarmpy.manager.volumes.location import claims_by
+from swarmpy.manager.volumes.location import services_with_data
 from swarmpy.model.desired_slots import reports_shutdown
 from swarmpy.model.host_programs import ProgramFault, ProgramUse, describe_faults, faults_for
 from swarmpy.model.members import has_members, member_names
@@ -186,14 +186,13 @@ def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
 
     If the reboot's record were dropped, these replicas might start on another node without their data.
     """
-    for name in sorted({claim.service for claim in claims_by(view, "node_id", node.id)}):
-        for service in view.find(SERVICES, "name", name):
-            for task in view.find(TASKS, "service_id", service.id):
-                is_placed = task.node_id and (task.node_id != node.id or node.state is not NodeState.DOWN)
-                binding = affinity_of(view, task).binding if task.is_wanted and not is_placed else ()
-                is_awaited = bool(binding) and binding[0].node_id == node.id
-                if is_awaited and binding != affinity_of(view, task, ignores_reboots=True).binding:
-                    yield f"{service.name}.{task.slot}"
+    for service in services_with_data(view, node.id):
+        for task in view.find(TASKS, "service_id", service.id):
+            is_placed = task.node_id and (task.node_id != node.id or node.state is not NodeState.DOWN)
+            binding = affinity_of(view, task).binding if task.is_wanted and not is_placed else ()
+            is_awaited = bool(binding) and binding[0].node_id == node.id
+            if is_awaited and binding != affinity_of(view, task, ignores_reboots=True).binding:
+                yield f"{service.name}.{task.slot}"
 
 
 @dataclass(frozen=True)

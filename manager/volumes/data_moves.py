@@ -6,11 +6,21 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
-from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_orphaned, newest_first
+from swarmpy.manager.volumes.location import (
+    claims_by,
+    data_left_behind,
+    is_orphaned,
+    newest_claims,
+    newest_first,
+    services_with_data,
+    with_implied,
+)
 from swarmpy.model import colocation, renames
 from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.helper_services import is_helper
@@ -23,7 +33,7 @@ from swarmpy.model.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volu
 from swarmpy.model.spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.registry.reference import is_from_tag
 
 MAX_WARNINGS: Final = 50
@@ -171,10 +181,10 @@ def node_warnings(
     # For a removed node, do not promise that the data stays: `node uninstall --volumes` deletes it.
     verb = "is" if changed is None else "stays"
     running = {task.service_id for task in view.find(TASKS, "node_id", node.id) if task.is_wanted}
-    claimed = {claim.service for claim in claims_by(view, "node_id", node.id)}
+    affected = running | {service.id for service in services_with_data(view, node.id)}
     for service in sorted(view.all(SERVICES), key=lambda service: service.name):
         name = service.name.casefold()
-        if is_helper(name) or name in ignored_services or (service.id not in running and name not in claimed):
+        if is_helper(name) or name in ignored_services or service.id not in affected:
             continue
         placement = service.spec.task.placement
         if changed is not None and (_keeps_tasks(placement, changed) or not _keeps_tasks(placement, node)):
@@ -200,6 +210,35 @@ def node_warnings(
         elif is_drain and service.id in running:
             warnings += _drain_wait_warnings(view, service, node)
     return bounded(warnings)
+
+
+def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
+    """Return the claims on the data that existing services, running or not, would lose along with a node.
+
+    That is each slot's newest data, and data that was left behind without a user's acknowledgment.
+    """
+    claims = with_implied(view, claims_by(view, "node_id", node_id), view.find(TASKS, "node_id", node_id))
+    current = set(newest_claims(view, (claim.owner for claim in claims), {claim.source for claim in claims}))
+
+    def is_missed(claim: VolumeClaim) -> bool:
+        for service in view.find(SERVICES, "name", claim.service):
+            setting = service.spec.task.placement.volume_affinity
+            if setting is VolumeAffinity.NONE or (claim.is_directory and not setting):
+                return False  # a cache, or a directory that may well be on a shared file system
+            return claim.is_left_behind or (
+                claim in current and claim.state in (DataState.PRESENT, DataState.UNCHECKED)
+            )
+        return False
+
+    return sorted({*filter(is_missed, claims), *_inherited_claims(view, node_id)}, key=lambda claim: claim.id)
+
+
+def _inherited_claims(view: StoreView, node_id: str) -> Iterator[VolumeClaim]:
+    """Yield the claims of removed services on a node that a service would take over, with that service's name."""
+    for service in services_with_data(view, node_id):
+        for claim in (data.claim for data in replica_data(view, service.spec)):
+            if claim.node_id == node_id and is_orphaned(view, claim) and not claim.is_missing:
+                yield replace(claim, service=service.name.casefold())
 
 
 def _follower_warnings(view: StoreView, service: Service, node: Node, verb: str) -> Iterator[str]:

@@ -156,6 +156,18 @@ def is_orphaned(view: StoreView, claim: VolumeClaim) -> bool:
     return not view.count(SERVICES, "name", claim.service)
 
 
+def services_with_data(view: StoreView, node_id: str) -> list[Service]:
+    """Return the services that may have data on a node, by name.
+
+    If a removed service has left data there, these are all services, since any of them may inherit it.
+    """
+    claims = claims_by(view, "node_id", node_id)
+    names = {claim.service for claim in claims}
+    named = (service for name in names for service in view.find(SERVICES, "name", name))
+    has_orphans = any(is_orphaned(view, claim) for claim in claims)
+    return sorted(view.all(SERVICES) if has_orphans else named, key=lambda service: service.name)
+
+
 def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
     """Return the claims on data that a service's tasks have left behind, unless that was acknowledged; oldest first."""
     claims = claims_by(view, "service", service_name.casefold())

@@ -100,6 +100,19 @@ async def test_after_a_cancel_the_database_still_waits_for_its_node(world: Shop)
 
 
 @scenario
+async def test_after_a_cancel_a_renamed_database_still_waits_for_its_node(world: Shop) -> None:
+    (home,), spec = world.nodes_of(DATABASE), world.cluster.service(DATABASE).spec
+    world.cluster.workers[home].boot_time_s = 100.0
+    await world.reboot(home)
+    await world.until(lambda: not world.cluster.workers[home].is_reachable)
+    await world.cluster.call(ADMIN, "RemoveService", ref=DATABASE)
+    await world.create(spec, "shop_postgres")
+    await world.cancel()
+    await world.until(lambda: world.nodes_of("shop_postgres"))
+    assert world.nodes_of("shop_postgres") == [home]
+
+
+@scenario
 async def test_a_replica_that_cannot_start_elsewhere_keeps_serving_and_a_cancel_changes_nothing(world: Shop) -> None:
     node = world.nodes_of(WEB)[0]
     for name, worker in world.cluster.workers.items():
