@@ -51,6 +51,7 @@ class Reason(enum.StrEnum):
     SMOKE_TEST_FAILED = "smoke_test_failed"
     DATA_MISSING = "data_missing"
     SIGNALLED = "signalled"
+    TASK_LOST = "task_lost"  # the node has rebooted, or has lost track of the task's process
     PROGRAM_FAULT = "program_fault"  # a program of the node is missing or broken; also why a task has no node
 
     # Reasons for a version's verdict. A verdict may also use one of the task reasons above.

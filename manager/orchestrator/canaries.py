@@ -16,7 +16,7 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.baseline import loopback_problem
 from swarmpy.manager.policy.update_policy import format_deadline, progress_deadline_s
 from swarmpy.model.failures import all_runs
-from swarmpy.model.restart import exited_on_its_own
+from swarmpy.model.restart import is_blamed_for_exit
 from swarmpy.model.rollout_progress import canary_count
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
@@ -129,8 +129,7 @@ def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
     # A task that was restarted in place has earlier runs. Their `version` is that of the task's row, which keeps
     # changing, so only their timestamps show whether they ended before the update.
     runs = (run for run in all_runs(canaries) if run in canaries or run.status_at >= service.updated_at)
-    exited = (task for task in runs if exited_on_its_own(task) and not task.has_program_fault)
-    return next((task for task in exited if task.version >= revision), None)
+    return next((task for task in runs if is_blamed_for_exit(task) and task.version >= revision), None)
 
 
 def _with_detail(text: str, detail: str) -> str:

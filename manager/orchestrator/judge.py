@@ -44,7 +44,7 @@ from swarmpy.model.failures import all_runs
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.job import Run
 from swarmpy.model.members import describe_wait
-from swarmpy.model.restart import exited_on_its_own, plan_restart, ready_duration_s, should_restart
+from swarmpy.model.restart import exited_on_its_own, is_blamed_for_exit, plan_restart, ready_duration_s, should_restart
 from swarmpy.model.retries import describe_given_up, has_given_up, is_retried
 from swarmpy.model.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.rollout_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
@@ -461,7 +461,7 @@ def find_update_failure(context: ServiceContext, tasks: Iterable[Task]) -> Findi
     for task in all_runs(tasks):
         if task.is_wanted:
             finding = finding if finding.state is VerdictState.GOOD else judge_symptom(context, task)
-        elif not exited_on_its_own(task) or _is_finished(service, task) or task.has_program_fault:
+        elif not is_blamed_for_exit(task) or _is_finished(service, task):
             continue
         elif context.proof.is_lenient and has_finished_a_batch(service, task):
             finding = Finding(VerdictState.GOOD, task=task)

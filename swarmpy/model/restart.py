@@ -14,6 +14,7 @@ from swarmpy.backoff import exponential_s
 from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
 
 FIRST_BACKOFF_S: Final = 1.0
 MAX_BACKOFF_S: Final = 30.0
@@ -33,6 +34,11 @@ class RestartDecision:
 def exited_on_its_own(task: Task) -> bool:
     """Return whether the task stopped without being asked to."""
     return task.state.is_stopped and (task.desired_state <= TaskState.RUNNING or not task.desired_reason)
+
+
+def is_blamed_for_exit(task: Task) -> bool:
+    """Return whether a task's exit counts against its version. It does not if the task's node has caused it."""
+    return exited_on_its_own(task) and not task.has_program_fault and task.status_reason != Reason.TASK_LOST
 
 
 def ready_duration_s(task: Task) -> float:

@@ -33,6 +33,12 @@ class TaskExitResult:
     last_output: str = ""
     by_signal: bool = False
     oom_kills: int = 0
+    is_lost: bool = False
+
+    @staticmethod
+    def lost(at: float, problem: str) -> TaskExitResult:
+        """Return the result for a process that the node has lost, as in a reboot. That is not the program's fault."""
+        return TaskExitResult(None, at, problem, is_lost=True)
 
 
 def signal_name(number: int) -> str:

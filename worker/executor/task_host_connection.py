@@ -127,5 +127,5 @@ def _inventory_entry(row: TaskInfo, describe: Callable[[str, TaskExit], TaskExit
 def to_exit(ended: TaskExit) -> TaskExitResult:
     """Convert the task host's exit event to a `TaskExitResult`."""
     if ended.status is None or ended.lost:
-        return TaskExitResult(None, ended.at_s, problem=EXIT_STATUS_LOST)
+        return TaskExitResult.lost(ended.at_s, EXIT_STATUS_LOST)
     return TaskExitResult(os.waitstatus_to_exitcode(ended.status), ended.at_s)

@@ -78,7 +78,8 @@ def outcome_from_exit(
     if stopping:
         return TaskOutcome(TaskState.SHUTDOWN, stopped, "", ended.exit_code)
     if ended.exit_code is None:
-        return TaskOutcome(TaskState.FAILED, "failed", ended.problem)
+        code = Reason.TASK_LOST if ended.is_lost else Reason.NONE
+        return TaskOutcome(TaskState.FAILED, "failed", ended.problem, reason=code)
     if ended.exit_code == 0:
         return TaskOutcome(TaskState.COMPLETE, "finished", "", 0, Reason.SIGNALLED if is_interrupted else Reason.NONE)
     message = format_exit_message(ended) + _hint(ended.last_output, relative, port)
@@ -136,4 +137,5 @@ def no_record_error(state: TaskState) -> SwarmError:
         Code.FAILED_PRECONDITION,
         f"lost: this node has no record of the task, which was {state.name.lower()};"
         " its state directory was wiped or damaged, or the machine went down",
+        reason=Reason.TASK_LOST,
     )

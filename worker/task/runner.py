@@ -351,7 +351,7 @@ class TaskRunner:
                 self._name_image_volumes(tracked)
         elif tracked.has_had_process:
             problem = "exit status lost: this node no longer has a record of its process"
-            self._record_exit(tracked, TaskExitResult(None, self._clock.now(), problem=problem))
+            self._record_exit(tracked, TaskExitResult.lost(self._clock.now(), problem))
         elif tracked.process is Process.UNKNOWN:
             tracked.process = Process.ABSENT
 

@@ -281,11 +281,11 @@ def recover_task(
         tracked.has_ports = False
     elif record.boot_id != boot_id:
         tracked.process = Process.EXITED
-        tracked.ended = TaskExitResult(None, record.status.at, problem="node rebooted")
+        tracked.ended = TaskExitResult.lost(record.status.at, "node rebooted")
     elif runtime not in runs and not record.assignment.local:
         tracked.process = Process.EXITED
         problem = f"exit status lost: this node no longer runs {enum_name(runtime)} tasks"
-        tracked.ended = TaskExitResult(None, record.status.at, problem=problem)
+        tracked.ended = TaskExitResult.lost(record.status.at, problem)
     else:
         tracked.process, tracked.pending_restart = Process.UNKNOWN, record.pending_restart
         moved = record.data_addr not in ("", data_addr) and not record.assignment.local

@@ -261,7 +261,7 @@ class Worker:
         for process in self.processes.values() if loses_power else ():
             process.restart = None
             if not process.status.state.is_stopped:
-                self._set_status(process, state=TaskState.FAILED, ready=False, error="the node restarted")
+                self._report_lost(process, "the node restarted")
 
     def lose_leader(self, search_s: float) -> None:
         """Lose the session. Until the next one opens, only heartbeats reach the leader, through another manager."""
@@ -430,7 +430,7 @@ class Worker:
                 version = self._versions[version_id(task.service_id, task.spec_version)]
                 self.processes[task.id] = Process(task.id, self.name, task.slot, version, TaskStatus(TaskState.NEW))
                 if task.state >= TaskState.STARTING:  # as a real worker, which never starts a task twice
-                    self._set_status(self.processes[task.id], state=TaskState.FAILED, error="lost: no record of it")
+                    self._report_lost(self.processes[task.id], "lost: no record of it")
             if process := self.processes.get(task.id):
                 self._assignments[task.id] = task
                 self._follow(process, task)
@@ -479,6 +479,9 @@ class Worker:
             self.ensure_volume(name, **({} if mount.read_only else use))
         self._set_status(process, state=TaskState.RUNNING)
         self._observer.started(process)
+
+    def _report_lost(self, process: Process, error: str) -> None:
+        self._set_status(process, state=TaskState.FAILED, ready=False, error=error, reason=Reason.TASK_LOST.value)
 
     def _reject_for_runtime(self, process: Process) -> None:
         self.break_runtime()

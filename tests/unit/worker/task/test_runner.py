@@ -19,6 +19,7 @@ from swarmpy.model.endpoints import HostPort
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.task import TaskStatus
+from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess, TaskExitResult
@@ -316,6 +317,7 @@ async def test_running_task_missing_from_the_inventory_is_lost() -> None:
     async with runner_harness(record(TaskState.RUNNING)) as harness:
         assert harness.status().state is TaskState.FAILED
         assert harness.status().error.startswith("exit status lost")
+        assert harness.status().reason == Reason.TASK_LOST
 
 
 async def test_interrupted_stop_is_resumed() -> None:
@@ -338,6 +340,7 @@ async def test_task_with_an_unsupported_runtime_fails_on_recovery() -> None:
 async def test_tasks_from_an_earlier_boot_are_failed() -> None:
     async with runner_harness(record(TaskState.RUNNING, boot_id="before")) as harness:
         assert (harness.status().state, harness.status().error) == (TaskState.FAILED, "node rebooted")
+        assert harness.status().reason == Reason.TASK_LOST
 
 
 @pytest.mark.parametrize(
