@@ -149,6 +149,7 @@ def _may_run(task: Task, node: Node) -> bool:
 
 def _wait(fate: TaskFate, absence: NodeAbsence, duration_s: float, now: float) -> FateDecision:
     """Return `fate` until the node has been down for `duration_s`. Setting the clock back at most doubles the wait."""
-    if abs(now - absence.since) < duration_s:
-        return FateDecision(fate, absence.since + duration_s)
+    until = absence.since + duration_s
+    if absence.since - duration_s < now < until:
+        return FateDecision(fate, until)
     return FateDecision(TaskFate.REPLACEABLE)
