@@ -49,10 +49,12 @@ def _replicated_states(context: ServiceContext, slots: Slots) -> dict[SlotId, De
 def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotId]) -> list[SlotId]:
     """Return the slots to remove when scaling down, in removal order.
 
-    Slots without a running task go first, then those on silent nodes, then those that must leave their node anyway.
-    Slots are chosen so that the rest stay spread over the placement preferences and the nodes; ties remove the highest
-    slot. A service whose tasks wait for their volume data keeps its lowest slots instead. Those slots have had their
-    data the longest, and a slot finds its data by its number.
+    Slots without a running task go first. Next are those on silent nodes, those whose task is not working yet, and
+    those that must leave their node anyway. Slots are chosen so that the rest stay spread over the placement
+    preferences and the nodes; ties remove the highest slot.
+
+    A service whose tasks wait for their volume data keeps its lowest slots instead. Those slots have had their data
+    the longest, and a slot finds its data by its number.
     """
     spec = context.service.spec
     excess = len(used) - context.service.desired_replicas
@@ -63,6 +65,7 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
         return list(reversed(used[-excess:]))
     labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]
     staying: dict[SlotId, tuple[str, ...]] = {}
+    unready: dict[SlotId, tuple[str, ...]] = {}
     silent: dict[SlotId, tuple[str, ...]] = {}
     idle, leaving = [], []
     for slot in used:
@@ -74,9 +77,12 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
         elif context.disposition(runs[-1]) is not NodeEffectOnTask.STAYS:
             leaving.append(slot)
         else:
-            groups = silent if context.is_on_silent_node(runs[-1]) else staying
+            is_working = any(map(context.proof.is_working, runs))
+            groups = silent if context.is_on_silent_node(runs[-1]) else staying if is_working else unready
             groups[slot] = (*(get_node_value(key, node) or "" for key in labels), "" if volumes else node.id)
-    return list(reversed([*_interleave(staying), *leaving, *_interleave(silent), *idle]))[:excess]
+    return list(reversed([*_interleave(staying), *leaving, *_interleave(unready), *_interleave(silent), *idle]))[
+        :excess
+    ]
 
 
 def _interleave(groups: Mapping[SlotId, tuple[str, ...]]) -> list[SlotId]:
