@@ -220,13 +220,17 @@ def _apply_action(tx: Transaction, action: Action, creator: _TaskCreator, now: f
     task = tx.get(TASKS, action.task_id)
     if task is None:
         return False
-    if isinstance(action, StopTask) and task.desired_state < action.desired:
+    if isinstance(action, StopTask) and (task.desired_state < action.desired or _adds_reason(action, task)):
         tx.update(TASKS, _mark_stopped(tx, task, action, now))
         return True
     if isinstance(action, StartPreparedTask) and task.is_wanted and task.desired_state is TaskState.READY:
         tx.update(TASKS, msgspec.structs.replace(task, desired_state=TaskState.RUNNING))
         return True
     return False
+
+
+def _adds_reason(action: StopTask, task: Task) -> bool:
+    return task.is_settled and task.desired_state is action.desired and bool(action.reason)
 
 
 class _TaskCreator:

@@ -422,7 +422,12 @@ def _plan_successor(
     outdated = head is not None and context.is_outdated(head)
     leaving = head is not None and context.disposition(head) is NodeEffectOnTask.LEAVING
     if exited_on_its_own(newest):
-        return _plan_restart(context, tasks, head, plan, needed=head is None or outdated or leaving)
+        has_taken_over = newest.state is TaskState.COMPLETE and not context.is_outdated(newest)
+        if head is None or outdated or leaving or has_taken_over:
+            return _plan_restart(context, tasks, head, plan, needed=head is None or outdated or leaving)
+        # Without a reason, the slot would look as if its restart policy had given up, and `head` would not be replaced.
+        plan.stop(newest, f"task {head.id} keeps the slot")
+        return None
     needed = (head is None or leaving) and newest.desired_state is not TaskState.REMOVE
     if not needed or _must_not_rerun(context, newest):
         return None

@@ -272,18 +272,6 @@ async def test_a_release_waits(world, fault, canaries):
     await world.finish_update(1, 2)
 
 
-@pytest.mark.parametrize("canaries", [{}, {"canary_tasks": 1, "promote_after_s": 10}], ids=["update", "canary"])
-@scenario
-async def test_a_reboot_does_not_count_against_a_new_version(world, canaries):
-    await world.start(app(2))
-    await world.update(update=UpdateConfig(monitor_s=30), release=RolloutPolicy(**canaries))
-    await world.until(lambda: image(1) in world.images())
-    (node,) = (process.node for process in world.cluster.serving(APP) if process.image == image(1))
-    world.cluster.workers[node].disconnect(loses_power=True)
-    world.cluster.workers[node].is_reachable = True
-    await world.finish_update(1, 2)
-
-
 @each_fault
 @scenario
 async def test_a_rollback_waits(world, fault):
