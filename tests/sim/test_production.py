@@ -22,7 +22,10 @@ from tests.sim.production.simulation import (
 )
 from tests.sim.raft.planted import patched
 
-REGRESSION_SEEDS = (60, 66, 67, 106, 248, 278, 399, 588, 653, 732, 766, 1149, 1451, 1644, 1662, 1688, 10046, 10351)
+REGRESSION_SEEDS = (
+    *(60, 66, 67, 106, 248, 278, 399, 588, 653, 732, 766, 1149, 1451),
+    *(1644, 1662, 1688, 1734, 1760, 2050, 2062, 10046, 10351),
+)
 FIXED_SEEDS = (
     *range(25),
     *range(FIRST_PROGRAM_SEED, FIRST_PROGRAM_SEED + 5),

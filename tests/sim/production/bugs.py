@@ -18,9 +18,11 @@ from swarmpy.manager.dispatcher import assignments, dispatcher
 from swarmpy.manager.operations import arbiter, holds
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.orchestrator import judge, slot
+from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots.plan import NodeRebootPlanner
+from swarmpy.manager.scheduler import loop as scheduler_loop
 from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.transfers import plan as transfer_plan
 from swarmpy.manager.transfers import requests as transfer_requests
@@ -197,6 +199,18 @@ BUGS = {
         needed={"restore"},
         symptom=r"rule 3: .* \(stopped for the restore",
         seed=399,
+    ),
+    "a replica with data gets a new hostname": Bug(
+        (Patch(scheduler_loop, "choose_hostname", always("")),),
+        needed={"switch_defaults"},
+        symptom="rule 18: .* is now used as",
+        seed=0,
+    ),
+    "a version that does not listen is good": Bug(
+        (Patch(VersionProof, "lost_ports", always([])), Patch(judge, "_lacks_listener", always(False))),
+        needed={"deploy"},
+        symptom="rule 10: .* is good with .*deaf",
+        seed=0,
     ),
     "backups starve a conversion": Bug(
         (Patch(arbiter, "CONFLICTS", _waiting_for_any_backup),),

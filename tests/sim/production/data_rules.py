@@ -81,7 +81,8 @@ class DataObserver(TaskObserver):
         service = process.version.name
         own = self._last_hostnames.get((service, volume))
         self._last_hostnames[service, volume] = process.hostname
-        if not cluster_spec(self.cluster.store.view()).has_safe_defaults:
+        is_safe = cluster_spec(self.cluster.store.view()).has_safe_defaults
+        if not is_safe or process.id in self._model.placed_without_hostnames:
             self._default_hostnames[process.hostname] = service
             self._readers[write] = process.hostname  # the safe defaults adopt the name that a replica has then
             return
@@ -152,9 +153,13 @@ class DataObserver(TaskObserver):
         return [] if is_exempt else super()._missing_members(process)
 
     def pausing(self, process: Process) -> None:
-        """Members that have stopped or become ready since the backup began do not count."""
+        """Members that have stopped or become ready since the backup began do not count.
+
+        Nor does a paused member that is not yet ready as far as the manager can know.
+        """
         view = self.cluster.store.view()
-        missing = self._missing_members(process) if process.version.name == QUORUM else ()
+        is_known_ready = (task := view.get(TASKS, process.id)) is not None and task.ready
+        missing = self._missing_members(process) if process.version.name == QUORUM and is_known_ready else ()
         for slot in sorted(set(missing) - self._model.waiver.members(self.cluster)) if missing else ():
             tasks = view.find(TASKS, "slot", f"{process.version.service_id}/{slot}")
             times = [one.created_at for one in tasks] + [

@@ -103,6 +103,7 @@ class Model:
     unprotected: the volumes whose services fail over without them.
     gave_up_data: whether any task has started without its newest data.
     waiver: the exceptions from rule 3 that `service proceed` has made.
+    placed_without_hostnames: the ids of the tasks that got their node under Docker's defaults, before a switch.
     is_restoring_state: whether the swarm is just returning to an earlier state.
     undoable: the latest deploy that changed a service, until `stack rollback` has undone it.
     is_build_overtaken: whether a deploy has begun since the slow build started.
@@ -127,6 +128,7 @@ class Model:
     unprotected: set[str] = field(default_factory=set)
     gave_up_data: bool = False
     waiver: Waiver = field(default_factory=lambda: Waiver(QUORUM))
+    placed_without_hostnames: set[str] = field(default_factory=set)
     is_restoring_state: bool = False
     undoable: Undoable | None = None
     is_build_overtaken: bool = False

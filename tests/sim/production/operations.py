@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from swarmpy.client.convergence import Convergence
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.policy.update_policy import is_rollback
-from swarmpy.manager.store.tables import SECRETS, SWARM_IMAGES
+from swarmpy.manager.store.tables import SECRETS, SWARM_IMAGES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.deploy_run import DeployEventKind, DesiredService
 from swarmpy.model.deploys import StackDeploy
@@ -89,6 +89,9 @@ class Operations(Actor):
         defaults = Defaults.SAFE if has_sharers or self.rng.random() < 0.75 else Defaults.DOCKER
         self.model.update_protection(self.cluster, is_safe=defaults is Defaults.SAFE)
         before, cluster = self._specs(), get_cluster(self.cluster.store.view())
+        if not cluster.spec.has_safe_defaults:
+            placed = (task.id for task in self.cluster.store.view().all(TASKS) if task.node_id and not task.hostname)
+            self.model.placed_without_hostnames.update(placed)
         spec = replace(cluster.spec, defaults=defaults, firewall=defaults is Defaults.SAFE)
         balancers = ProxyProtocolSpec(("198.51.100.1/32" if defaults is Defaults.SAFE else "198.51.100.2/32",))
         spec = replace(
