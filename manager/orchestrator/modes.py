@@ -80,9 +80,8 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
             is_working = any(map(context.proof.is_working, runs))
             groups = silent if context.is_on_silent_node(runs[-1]) else staying if is_working else unready
             groups[slot] = (*(get_node_value(key, node) or "" for key in labels), "" if volumes else node.id)
-    return list(reversed([*_interleave(staying), *leaving, *_interleave(unready), *_interleave(silent), *idle]))[
-        :excess
-    ]
+    best_first = [*_interleave(staying), *leaving, *_interleave(unready), *_interleave(silent), *idle]
+    return list(reversed(best_first))[:excess]
 
 
 def _interleave(groups: Mapping[SlotId, tuple[str, ...]]) -> list[SlotId]:

@@ -32,8 +32,7 @@ async def test_a_reboot_does_not_count_against_a_new_version(world, canaries):
 
 @scenario
 async def test_the_old_task_is_still_restarted_after_the_rollback_of_a_version_that_gave_up(world):
-    spec = app(1)
-    await world.start(replace(spec, task=replace(spec.task, restart=RestartPolicy(max_attempts=1))))
+    await world.start(app(restart=RestartPolicy(max_attempts=1)))
     old = world.app
     task = replace(old.spec.task, container=replace(old.spec.task.container, image=image(1, crashes=True)))
     broken = to_proto(replace(old.spec, task=task, update=START_FIRST))

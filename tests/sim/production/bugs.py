@@ -204,13 +204,13 @@ BUGS = {
         (Patch(scheduler_loop, "choose_hostname", always("")),),
         needed={"switch_defaults"},
         symptom="rule 18: .* is now used as",
-        seed=0,
+        seed=3,
     ),
     "a version that does not listen is good": Bug(
         (Patch(VersionProof, "lost_ports", always([])), Patch(judge, "_lacks_listener", always(False))),
         needed={"deploy"},
         symptom="rule 10: .* is good with .*deaf",
-        seed=0,
+        seed=18,
     ),
     "backups starve a conversion": Bug(
         (Patch(arbiter, "CONFLICTS", _waiting_for_any_backup),),
