@@ -290,6 +290,10 @@ class ServiceContext:
             other.desired_state <= TaskState.RUNNING and self._is_replica(other) is is_replica for other in later
         )
 
+    def _holds_slot(self, task: Task) -> bool:
+        """Return whether a task is meant to run, or has exited and is about to be replaced."""
+        return task.is_wanted or (task.desired_state <= TaskState.RUNNING and not self._has_replacement(task))
+
     def _is_replica(self, task: Task) -> bool:
         """Return whether a task is a regular replica, rather than a canary or a task that a rollout has retired."""
         return not is_canary(self.service, task) and not is_retired(self.service, task)
@@ -301,7 +305,7 @@ class ServiceContext:
     @cached_property
     def _first_slot_to_replace(self) -> SlotId | None:
         """The slot to replace first if all replicas are on down nodes; None if any replica is on a node that is up."""
-        replicas = [task for task in self.tasks() if task.desired_state <= TaskState.RUNNING and self._is_replica(task)]
+        replicas = [task for task in self.tasks() if self._holds_slot(task) and self._is_replica(task)]
         if not all(map(self.is_on_down_node, replicas)):
             return None
         return min((task.slot_id for task in replicas if self._slot_data(task) is not SlotData.REQUIRED), default=None)
