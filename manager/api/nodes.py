@@ -22,7 +22,8 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.data_moves import node_warnings, only_copies, replica_data
+from swarmpy.manager.volumes.data_moves import inherited_claims, node_warnings, replica_data
+from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.access import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
 from swarmpy.model.node import DrainImpact, Node, NodeAbsence, NodeSpec, with_spec
@@ -139,7 +140,7 @@ class NodesApi:
 
 
 def _check_no_data_is_abandoned(view: StoreView, node: Node) -> None:
-    if claims := only_copies(view, node.id):
+    if claims := [*only_copies(view, node.id), *inherited_claims(view, node.id)]:
         first, more = claims[0], f" and {len(claims) - 1} more" if len(claims) > 1 else ""
         raise precondition(
             f"node {node.name} has the only up-to-date copy of {first.label} of {first.service}.{first.slot}{more}: "

@@ -11,7 +11,8 @@ from swarmpy.manager.reboots.plan import stays_with_its_data, tasks_by_service
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.companions import has_capacity, party
-from swarmpy.manager.volumes.data_moves import bounded, has_no_other_node, node_warnings, only_copies
+from swarmpy.manager.volumes.data_moves import bounded, has_no_other_node, node_warnings
+from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.colocation import available_nodes
 from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.members import has_members

@@ -16,11 +16,10 @@ from swarmpy.manager.volumes.location import (
     claims_by,
     data_left_behind,
     is_orphaned,
-    newest_claims,
     newest_first,
     services_with_data,
-    with_implied,
 )
+from swarmpy.manager.volumes.users import data_nodes
 from swarmpy.model import colocation, renames
 from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.helper_services import is_helper
@@ -33,7 +32,7 @@ from swarmpy.model.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volu
 from swarmpy.model.spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import DataState, VolumeClaim
+from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.registry.reference import is_from_tag
 
 MAX_WARNINGS: Final = 50
@@ -212,32 +211,12 @@ def node_warnings(
     return bounded(warnings)
 
 
-def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
-    """Return the claims on the data that existing services, running or not, would lose along with a node.
-
-    That is each slot's newest data, and data that was left behind without a user's acknowledgment.
-    """
-    claims = with_implied(view, claims_by(view, "node_id", node_id), view.find(TASKS, "node_id", node_id))
-    current = set(newest_claims(view, (claim.owner for claim in claims), {claim.source for claim in claims}))
-
-    def is_missed(claim: VolumeClaim) -> bool:
-        for service in view.find(SERVICES, "name", claim.service):
-            setting = service.spec.task.placement.volume_affinity
-            if setting is VolumeAffinity.NONE or (claim.is_directory and not setting):
-                return False  # a cache, or a directory that may well be on a shared file system
-            return claim.is_left_behind or (
-                claim in current and claim.state in (DataState.PRESENT, DataState.UNCHECKED)
-            )
-        return False
-
-    return sorted({*filter(is_missed, claims), *_inherited_claims(view, node_id)}, key=lambda claim: claim.id)
-
-
-def _inherited_claims(view: StoreView, node_id: str) -> Iterator[VolumeClaim]:
+def inherited_claims(view: StoreView, node_id: str) -> Iterator[VolumeClaim]:
     """Yield the claims of removed services on a node that a service would take over, with that service's name."""
     for service in services_with_data(view, node_id):
         for claim in (data.claim for data in replica_data(view, service.spec)):
-            if claim.node_id == node_id and is_orphaned(view, claim) and not claim.is_missing:
+            is_inherited = claim.node_id == node_id and is_orphaned(view, claim) and not claim.is_missing
+            if is_inherited and node_id in data_nodes(view, claim.source):
                 yield replace(claim, service=service.name.casefold())
 
 

@@ -15,9 +15,9 @@ from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import Mount
-from swarmpy.model.states import MountType, NodeState, TaskState
+from swarmpy.model.states import MountType, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.model.volume_transfer import VolumeTransfer
 
 
@@ -112,6 +112,27 @@ def data_nodes(view: StoreView, volume: str) -> list[str]:
     claims = current_claims(view, (volume,))
     in_use = [claim for claim in claims if not is_orphaned(view, claim)]
     return sorted({claim.node_id for claim in in_use or claims[-1:]})
+
+
+def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
+    """Return the claims on the data that existing services, running or not, would lose along with a node.
+
+    That is each slot's newest data, and data that was left behind without a user's acknowledgment.
+    """
+    claims = with_implied(view, claims_by(view, "node_id", node_id), view.find(TASKS, "node_id", node_id))
+    current = set(newest_claims(view, (claim.owner for claim in claims), {claim.source for claim in claims}))
+
+    def is_missed(claim: VolumeClaim) -> bool:
+        for service in view.find(SERVICES, "name", claim.service):
+            setting = service.spec.task.placement.volume_affinity
+            if setting is VolumeAffinity.NONE or (claim.is_directory and not setting):
+                return False  # a cache, or a directory that may well be on a shared file system
+            return claim.is_left_behind or (
+                claim in current and claim.state in (DataState.PRESENT, DataState.UNCHECKED)
+            )
+        return False
+
+    return sorted(filter(is_missed, claims), key=lambda claim: claim.id)
 
 
 def active_transfer(view: StoreView, volume: str) -> VolumeTransfer | None:

@@ -10,7 +10,7 @@ from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.alerts.policy import ALERT_AFTER_S
 from swarmpy.manager.api.data_overrides import acknowledge_data, release_claims
 from swarmpy.manager.store.tables import NODES
-from swarmpy.manager.volumes.data_moves import node_warnings, only_copies, spec_warnings
+from swarmpy.manager.volumes.data_moves import inherited_claims, node_warnings, spec_warnings
 from swarmpy.model.states import Availability, NodeState, UpdateOrder, VolumeAffinity
 from tests.support.cluster import TaskBehavior
 from tests.support.volume_swarm import NFS, PER_SLOT, database, three_nodes
@@ -166,13 +166,14 @@ async def test_a_renamed_service_that_has_not_started_yet_has_the_data_of_its_pr
     async with three_nodes() as swarm:
         await swarm.deploy(database())
         await swarm.remove("db")
-        assert not only_copies(swarm.store.view(), "a")
+        assert not list(inherited_claims(swarm.store.view(), "a"))
         await swarm.set_node("a", availability=Availability.PAUSE)
         await swarm.deploy(database(name="pg", **REQUIRE))
         assert swarm.newest("pg").pending_reason
         assert impact(swarm, "a", availability=Availability.DRAIN) == [WAITS.replace("db.1", "pg.1")]
-        assert [(claim.service, claim.source) for claim in only_copies(swarm.store.view(), "a")] == [("pg", "db")]
-        assert not only_copies(swarm.store.view(), "b")
+        (claim,) = inherited_claims(swarm.store.view(), "a")
+        assert (claim.service, claim.source) == ("pg", "db")
+        assert not list(inherited_claims(swarm.store.view(), "b"))
 
 
 @pytest.mark.parametrize("way_out", [partial(release_claims, "db", 1), partial(acknowledge_data, "db", {})])
