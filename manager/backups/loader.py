@@ -33,7 +33,7 @@ from swarmpy.model.spec import (
     RestartPolicy,
     ServiceSpec,
 )
-from swarmpy.model.states import EndpointMode, MountType, RestartCondition, VolumeAffinity
+from swarmpy.model.states import EndpointMode, MountType, RestartCondition, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_transfer import VolumeTransfer
 
@@ -108,9 +108,8 @@ def loader_task(view: StoreView, loader_id: str) -> Task | None:
     """
     if view.get(SERVICES, loader_id) is None:
         raise precondition("the service that loads the dump was removed: restore again")
-    tasks = (
-        task for task in view.find(TASKS, "service_id", loader_id) if not (task.node_id and task.has_program_fault)
-    )
+    stored = view.find(TASKS, "service_id", loader_id)
+    tasks = (task for task in stored if not (task.state is TaskState.REJECTED and task.has_program_fault))
     task = min(tasks, key=lambda task: task.created_at, default=None)
     if task is not None and (task.state.is_stopped or not task.is_wanted):
         cause = task.error or task.desired_reason or task.message
