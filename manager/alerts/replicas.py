@@ -65,7 +65,10 @@ def count_replicas(service: Service, tasks: Collection[Task], down: Container[st
         return ReplicaCount(replicas, replicas)
     others = [t for t in tasks if (t.slot or t.pinned_to) not in stable and t.pinned_to not in down]
     others.sort(key=_SLOT_THEN_AGE)
-    newest = {t.slot or t.pinned_to: t for t in others if t.desired_state is not TaskState.REMOVE}.values()
+    by_slot = {t.slot or t.pinned_to: t for t in others if t.desired_state is not TaskState.REMOVE}
+    # An older task stands for its slot if its replacement was stopped, as in a rollback.
+    by_slot |= {key: t for t in others if t.is_wanted and by_slot[key := t.slot or t.pinned_to].desired_reason}
+    newest = by_slot.values()
     needed = [
         task for task in newest if task.desired_state <= running or _was_abandoned(task) or _was_evicted(service, task)
     ]

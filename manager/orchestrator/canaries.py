@@ -129,7 +129,8 @@ def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
     # A task that was restarted in place has earlier runs. Their `version` is that of the task's row, which keeps
     # changing, so only their timestamps show whether they ended before the update.
     runs = (run for run in all_runs(canaries) if run in canaries or run.status_at >= service.updated_at)
-    return next((task for task in runs if is_blamed_for_exit(task) and task.version >= revision), None)
+    exited = (task for task in runs if is_blamed_for_exit(task, service.spec.restart))
+    return next((task for task in exited if task.version >= revision), None)
 
 
 def _with_detail(text: str, detail: str) -> str:

@@ -461,7 +461,7 @@ def find_update_failure(context: ServiceContext, tasks: Iterable[Task]) -> Findi
     for task in all_runs(tasks):
         if task.is_wanted:
             finding = finding if finding.state is VerdictState.GOOD else judge_symptom(context, task)
-        elif not is_blamed_for_exit(task) or _is_finished(service, task):
+        elif not is_blamed_for_exit(task, service.spec.restart) or _is_finished(service, task):
             continue
         elif context.proof.is_lenient and has_finished_a_batch(service, task):
             finding = Finding(VerdictState.GOOD, task=task)

@@ -67,17 +67,18 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     staying: dict[SlotId, tuple[str, ...]] = {}
     unready: dict[SlotId, tuple[str, ...]] = {}
     silent: dict[SlotId, tuple[str, ...]] = {}
-    idle, leaving = [], []
+    idle: list[SlotId] = []
+    leaving: list[SlotId] = []
     for slot in used:
         running = [task for task in slots[slot] if task.is_wanted and task.state is TaskState.RUNNING]
         runs = [task for task in running if not context.is_lost(task)]
         node = context.node(runs[-1].node_id) if runs else None
+        is_working = any(map(context.proof.is_working, runs))
         if node is None:
             idle.append(slot)
         elif context.disposition(runs[-1]) is not NodeEffectOnTask.STAYS:
-            leaving.append(slot)
+            (leaving if is_working else idle).append(slot)
         else:
-            is_working = any(map(context.proof.is_working, runs))
             groups = silent if context.is_on_silent_node(runs[-1]) else staying if is_working else unready
             groups[slot] = (*(get_node_value(key, node) or "" for key in labels), "" if volumes else node.id)
     best_first = [*_interleave(staying), *leaving, *_interleave(unready), *_interleave(silent), *idle]

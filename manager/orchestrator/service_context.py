@@ -291,8 +291,10 @@ class ServiceContext:
         )
 
     def _holds_slot(self, task: Task) -> bool:
-        """Return whether a task is meant to run, or has exited and is about to be replaced."""
-        return task.is_wanted or (task.desired_state <= TaskState.RUNNING and not self._has_replacement(task))
+        """Return whether a task is meant to run, or is its slot's newest task and its exit is still to be handled."""
+        if task.is_wanted or task.desired_state > TaskState.RUNNING:
+            return task.is_wanted
+        return all(other.created_at <= task.created_at for other in self._slot_tasks(task.slot_id))
 
     def _is_replica(self, task: Task) -> bool:
         """Return whether a task is a regular replica, rather than a canary or a task that a rollout has retired."""

@@ -19,6 +19,7 @@ from swarmpy.reasons import Reason
 FIRST_BACKOFF_S: Final = 1.0
 MAX_BACKOFF_S: Final = 30.0
 BACKOFF_RESET_S: Final = 60.0
+_MAX_EXCUSED_LOSSES: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,9 +37,15 @@ def exited_on_its_own(task: Task) -> bool:
     return task.state.is_stopped and (task.desired_state <= TaskState.RUNNING or not task.desired_reason)
 
 
-def is_blamed_for_exit(task: Task) -> bool:
-    """Return whether a task's exit counts against its version. It does not if the task's node has caused it."""
-    return exited_on_its_own(task) and not task.has_program_fault and task.status_reason != Reason.TASK_LOST
+def is_blamed_for_exit(task: Task, policy: RestartPolicy) -> bool:
+    """Return whether a task's exit counts against its version. It does not if the task's node has caused it.
+
+    A task that its node has lost still counts if it is not restarted, or if it had been restarted repeatedly. In that
+    case, the version may be what brings the node down.
+    """
+    if task.status_reason == Reason.TASK_LOST and task.restarts < _MAX_EXCUSED_LOSSES:
+        return exited_on_its_own(task) and plan_restart(task, policy, task.created_at) is None
+    return exited_on_its_own(task) and not task.has_program_fault
 
 
 def ready_duration_s(task: Task) -> float:

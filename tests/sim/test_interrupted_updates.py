@@ -3,9 +3,11 @@
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.manager.alerts.replicas import count_replicas
+from swarmpy.manager.store.tables import TASKS
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.spec import RestartPolicy, UpdateConfig
-from swarmpy.model.states import UpdateOrder
+from swarmpy.model.states import RestartCondition, UpdateOrder
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.model import ADMIN, image
 from tests.sim.test_program_faults import APP, START_FIRST, app, scenario
@@ -18,20 +20,34 @@ def world() -> None:
     """A placeholder for the argument that `scenario` passes."""
 
 
+async def reboot_under_the_new_task(world) -> None:
+    await world.until(lambda: image(1) in world.images())
+    (node,) = (process.node for process in world.cluster.serving(APP) if process.image == image(1))
+    world.cluster.workers[node].disconnect(loses_power=True)
+    world.cluster.workers[node].is_reachable = True
+
+
 @pytest.mark.parametrize("canaries", [{}, {"canary_tasks": 1, "promote_after_s": 10}], ids=["update", "canary"])
 @scenario
 async def test_a_reboot_does_not_count_against_a_new_version(world, canaries):
     await world.start(app(2))
     await world.update(update=LONG_MONITOR, release=RolloutPolicy(**canaries))
-    await world.until(lambda: image(1) in world.images())
-    (node,) = (process.node for process in world.cluster.serving(APP) if process.image == image(1))
-    world.cluster.workers[node].disconnect(loses_power=True)
-    world.cluster.workers[node].is_reachable = True
+    await reboot_under_the_new_task(world)
     await world.finish_update(1, 2)
 
 
+@pytest.mark.parametrize(("condition", "reboots"), [(RestartCondition.NONE, 1), (RestartCondition.ANY, 4)])
 @scenario
-async def test_the_old_task_is_still_restarted_after_the_rollback_of_a_version_that_gave_up(world):
+async def test_an_update_fails_if_its_task_is_lost_for_good_or_repeatedly(world, condition, reboots):
+    await world.start(app(restart=RestartPolicy(condition=condition)))
+    await world.update(update=LONG_MONITOR)
+    for _ in range(reboots):
+        await reboot_under_the_new_task(world)
+    await world.cluster.wait(40)
+    assert "the node restarted" in world.app.update_status.message
+
+
+async def roll_back_a_version_that_gives_up(world) -> None:
     await world.start(app(restart=RestartPolicy(max_attempts=1)))
     old = world.app
     task = replace(old.spec.task, container=replace(old.spec.task.container, image=image(1, crashes=True)))
@@ -40,6 +56,18 @@ async def test_the_old_task_is_still_restarted_after_the_rollback_of_a_version_t
     await world.cluster.wait(30)
     await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=world.app.version, rollback=True)
     await world.cluster.wait(30)
+
+
+@scenario
+async def test_a_task_that_has_kept_its_slot_is_reported_if_it_is_not_ready(world):
+    await roll_back_a_version_that_gives_up(world)
+    tasks = [replace(task, ready=False) for task in world.cluster.store.view().find(TASKS, "service_id", world.app.id)]
+    assert count_replicas(world.app, tasks, (), world.cluster.clock.now()).stuck.task.spec_version == 1
+
+
+@scenario
+async def test_a_task_that_has_kept_its_slot_is_replaced_after_a_crash(world):
+    await roll_back_a_version_that_gives_up(world)
     (process,) = world.cluster.serving(APP)
     world.cluster.workers[process.node].crash(process)
     await world.cluster.wait(10)
