@@ -103,13 +103,16 @@ async def _has_what_level_8_added(cluster: Cluster, node: Node, stored) -> None:
 
 
 async def _has_what_level_10_added(cluster: Cluster, node: Node) -> None:
-    """The stop has ended the canary that a deploy was waiting for, so this release must undo that deploy."""
+    """A deploy was waiting for a canary's promotion. This release must restart the canary, and can undo the deploy."""
 
     async def is_undone() -> bool:
         return (await node.client.deploys.list("blog"))[0].result is DeployResult.ROLLED_BACK
 
     service = (await node.client.services.get("wiki_db")).service
     assert (service.image_volumes, service.acknowledged_files) == (("/data",), ("/lost.db",))
+    await wait_for_tasks(cluster, "blog_web", 2)
+    assert (await node.client.deploys.list("blog"))[0].is_active
+    await node.cli("service", "abort", "--detach", "blog_web")
     await until(is_undone, what="the deploy that the earlier release began is undone")
     await wait_for_tasks(cluster, "blog_web", 1)
     await wait_for_tasks(cluster, "blog_old", 1)  # a successful deploy would have pruned it
