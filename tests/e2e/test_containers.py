@@ -54,16 +54,15 @@ async def worker(rig: ContainerRig) -> AsyncIterator[RigWorker]:
 
 
 async def said(worker: RigWorker, task_id: str, command: str, **fields: object) -> str:
-    """Run a shell command in a container to its end; return what it said."""
-    assignment = task(task_id, ("sh", "-c", command), **fields)  # type: ignore[arg-type]  # keywords of tests
-    return await worker.run_to_completion(assignment)
+    """Run a shell command in a container, and return its output. Errors go to stdout, to keep the lines in order."""
+    return await worker.run_to_completion(task(task_id, ("sh", "-c", f"exec 2>&1; {command}"), **fields))
 
 
 async def test_container_has_its_own_namespaces_and_dockers_limits(worker: RigWorker) -> None:
     text = await said(
         worker,
         "one",
-        "exec 2>&1; id -u; hostname; grep -E '^(CapBnd|Seccomp|NoNewPrivs):' /proc/self/status; echo pid $$;"
+        "id -u; hostname; grep -E '^(CapBnd|Seccomp|NoNewPrivs):' /proc/self/status; echo pid $$;"
         " ls /sys/class/net; mount | grep -c ' on /sys/firmware '; unshare -m true; echo 1 > /proc/sys/kernel/panic;"
         " cat /etc/hosts",
         hostname="{{.Service.Name}}-{{.Task.Slot}}",
@@ -235,8 +234,7 @@ async def test_mounts(worker: RigWorker, tmp_path: Path) -> None:
             Mount(type=MountType.VOLUME, source="keep", target="/v"),
         ),
     )
-    assert "given\n" in text  # what fails is said on the other stream, and may come first
-    assert "/b/x: Read-only file system" in text
+    assert text.startswith("given\ntouch: /b/x: Read-only file system\n")
     assert " 1024 " in text
     assert "\n700\nkept\n" in text
     volumes = worker.containers.volumes
