@@ -161,3 +161,16 @@ async def test_a_replica_that_is_not_tied_to_its_node_has_no_lost_data(world, af
     await world.lose(world.home)
     response = await world.cluster.call_restores(ADMIN, "FindLostData")
     assert (DATA in [lost.source for lost in response.lost]) == is_lost
+
+
+@scenario
+async def test_a_restore_names_the_program_that_its_loader_waits_for(world):
+    await world.back_up(DUMP)
+    await world.cluster.wait(5)
+    world.cluster.workers[world.home].break_runtime(is_noticed=True)
+    await world.cluster.wait(2)
+    await world.restore()
+    await world.cluster.wait(20)
+    assert "runc" in world.transfer.message
+    world.cluster.workers[world.home].repair_runtime()
+    await world.assert_runs_on_the_backup(world.home)
