@@ -38,7 +38,7 @@ def install_assembled_release(top: Path) -> Path:
     """Install the archive that the tutorial's servers get, which has no compiled parts. Return its directory."""
     install_release(asyncio.run(Assembler(os.environ, print).archive(platform.machine())).path, top)
     subprocess.run([top / "current/bin/swarmpy", "--version"], check=True)  # the first start writes the bytecode
-    return top / "current"
+    return (top / "current").resolve()  # a node finds its release's restic only from the real path
 
 
 def run_benchmarks(output: Path) -> Outcome:
