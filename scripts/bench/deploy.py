@@ -96,13 +96,19 @@ class DockerDeveloper:
         return Deployment(*times_s, self._host.sent_bytes() - before_bytes)
 
     async def remove_stack(self) -> None:
-        await self._docker(self._manager, "stack", "rm", STACK)
+        """Remove the service first, because `docker stack rm` can fail if a task still uses the stack's network."""
+
+        async def has_no_tasks() -> bool:
+            return not await self._manager.api.call("GET", "/tasks")
 
         async def is_gone() -> bool:
             return all(
                 network["Name"] != f"{STACK}_default" for network in await self._manager.api.call("GET", "/networks")
             )
 
+        await self._docker(self._manager, "service", "rm", f"{STACK}_web")
+        await until(has_no_tasks, what="Docker has removed the stack's tasks", deadline_s=TIMEOUT_S)
+        await self._docker(self._manager, "stack", "rm", STACK)
         await until(is_gone, what="Docker has removed the stack's network", deadline_s=TIMEOUT_S)
 
     async def _docker(self, daemon: DockerDaemon, *arguments: str) -> float:
