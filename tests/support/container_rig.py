@@ -108,9 +108,13 @@ class ContainerRig:
             worker.remove(*task_ids)
             await worker.wait_until_removed(*task_ids)
             deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S
-            while left := await self.leftovers():
-                assert asyncio.get_running_loop().time() < deadline_s, left
-                await asyncio.sleep(0.02)
+            try:
+                while left := await self.leftovers():
+                    assert asyncio.get_running_loop().time() < deadline_s, left
+                    await asyncio.sleep(0.02)
+            finally:  # a volume that stayed would also fail the module's later tests
+                for volume in worker.containers.volumes.list():
+                    worker.containers.volumes.remove(volume.name)
 
     async def leftovers(self) -> list[str]:
         """Return the host resources held by this node's tasks. The list must be empty if there are no tasks."""
