@@ -155,6 +155,20 @@ async def test_a_version_that_crashes_every_25_s_does_not_stay_good():
         assert (states[15], states[30], states[60], set(states[85:])) == (GOOD, PENDING, PENDING, {BAD})
 
 
+async def test_crashes_after_a_completed_update_fail_the_version_without_a_rollback():
+    is_broken, policy = False, {"update": UpdateConfig(failure_action=FailureAction.ROLLBACK)}
+    async with serving_world(**policy) as world:
+        await world.deploy(exits(1, when=lambda task: is_broken), **policy)
+        await world.run(70)
+        updated, is_broken = world.cluster.service("web"), True
+        assert (updated.update_status.state, world.verdict().state) == (UpdateState.COMPLETED, GOOD)
+        await world.run(120, lambda: world.verdict().state is BAD)
+        await world.run(30)
+        service = world.cluster.service("web")
+        assert (service.spec, service.update_status) == (updated.spec, updated.update_status)
+        assert current_entry(world.store.view(), service).outcome is VersionOutcome.FAILED
+
+
 async def test_a_bad_version_recovers_and_a_later_wait_gives_it_time():
     is_broken = True
     async with new_world() as world:
