@@ -134,7 +134,7 @@ guide: $(STAMP) ## As root, run the commands of the whole guide; `make test-all`
 platforms: $(STAMP) ## As root, test the platforms that CI leaves out (PARTS="debian-12 containerd-2 system-python newest-python user")
 	@.ci/platforms $(PARTS)
 
-bench: $(STAMP) ## Run all benchmarks in scripts/bench (lists the Debian packages of missing comparison tools)
+bench: $(STAMP) ## Run all benchmarks in scripts/bench (lists the packages of missing comparison tools)
 	@$(BIN)/python -m scripts.bench
 
 wheel: $(STAMP) ## Build a wheel with a compiled load balancer into dist/, and test it (needs gcc and python3-dev)

@@ -4,8 +4,8 @@
     python -m scripts.bench NAME OPTION...
 
 Options such as `--rounds 3` are passed to the benchmark; `python -m scripts.bench NAME --help` lists them. A benchmark
-is skipped if a program that it needs is missing, and the Debian packages to install are listed. The exit status is 1 if
-a benchmark failed.
+is skipped if a program that it needs is missing, and the packages to install are listed. The exit status is 1 if a
+benchmark failed.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -75,7 +75,10 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "upgrade": {"nginx": "nginx-light"},
     "upload": {"busybox": "busybox-static", "buildah": "buildah"},
 }
-"""The external programs that each benchmark needs, with their Debian packages."""
+"""The external programs that each benchmark needs, with their packages."""
+
+CONDA_PACKAGES: Final = frozenset({"caddy", "restic", "traefik"})
+"""The packages that come from conda-forge, because Debian 12 lacks them or has too old a version."""
 
 
 def list_benchmarks() -> list[str]:
@@ -89,6 +92,13 @@ def missing_programs(name: str) -> dict[str, str]:
         for program, package in REQUIRED_PROGRAMS.get(name, {}).items()
         if shutil.which(program) is None
     }
+
+
+def install_advice(packages: Collection[str]) -> str:
+    """Return how to install packages, each from Debian or from conda-forge."""
+    debian, conda = sorted(set(packages) - CONDA_PACKAGES), sorted(CONDA_PACKAGES.intersection(packages))
+    sources = (("apt-get install", debian), ("put on PATH, from conda-forge:", conda))
+    return "; ".join(" ".join((source, *names)) for source, names in sources if names)
 
 
 def run(name: str, options: Sequence[str], environ: Mapping[str, str] | None = None) -> tuple[bool, list[str]]:
@@ -147,7 +157,7 @@ def run_all(names: Sequence[str], options: Sequence[str]) -> int:
     for name in names:
         print(f"== {name}", flush=True)
         if absent := missing_programs(name):
-            print(f"skipped: {', '.join(absent)} not found: apt-get install {' '.join(sorted(absent.values()))}\n")
+            print(f"skipped: {', '.join(absent)} not found: {install_advice(absent.values())}\n")
             continue
         started_s = time.monotonic()
         succeeded, found = run(name, options)

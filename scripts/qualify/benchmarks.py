@@ -11,7 +11,7 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from scripts.bench.__main__ import missing_programs, run
+from scripts.bench.__main__ import install_advice, missing_programs, run
 from scripts.bench.dockers import docker_unavailable_reason
 from scripts.cluster.node import RELEASE_VARIABLE
 from scripts.qualify import figures
@@ -25,10 +25,9 @@ _CONDA_PEERS: Final = ("caddy", "traefik")
 def missing_peers() -> list[str]:
     """Return how to install each missing program. A benchmark skips its comparison if the other product is missing."""
     names = (benchmark.command.split()[0] for benchmark in figures.read_benchmarks())
-    packages = sorted({package for name in names for package in missing_programs(name).values()})
-    problems = [f"the benchmarks need more programs: apt-get install {' '.join(packages)}"] if packages else []
-    if absent := [program for program in _CONDA_PEERS if not shutil.which(program)]:
-        problems.append(f"the benchmarks need more programs on PATH, from conda-forge: {' '.join(absent)}")
+    packages = {package for name in names for package in missing_programs(name).values()}
+    packages |= {program for program in _CONDA_PEERS if not shutil.which(program)}
+    problems = [f"the benchmarks need more programs: {install_advice(packages)}"] if packages else []
     if reason := docker_unavailable_reason():
         problems.append(f"the benchmarks need Docker: {reason}")
     return problems

@@ -48,10 +48,11 @@ def test_a_figure_that_was_not_compared_fails(lines):
 
 def test_missing_peers_are_named_with_their_remedy(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
-    debian, conda, *_ = missing_peers()
+    debian, conda = missing_peers()[0].split("; ")
     assert "apt-get install" in debian
     assert "dnsmasq-base" in debian
-    assert conda.endswith("from conda-forge: caddy traefik")
+    assert "restic" not in debian
+    assert conda.endswith("from conda-forge: caddy restic traefik")
 
 
 def test_a_new_result_replaces_the_row():
