@@ -47,16 +47,16 @@ services:
     hostname: pg-{{.Task.Slot}}
     # Patroni caches its peers' names for ten minutes, and each new task has a new address. So publish the address itself.
     command: sh -c 'PATRONI_RESTAPI_CONNECT_ADDRESS=$$(hostname -i | cut -d" " -f1):8008 exec patroni /patroni.yml'
-    configs: [patroni.yml]
+    configs: [patroni.yml, check_patroni.py]
     secrets: [superuser_password, replication_password]
     networks: [default, clients]
     volumes:
       - pg-{{.Task.Slot}}:/var/lib/postgresql
     stop_grace_period: 1m
     healthcheck:
-      test: [HTTP, ":8008/liveness"]
+      test: [CMD, python3, /check_patroni.py]
       interval: 10s
-      timeout: 5s
+      timeout: 8s
       retries: 6
       start_period: 5m
     deploy: *members
@@ -76,6 +76,8 @@ configs:
   patroni.yml:
     file: patroni.yml
     template_driver: golang
+  check_patroni.py:
+    file: check_patroni.py
 
 secrets:
   superuser_password: {external: true, name: pg_superuser_password}
