@@ -40,8 +40,7 @@ async def nothing_is_left(rig: ContainerRig) -> AsyncIterator[None]:
         task_ids = list(worker.runner.statuses)
         worker.remove(*task_ids)
         await worker.wait_until_removed(*task_ids)
-        for volume in worker.containers.volumes.list():
-            worker.containers.volumes.remove(volume.name)
+        worker.remove_volumes()
     await rig.clean()
 
 

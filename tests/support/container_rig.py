@@ -113,8 +113,7 @@ class ContainerRig:
                     assert asyncio.get_running_loop().time() < deadline_s, left
                     await asyncio.sleep(0.02)
             finally:  # a volume that stayed would also fail the module's later tests
-                for volume in worker.containers.volumes.list():
-                    worker.containers.volumes.remove(volume.name)
+                worker.remove_volumes()
 
     async def leftovers(self) -> list[str]:
         """Return the host resources held by this node's tasks. The list must be empty if there are no tasks."""
@@ -268,6 +267,11 @@ class RigWorker:
     def remove(self, *task_ids: str) -> None:
         """Remove tasks from the worker's assignments."""
         self.runner.apply(AssignmentChanges(removed=task_ids))
+
+    def remove_volumes(self) -> None:
+        """Remove all of the worker's volumes."""
+        for volume in self.containers.volumes.list():
+            self.containers.volumes.remove(volume.name)
 
     async def wait_for_state(self, task_id: str, *states: TaskState) -> TaskStatus:
         """Wait until a task is in one of `states`. Fail if it reaches another terminal state."""
