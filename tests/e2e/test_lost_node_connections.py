@@ -1,9 +1,10 @@
-"""Clients of a task on a lost node are reset on every path, but not while only the managers have lost the node."""
+"""Clients of a task that has vanished are reset on every path, but not while only the managers have lost its node."""
 
 import asyncio
 import contextlib
 import select
 import socket
+import subprocess
 import time
 
 import pytest
@@ -25,6 +26,13 @@ def ended(clients: dict[str, socket.socket]) -> set[str]:
     """Return the paths whose client has got an error, EOF or an error response. The server never sends anything."""
     readable, _, _ = select.select(clients.values(), [], [], 0)
     return {path for path, sock in clients.items() if sock in readable}
+
+
+async def wait_until_ended(clients: dict[str, socket.socket]) -> None:
+    deadline_s = time.monotonic() + LIMIT_S
+    while ended(clients) != clients.keys() and time.monotonic() < deadline_s:  # noqa: ASYNC110 - polls sockets
+        await asyncio.sleep(0.1)
+    assert ended(clients) == clients.keys()
 
 
 async def test_waiting_clients_are_reset_only_when_the_task_is_unreachable():
@@ -78,12 +86,45 @@ async def test_waiting_clients_are_reset_only_when_the_task_is_unreachable():
 
             swarm.hosts.cut(1, 2)
             stack.callback(swarm.hosts.restore_all)
-            deadline_s = time.monotonic() + LIMIT_S
-            while ended(clients) != clients.keys() and time.monotonic() < deadline_s:  # noqa: ASYNC110 - polls sockets
-                await asyncio.sleep(0.1)
-            assert ended(clients) == clients.keys()
+            await wait_until_ended(clients)
 
         connect(inside, vip, 7).close()
         await swarm.wait_for_node_state("node2", NodeState.READY)
+        await swarm.remove("srv")
+        await swarm.remove("cl")
+
+
+async def test_waiting_clients_are_reset_when_a_task_stops_just_after_a_network_cut():
+    async with OverlaySwarm(2) as swarm:
+        cli, near = swarm.manager.cli, swarm.manager
+        network = await swarm.create_network("n")
+        create = ("service", "create", "-d", "--network", "n", "--stop-grace-period", "0s", "--drain-timeout", "0s")
+        await cli(*create, "--name", "srv", "--constraint", "node.hostname==node2", IMAGE, *SILENT_SERVER)
+        await cli(*create, "--name", "cl", "--constraint", "node.hostname==node1", IMAGE, *SLEEP)
+        (server,), (client,) = await swarm.running("srv", 1), await swarm.running("cl", 1)
+        targets = {"virtual IP": await swarm.vip("srv", network), "task address": address(server, network)}
+
+        async def is_logged(event):
+            return event in near.log()
+
+        with contextlib.ExitStack() as stack:
+            clients = {
+                path: stack.enter_context(connect(swarm.netns_path(client), target, 7))
+                for path, target in targets.items()
+            }
+            swarm.hosts.cut(1, 2)
+            stack.callback(swarm.hosts.restore_all)
+            await swarm.until(lambda: is_logged("peer_unreachable"), what="node1 has noticed the cut")
+            swarm.hosts.restore_all()
+            await swarm.until(lambda: is_logged("peer_reachable"), what="node1 reaches node2 again")
+            assert ended(clients) == set()
+
+            # After a longer cut, the server's FIN waits for the next retransmission. This rule has the same effect.
+            rule = "table ip late { chain out { type filter hook output priority 0; tcp sport 7 drop; }; }"
+            command = ("nsenter", f"--net={swarm.netns_path(server)}", "nft", rule)
+            await asyncio.to_thread(subprocess.run, command, check=True)
+            await cli("service", "scale", "-d", "srv=0")
+            await wait_until_ended(clients)
+
         await swarm.remove("srv")
         await swarm.remove("cl")

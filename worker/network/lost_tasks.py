@@ -1,4 +1,4 @@
-"""The control loop that resets TCP connections to tasks on lost nodes.
+"""The control loop that resets TCP connections to tasks that vanished without closing them.
 
 A host that loses power or its network sends no reset. A client that waits for a response would wait forever, and one
 that sends would retransmit for about 15 minutes.
@@ -8,6 +8,9 @@ node's tasks *suspect*. Once a second, the loop looks for connections to suspect
 same path. Connections are reset only after two consecutive probes have failed. Nothing is blocked, so a task that comes
 back is reachable at once.
 
+A task that stops during a network cut, or soon after one, is suspect too. Its FIN may still be waiting for a
+retransmission when its network namespace is removed, and is then never sent.
+
 HAProxy would retry a reset request on the same task, so it is told about a host port as soon as one probe has failed.
 Such a port is probed until it responds, with or without connections.
 """
@@ -15,6 +18,7 @@ Such a port is probed until it responds, with or without connections.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Final, Protocol
 
@@ -30,6 +34,8 @@ SUSPECT_FOR_S: Final = 10.0
 """How long a suspect task is still probed after it has left the endpoints or its node is back. This is long enough for
 two probes.
 """
+MAX_RETRANSMIT_WAIT_S: Final = 120.0
+"""Linux's longest pause between retransmissions. A connection can stay stalled for this long after a network cut."""
 _log = structlog.get_logger()
 
 
@@ -48,7 +54,8 @@ class TaskConnections(Protocol):
 class LostTaskMonitor:
     """Probes suspect tasks, and resets the connections to those that no longer respond.
 
-    A task is suspect if its node is down, or was recently down, removed or rebooted.
+    A task is suspect if its node is down, or was recently down, removed or rebooted. It is also suspect if it stopped
+    while its connections may have been stalled by a network cut.
     """
 
     def __init__(
@@ -65,6 +72,7 @@ class LostTaskMonitor:
         self._clock = clock
         self._wake = asyncio.Event()
         self._suspect_until_s: dict[TaskAddress, float] = {}
+        self._stalled_until_s: dict[TaskAddress, float] = {}
         self._unresponsive: frozenset[TaskAddress] = frozenset()
         self._problem = ""
         self._listener: Callable[[frozenset[tuple[str, int]]], None] | None = None
@@ -77,7 +85,7 @@ class LostTaskMonitor:
         self._listener = listener
 
     def wake(self) -> None:
-        """Check for tasks on nodes that are down, removed or rebooted. Call this after an endpoint update."""
+        """Check for suspect tasks. Call this when the endpoints or the unreachable nodes change."""
         self._wake.set()
 
     async def run(self) -> None:
@@ -85,7 +93,7 @@ class LostTaskMonitor:
         while True:
             self._wake.clear()
             started_s = self._clock.monotonic()
-            self._update_suspects(self._view().pop_suspects(), started_s)
+            self._update_suspects(self._view().pop_suspects() | self._pop_stopped_while_stalled(started_s), started_s)
             if not self._suspect_until_s:
                 self._set_unresponsive(frozenset())
                 await self._wake.wait()
@@ -97,6 +105,15 @@ class LostTaskMonitor:
                     _log.warning("lost_task_connection_reset_failed", error=error.message)
                 self._problem = error.message
             await self._clock.sleep(max(0.0, started_s + ROUND_S - self._clock.monotonic()))
+
+    def _pop_stopped_while_stalled(self, now_s: float) -> set[TaskAddress]:
+        """Track the tasks whose connections a network cut may have stalled, and return those that have stopped."""
+        view, limit_s = self._view(), now_s + MAX_RETRANSMIT_WAIT_S
+        # The deadline is infinite during a cut. The first call after the cut has ended lowers it to the limit.
+        stalled = {task: min(until_s, limit_s) for task, until_s in self._stalled_until_s.items() if until_s > now_s}
+        stalled.update(dict.fromkeys(view.unreachable_addresses(), math.inf))
+        self._stalled_until_s = {task: until_s for task, until_s in stalled.items() if view.has_address(task)}
+        return stalled.keys() - self._stalled_until_s.keys()
 
     def _update_suspects(self, current: Iterable[TaskAddress], now_s: float) -> None:
         self._suspect_until_s = {
@@ -127,5 +144,5 @@ class LostTaskMonitor:
         # a host port, it comes from the host, which may have rebooted. But a running task may also have closed its
         # listener and still serve its connections, so check whether the managers still list the task's ports.
         if result is TcpProbeResult.REFUSED and address.port:
-            return not self._view().has_host_ports(address.task_id)
+            return not self._view().has_address(address)
         return result is TcpProbeResult.NONE

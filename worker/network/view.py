@@ -110,9 +110,15 @@ class NetworkView:
         if not table.unreachable_nodes:
             return frozenset()
         avoided = {backend.task_id for service_id in table.services for backend in table.avoided(service_id)}
-        return frozenset(
-            backend for backend in self._addresses_on(table.unreachable_nodes) if backend.task_id in avoided
-        )
+        return frozenset(backend for backend in self.unreachable_addresses() if backend.task_id in avoided)
+
+    def unreachable_addresses(self) -> Iterator[TaskAddress]:
+        """Yield the addresses of all tasks on the nodes that this node cannot reach."""
+        return self._addresses_on(self._table.unreachable_nodes)
+
+    def has_address(self, address: TaskAddress) -> bool:
+        """Return whether the managers still list the task that this address belongs to."""
+        return address.task_id in (self._host_ports if address.port else self._table.neighbours.rows)
 
     def _update_nodes(self, update: EndpointsUpdate) -> None:
         nodes = {} if update.complete else {n: a for n, a in self._nodes.items() if n not in update.removed_nodes}
@@ -145,10 +151,6 @@ class NetworkView:
         """
         suspects, self._suspects = self._suspects, set()
         return suspects.union(self._addresses_on({n for n, row in self._nodes.items() if row.is_down}))
-
-    def has_host_ports(self, task_id: str) -> bool:
-        """Return whether a task has host ports allocated on its node, and is not known to have stopped."""
-        return task_id in self._host_ports
 
     def _addresses_on(self, node_ids: Collection[str]) -> Iterator[TaskAddress]:
         """Yield the addresses at which this node reaches the tasks on these nodes."""

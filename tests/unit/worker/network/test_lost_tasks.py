@@ -8,7 +8,7 @@ import pytest
 from swarmpy.errors import precondition
 from swarmpy.model.endpoints import EndpointsUpdate, HostPort, Neighbour, NodeAddress, TaskHostPorts
 from swarmpy.model.network import NetworkAddress
-from swarmpy.worker.network.lost_tasks import ROUND_S, SUSPECT_FOR_S, LostTaskMonitor
+from swarmpy.worker.network.lost_tasks import MAX_RETRANSMIT_WAIT_S, ROUND_S, SUSPECT_FOR_S, LostTaskMonitor
 from swarmpy.worker.network.task_liveness import TcpProbeResult
 from swarmpy.worker.network.view import NetworkView, TaskAddress
 from tests.support.clock import FakeClock, settle
@@ -49,6 +49,13 @@ class World:
         self.monitor.wake()
         await settle()
 
+    async def cut_network(self, duration_s):
+        for unreachable, wait_s in (({"n2"}, duration_s), ((), 0)):
+            self.view.set_unreachable_nodes(frozenset(unreachable))
+            self.monitor.wake()
+            await settle()
+            await self.clock.advance(wait_s)
+
     async def rounds(self, count):
         for _ in range(count):
             await self.clock.advance(ROUND_S)
@@ -83,6 +90,34 @@ async def test_connections_are_reset_after_two_failed_probes(world, loss):
 
 
 async def test_task_that_stops_on_a_healthy_node_is_not_probed(world):
+    await world.update(**STOPPED)
+    await world.rounds(3)
+    assert (world.connected, world.probes) == (BOTH, 0)
+
+
+@pytest.mark.parametrize("duration_s", [1, 10 * MAX_RETRANSMIT_WAIT_S])
+async def test_connections_are_reset_if_a_task_stops_soon_after_a_network_cut(world, duration_s):
+    await world.cut_network(duration_s)
+    await world.clock.advance(MAX_RETRANSMIT_WAIT_S - 1)
+    assert (world.connected, world.probes) == (BOTH, 0)
+    await world.update(**STOPPED)
+    await world.rounds(1)
+    assert world.connected == set()
+    await world.rounds(int(SUSPECT_FOR_S) + 1)
+    assert world.unresponsive == set()
+
+
+async def test_connections_are_reset_if_a_task_stops_during_a_network_cut(world):
+    world.view.set_unreachable_nodes(frozenset({"n2"}))
+    await world.update()
+    await world.update(**STOPPED)
+    await world.rounds(1)
+    assert world.connected == set()
+
+
+async def test_task_that_stops_long_after_a_network_cut_is_not_probed(world):
+    await world.cut_network(30)
+    await world.clock.advance(MAX_RETRANSMIT_WAIT_S + 1)
     await world.update(**STOPPED)
     await world.rounds(3)
     assert (world.connected, world.probes) == (BOTH, 0)
