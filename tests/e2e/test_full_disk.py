@@ -18,6 +18,7 @@ from scripts.cluster import Cluster, Namespaces, Node, command_line, until
 from swarmpy.daemon.full_disk import RESERVE_DIRECTORY, RESERVE_FILES
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.config import ConfigSpec
+from swarmpy.worker.executor.container.probes import probe_exec_id
 from swarmpy.worker.volume.mount_syscalls import unmount_below
 from tests.e2e.test_upgrade import stop_without_tasks
 from tests.support.images import busybox_image, write_layout_tar
@@ -143,6 +144,16 @@ async def test_a_service_that_fills_its_layers_is_rolled_back_and_removed(server
     await node.cli("service", "rm", "filler")
     assert await wait_for_tasks(server.cluster, "site", 1) == site
     await server.check_recovery()
+
+
+async def test_health_checks_pass_although_runc_has_left_an_empty_pid_file(server: Server) -> None:
+    """runc leaves that file if the disk fills up just as it starts a check."""
+    site = await wait_for_tasks(server.cluster, "site", 1)
+    (bundle,) = server.node.state_dir.glob("run/containerd/io.containerd.runtime.v2.task/*/*")
+    leftover = bundle / f".{probe_exec_id(('/bin/sh', '-c', 'true'))}.pid"
+    leftover.touch()
+    await until(lambda: not leftover.exists(), what="the file is gone")
+    assert await wait_for_tasks(server.cluster, "site", 1) == site
 
 
 @pytest.mark.needs("sshd")

@@ -43,7 +43,7 @@ class AbortedStartTracker:
             state: containerd's state directory. Nothing is cleaned up if containerd is not managed by this node.
             namespace: the node's containerd namespace.
         """
-        self._bundles = state / _BUNDLES / namespace
+        self.bundles = state / _BUNDLES / namespace
         self._records = runc_root / namespace
         self._namespace = namespace
         self._cgroups = cgroups
@@ -77,7 +77,7 @@ class AbortedStartTracker:
         Raises:
             SwarmError: UNAVAILABLE while containerd is rolling it back; retry later.
         """
-        if task_id in self._suspected and (self._bundles / task_id).exists():
+        if task_id in self._suspected and (self.bundles / task_id).exists():
             await self.handle_conflict(task_id)
             raise SwarmError(Code.UNAVAILABLE, f"containerd is rolling back an aborted start of {task_id}")
 
@@ -87,7 +87,7 @@ class AbortedStartTracker:
         If they have blocked it for `ROLLBACK_TIMEOUT_S`, kill its shim and delete them.
         """
         now_s = self._clock.monotonic()
-        if now_s - self._since_s.setdefault(task_id, now_s) < ROLLBACK_TIMEOUT_S or not self._bundles.is_dir():
+        if now_s - self._since_s.setdefault(task_id, now_s) < ROLLBACK_TIMEOUT_S or not self.bundles.is_dir():
             return
         _log.warning("aborted_start_cleared", task=task_id, after_s=round(now_s - self._since_s[task_id]))
         await asyncio.to_thread(self._kill_shim, task_id)
@@ -107,7 +107,7 @@ class AbortedStartTracker:
                 proc.kill(pid)
 
     def _remove_leftovers(self, task_id: str) -> None:
-        bundle = self._bundles / task_id
+        bundle = self.bundles / task_id
         for message in unmount_below(bundle):
             _log.warning("aborted_start_unmount_failed", reason=message)
         for directory in (bundle, self._records / task_id):

@@ -117,7 +117,9 @@ class ContainerExecutor:
         self._data_addr = data_addr
         self._clock = clock
         self._exit_watcher = ContainerExitWatcher(client, clock, rng, process_start_time, self._describe_exit)
-        self._probes = ExecProber(client.tasks, kill_exec_tree, lambda: client.containers.list("id==none"))
+        self._probes = ExecProber(
+            client.tasks, kill_exec_tree, lambda: client.containers.list("id==none"), unfinished.bundles
+        )
         self._bindings = PortReservations(ports)
         self.window_sizes: dict[str, tuple[int, int]] = {}
         self._start_semaphore = ExpiringSemaphore(STARTS_PER_CORE * (os.cpu_count() or 1), PERMIT_EXPIRY_S)
@@ -392,8 +394,11 @@ class ContainerExecutor:
         if (error := await self._programs.find_error(uses)) is not None:
             raise error
         result = await self._probes.run(assignment.id, files, check)
-        if result.code is None and (error := await self._programs.diagnose(uses)) is not None:
-            raise error
+        if result.code is None:  # the command did not start
+            if (error := await self._programs.diagnose(uses)) is not None:
+                raise error
+            if await self._relief.is_disk_full():  # the error may not say so, because runc cannot write its log
+                raise SwarmError(Code.UNAVAILABLE, f"the disk is full, and {result.output}")
         return result
 
     def network_namespace(self, task_id: str) -> Path | None:

@@ -64,6 +64,9 @@ class FullDiskRelief:
         except OSError as error:
             _log.warning("disk_reserve_not_refilled", error=str(error))
 
+    async def is_disk_full(self) -> bool:
+        return await asyncio.to_thread(self._reserve.is_disk_full)
+
     async def explain(self, task: Assignment, error: SwarmError) -> SwarmError:
         """Return the retryable error for a service task that waits for disk space.
 
@@ -88,7 +91,7 @@ class FullDiskRelief:
         """
         # A task whose service lacked disk space for a new task is emptied even if the disk is no longer full. The first
         # replica that stopped may have freed only a little.
-        if task.local or not (task.id in self._in_the_way or await asyncio.to_thread(self._reserve.is_disk_full)):
+        if task.local or not (task.id in self._in_the_way or await self.is_disk_full()):
             return
         if await run_tree_operation(_is_large, await self.layer(task.id)):
             await self._empty_layer(task.id)

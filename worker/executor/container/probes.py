@@ -58,6 +58,11 @@ def hold_probe_fifos(tasks: Path) -> Iterator[None]:
         yield
 
 
+def probe_exec_id(argv: tuple[str, ...]) -> str:
+    """Return a check's exec ID. It is stable, so that a leftover from a previous worker is found and killed first."""
+    return f"{_EXEC_ID_PREFIX}{hashlib.sha256(repr(argv).encode()).hexdigest()[:16]}"
+
+
 async def kill_exec_tree(pid: int, main_pid: int) -> None:
     """Kill a command's processes, given its PID and that of the container's main process.
 
@@ -80,14 +85,17 @@ class ExecProber:
         tasks: TasksClient,
         kill_tree: Callable[[int, int], Awaitable[None]],
         ping: Callable[[], Awaitable[object]],
+        bundles: Path,
     ) -> None:
         """
         Args:
             kill_tree: kills a command's processes, as `kill_exec_tree` does.
             ping: makes a request that containerd handles itself, without a shim.
+            bundles: the parent of the containers' bundle directories.
         """
         self._tasks = tasks
         self._ping = ping
+        self._bundles = bundles
         self._kill_tree = kill_tree
         self._start_semaphore = ExpiringSemaphore(MAX_CONCURRENT_STARTS, PERMIT_EXPIRY_S)
 
@@ -111,8 +119,7 @@ class ExecProber:
     async def _probe(
         self, task_id: str, files: ContainerFiles, check: HealthCheckConfig, process: dict[str, Any]
     ) -> ProbeResult:
-        # Use a stable exec ID, so that a leftover from a previous worker is found and killed first.
-        exec_id = f"{_EXEC_ID_PREFIX}{hashlib.sha256(repr(check.argv).encode()).hexdigest()[:16]}"
+        exec_id = probe_exec_id(check.argv)
         stdout, stderr = files.create_fifos(exec_id)
         output = _OutputCollector()
         try:
@@ -170,6 +177,8 @@ class ExecProber:
             # delete a process right after its exit.
             await self._clean_up(task_id, exec_id)
             await asyncio.sleep(_RETRY_DELAY_S)
+        # runc leaves this temporary file if it is killed or the disk is full, and then refuses to reuse the exec ID.
+        await asyncio.to_thread((self._bundles / task_id / f".{exec_id}.pid").unlink, missing_ok=True)
         await self._tasks.start(task_id, exec_id)
 
     async def _wait_for_containerd(self) -> None:

@@ -13,6 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
+from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model import spec
 from swarmpy.model.endpoints import HostPort
@@ -20,6 +21,7 @@ from swarmpy.model.spec import Healthcheck, LogDriver
 from swarmpy.worker.containerd.types import ProcessStatus, TaskExit
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.protocol import TaskExitResult
+from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.image.types import PullEvent, PullStage
 from swarmpy.worker.logs.format import Stream
 from tests.support.clock import settle
@@ -357,6 +359,19 @@ async def test_port_probe_targets_the_container_port(harness: ExecutorHarness) -
     readiness = harness.executor.health_plan(one, ports).readiness
     assert readiness is not None
     assert readiness.ports == (HostPort(target=80, port=80),)
+
+
+async def test_check_that_cannot_start_counts_as_failed_unless_the_disk_is_full(
+    harness: ExecutorHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    one, check = task("one"), HealthCheckConfig(HealthCheckKind.COMMAND, argv=("true",))
+    await harness.executor.start(one, await harness.executor.prepare(one, ()))
+    harness.containerd.errors["exec"] = [SwarmError(Code.INTERNAL, "runc did not terminate successfully")] * 2
+    assert not (await harness.executor.probe(one, (), check)).passed
+    monkeypatch.setattr(DiskReserve, "is_disk_full", lambda _: True)
+    with pytest.raises(SwarmError, match="the disk is full") as raised:
+        await harness.executor.probe(one, (), check)
+    assert raised.value.code is Code.UNAVAILABLE
 
 
 async def test_target_ports_are_host_ports_on_the_host_network(harness: ExecutorHarness) -> None:

@@ -82,7 +82,7 @@ def spec(place: Path) -> ContainerFiles:
 async def probed(place: Path, tasks: BusyTasks) -> ProbeResult:
     files = spec(place)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("true",), timeout_s=5.0)
-    return await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet).run("one", files, check)
+    return await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, place).run("one", files, check)
 
 
 class NeverStarted(BusyTasks):
@@ -197,7 +197,7 @@ class DeadDatabase(BusyTasks):
 
 async def test_hung_checks_do_not_block_other_containers(tmp_path: Path) -> None:
     tasks = DeadDatabase()
-    probes = ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet)
+    probes = ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, tmp_path)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=60.0)
     hanging = [
         asyncio.create_task(probes.run(f"{i}", spec(tmp_path / f"{i}"), check)) for i in range(MAX_CONCURRENT_STARTS)
@@ -223,7 +223,9 @@ class PrintsThenHangs(BusyTasks):
 async def test_a_timeout_is_reported_with_the_output_so_far(tmp_path: Path) -> None:
     tasks = PrintsThenHangs(0)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=0.01)
-    result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet).run("one", spec(tmp_path), check)
+    result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, tmp_path).run(
+        "one", spec(tmp_path), check
+    )
     assert (result.exit_code, result.output) == (-1, "the check took longer than 0.01 s: logs")
 
 
@@ -245,5 +247,7 @@ async def test_a_timeout_does_not_count_while_containerd_hangs(tmp_path: Path, m
     monkeypatch.setattr("swarmpy.worker.executor.container.probes._PING_TIMEOUT_S", 0.01)
     tasks = FrozenContainerd(0)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=0.01)
-    result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet).run("one", spec(tmp_path), check)
+    result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, tmp_path).run(
+        "one", spec(tmp_path), check
+    )
     assert result.passed
