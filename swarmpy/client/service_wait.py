@@ -101,7 +101,9 @@ async def wait_for_verdict(
         tasks, revision = await client.tasks.snapshot(TaskFilter(service_ids=(service.id,)))
         kinds = (ObjectKind.SERVICE, ObjectKind.TASK, ObjectKind.NODE)
         nodes = await client.nodes.list()  # a task keeps its last state while its node is down
-        state.reset((await client.services.get(service.id)).service, tasks, nodes)
+        latest = (await client.services.get(service.id)).service
+        # If the service has changed since the tasks were read, they may not show why. The watch delivers both in order.
+        state.reset(latest if latest.version <= revision else state.service, tasks, nodes)
         for task in state.unknown_versions().values():
             state.learn((await client.tasks.get(task.id))[1])
         changes = client.watch(kinds=kinds, since=revision, service_id=service.id)

@@ -12,6 +12,7 @@ import pytest
 from swarmpy.client import Client
 from swarmpy.client.convergence import Convergence, Progress, state_word
 from swarmpy.client.results import Change
+from swarmpy.client.service_wait import ServiceWait
 from swarmpy.client.waiting import converge, service_wait_type, tasks_gone
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model import features
@@ -434,6 +435,25 @@ async def test_converge_waits_for_the_verdict(client, cluster, state):
 
     with pytest.raises(SwarmError, match="wrong port") if state is VerdictState.BAD else nullcontext():
         assert (await converge(client, service, monitor_s=0.0, show=judge_late)).verified
+
+
+async def test_a_failure_between_the_first_reads_is_reported_with_its_task(client, cluster, monkeypatch):
+    service = (await client.services.create(make_service(1).spec)).service
+    (task,) = cluster.tasks.values()
+    verdict = VersionVerdict(service.spec_version, VerdictState.BAD, message="crashed", updated_at=service.updated_at)
+    read_tasks = client.tasks.snapshot
+
+    async def read_tasks_before_a_crash(selection):
+        snapshot = await read_tasks(selection)
+        cluster.stop_task(task, "", state=TaskState.FAILED, error="exit status 3")
+        cluster.put(msgspec.structs.replace(cluster.services[service.id], verdict=verdict))
+        return snapshot
+
+    monkeypatch.setattr(client.tasks, "snapshot", read_tasks_before_a_crash)
+    wait = ServiceWait(client, msgspec.structs.replace(service, verdict=None))
+    with pytest.raises(SwarmError, match="crashed"):
+        await asyncio.wait_for(wait.follow(lambda progress: None), 30)
+    assert [exited.id for exited in wait.state.rollout().last_exits] == [task.id]
 
 
 def test_without_a_verdict_a_new_service_must_listen() -> None:
