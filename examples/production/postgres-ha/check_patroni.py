@@ -8,16 +8,25 @@ import json
 import sys
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from urllib.error import HTTPError
 from urllib.request import urlopen
 
 TIME_TO_CONNECT = timedelta(seconds=15)
 """The check passes for this long after PostgreSQL starts. That also ends the health check's long start period."""
 
 
+def open_url(url: str, timeout_s: float) -> Any:
+    try:
+        return urlopen(url, timeout=timeout_s)
+    except HTTPError as error:
+        error.close()  # The error holds the open connection.
+        raise
+
+
 def read_status(url: str) -> Any:
     """Return a response of Patroni's API. It is empty if PostgreSQL or etcd is down, which a restart would not fix."""
     try:
-        with urlopen(url, timeout=1.5) as response:
+        with open_url(url, timeout_s=1.5) as response:
             return json.load(response)
     except OSError:
         return {}
@@ -39,7 +48,7 @@ def is_stranded(api: str) -> bool:
 def main(api: str) -> str | None:
     """Return why the member is unhealthy, or None if it is healthy."""
     try:
-        urlopen(f"{api}/liveness", timeout=4).close()
+        open_url(f"{api}/liveness", timeout_s=4).close()
     except OSError as error:
         return f"Patroni fails its liveness check: {error}"
     return "this replica cannot follow the primary; a restart makes Patroni rewind it" if is_stranded(api) else None
