@@ -13,7 +13,15 @@ from typing import Final
 
 from swarmpy.linux import syscalls
 
-RELEASES: Final = {5: "a12943c", 6: "89fe6634", 7: "e1900070", 8: "a947aee0", 9: "e3bc3cf9", 10: "6a269806"}
+RELEASES: Final = {
+    5: "a12943c",
+    6: "89fe6634",
+    7: "e1900070",
+    8: "a947aee0",
+    9: "e3bc3cf9",
+    10: "6a269806",
+    11: "0b4affa7",
+}
 """The commit of each release, by its feature level."""
 
 

@@ -25,7 +25,7 @@ from typing import Final
 
 from swarmpy.errors import invalid
 
-LEVEL: Final = 11
+LEVEL: Final = 12
 """The feature level of this release."""
 
 CONFIGS: Final = 2
