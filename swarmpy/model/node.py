@@ -1,8 +1,20 @@
-"""The stored node object: the user's spec, the node's self-description and its status."""
+"""The stored node object: the user's spec, the node's self-description and its status.
+
+This module also answers, for every component, whether a node can be reached and whether it takes new tasks:
+
+    the node is          is_reachable   is_ready   is_in_service   takes_tasks   takes_tasks_now
+    ready and active     yes            yes        yes             yes           yes
+    restarting           yes            no         yes             yes           no
+    cordoned             yes            yes        yes             no            no
+    paused or drained    yes            yes        no              no            no
+    down                 no             no         no              no            no
+
+If several rows apply, "no" wins. `swarmpy.model.absence` decides what happens to the tasks of a node that is down.
+"""
 
 import enum
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, TypeGuard
 
 import msgspec
 
@@ -333,7 +345,7 @@ class Node(Model, frozen=True):
             return "active"
         if self.mesh_problem:
             return "failed"
-        if self.state is NodeState.DOWN:
+        if self.is_down:
             return "pending"
         return "prepared" if self.is_prepared_for_mesh and not self.mesh.is_active else "joining"
 
@@ -354,6 +366,16 @@ class Node(Model, frozen=True):
         """Whether the node has been admitted to the mesh, and has set up its device."""
         mesh, report = self.mesh, self.description.mesh
         return mesh is not None and report is not None and bool(mesh.public_key) and report.address == mesh.address
+
+    @property
+    def is_down(self) -> bool:
+        """Whether the managers have lost contact with the node, so that all it has reported may be out of date."""
+        return self.state is NodeState.DOWN
+
+    @property
+    def is_ready(self) -> bool:
+        """Whether the node is connected, so that it can answer a request now."""
+        return self.state is NodeState.READY
 
     @property
     def is_restarting(self) -> bool:
@@ -399,6 +421,37 @@ class Node(Model, frozen=True):
         return "being rebooted" if self.maintenance is self.reboot else "moving to the mesh"
 
     @property
+    def is_drained(self) -> bool:
+        return self.spec.availability is Availability.DRAIN
+
+    @property
+    def is_in_service(self) -> bool:
+        """Whether long-term plans, such as where data will live, can count on the node. Cordons are temporary."""
+        return not self.is_down and self.spec.availability is Availability.ACTIVE
+
+    @property
+    def takes_tasks(self) -> bool:
+        """Whether a new task can start on the node, at the latest when its swarmpyd has restarted."""
+        return self.is_in_service and not self.is_cordoned
+
+    @property
+    def takes_tasks_now(self) -> bool:
+        """Whether the scheduler may assign a task to the node."""
+        return self.is_ready and self.takes_tasks
+
+    @property
+    def out_of_service_reason(self) -> str:
+        """Why `is_in_service` is false, as a word that completes "the node is ..."; otherwise empty."""
+        if self.is_in_service:
+            return ""
+        return "down" if self.is_down else "drained" if self.is_drained else "paused"
+
+    @property
+    def no_tasks_reason(self) -> str:
+        """Why `takes_tasks` is false, as a phrase that completes "the node is ..."; otherwise empty."""
+        return self.cordon_reason or self.out_of_service_reason
+
+    @property
     def is_away_for_reboot(self) -> bool:
         """Whether the node is expected to be unreachable."""
         return self.reboot is not None and self.reboot.step is RebootStep.REBOOTING and not self.reboot.is_canceled
@@ -417,7 +470,12 @@ class Node(Model, frozen=True):
     def may_serve_clients(self) -> bool:
         """Whether the node has a load balancer, gets endpoints and is not down."""
         has_data_plane = Capability.DATA_PLANE in self.description.capabilities
-        return self.state is not NodeState.DOWN and has_data_plane and not self.is_off_mesh
+        return not self.is_down and has_data_plane and not self.is_off_mesh
+
+
+def is_reachable(node: Node | None) -> TypeGuard[Node]:
+    """Return whether a node is neither removed (None) nor down. A restarting node counts, since it is back soon."""
+    return node is not None and not node.is_down
 
 
 def client_addresses(node: Node, reported: Iterable[str] = ()) -> tuple[str, ...]:
@@ -438,7 +496,7 @@ def turn_key(node: Node, *, is_leader: bool) -> tuple[bool, bool, bool, str]:
 
     Workers go first, since they are the least risky. The leader goes last, so that leadership changes only once.
     """
-    return node.state is NodeState.DOWN, node.manager is not None, is_leader, node.name
+    return node.is_down, node.manager is not None, is_leader, node.name
 
 
 def with_spec(node: Node, spec: NodeSpec, *, revision: int, now_s: float) -> Node:
