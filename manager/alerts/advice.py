@@ -25,7 +25,7 @@ from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route_status import CertificateStatus
 from swarmpy.model.run_once import RESTART_ADVICE
 from swarmpy.model.service import MemberWait, Service
-from swarmpy.model.states import Availability, NodeState, RestartCondition, TaskState, UpdateState, enum_name
+from swarmpy.model.states import Availability, RestartCondition, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import NodeUpgrade
 from swarmpy.model.volume_claim import VolumeClaim
@@ -89,7 +89,7 @@ def for_stuck_reboot(view: StoreView, node: Node, reboot: NodeReboot) -> IssueAd
     cancel, retry = remedies.CANCEL_REBOOTS, remedies.retry_reboot(view, node)
     if reboot.step is RebootStep.FAILED:
         fix = f"fix the node and run {retry.quoted}, or run {cancel.quoted}"
-        usable = (cancel,) if node.state is NodeState.DOWN else (retry, cancel)
+        usable = (cancel,) if node.is_down else (retry, cancel)
         return IssueAdvice(f"its reboot failed: {_quote(reboot.message)}", fix, usable)
     fix = f"fix what it waits for, and it continues; or run {cancel.quoted}"
     return IssueAdvice(f"its reboot {_quote(reboot.message)}", fix, (cancel,))
@@ -235,11 +235,11 @@ def for_awaited_node(
         found: the advice based on the scheduler's message, which counts the unsuitable nodes but does not name them.
         eligible: the nodes that meet the task's constraints, if all of them are down or not active.
     """
-    steps = [f"bring back node {node.name}"] if node.state is NodeState.DOWN else []
+    steps = [f"bring back node {node.name}"] if node.is_down else []
     activate = () if node.spec.availability is Availability.ACTIVE else (remedies.activate_node(view, node),)
     steps += (f"run {remedy.quoted}" for remedy in activate)
     fix = f"have an admin {' and '.join(steps)}"
-    state = "down" if node.state is NodeState.DOWN else f"set to {enum_name(node.spec.availability)}"
+    state = "down" if node.is_down else f"set to {enum_name(node.spec.availability)}"
     if node not in eligible:
         cause = f"{found.cause}; it waits for node {node.name}, which is {state}"
         return IssueAdvice(cause, f"{fix}; or {found.fix}", activate)
@@ -297,11 +297,11 @@ def for_task_without_data(
             if claim.is_directory
             else f"run `swarmpy volume adopt {claim.source} --node NODE`"
         )
-    elif node.is_cordoned and node.state is not NodeState.DOWN:
+    elif node.is_cordoned and not node.is_down:
         is_reboot = node.maintenance is node.reboot and not node.is_off_mesh
         awaited = f"the reboot of node {node.name}" if is_reboot else f"the mesh on node {node.name}"
         fix = f"wait for {awaited}, which has its data ({claim.label})"
-    elif node.state is NodeState.DOWN:
+    elif node.is_down:
         fix = f"bring back node {node.name}, which has its data ({claim.label})"
         if restore is not None:
             fix, commands = f"{fix}; if it is gone for good, {restore.fix}", restore.remedies

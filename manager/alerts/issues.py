@@ -46,14 +46,14 @@ from swarmpy.model.first_start import half_initialized_tasks
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.node import Node, NodeSpec, is_reachable
 from swarmpy.model.reboot import RebootStep
 from swarmpy.model.rollout_progress import awaited_action, awaits_hook
 from swarmpy.model.rollout_status import RolloutAction, RolloutRequest
 from swarmpy.model.route_status import CertificateState
 from swarmpy.model.run_once import find_stopped_task, may_run_once
 from swarmpy.model.service import Service, version_id
-from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState
+from swarmpy.model.states import RunState, TaskState, UpdateState
 from swarmpy.model.stats_report import StatsReport
 from swarmpy.model.task import Task
 from swarmpy.model.task_waits import TaskWait
@@ -131,7 +131,7 @@ def find_issues(
     """
     loops = loop_failures or {}
     findings = DetectedIssues(loop_issues(view, loops), {loop.issue_key for loop in loops if loops[loop] is None})
-    down = {node.id: node for node in view.all(NODES) if node.state is NodeState.DOWN}
+    down = {node.id: node for node in view.all(NODES) if node.is_down}
     for node in view.all(NODES):
         _record(findings, "node", node, _check_node(view, node, reports.get(node.id), now))
         if silent_nodes and node.id in silent_nodes and node.id not in down:
@@ -248,7 +248,7 @@ def _record_pairs(findings: DetectedIssues, view: StoreView, faults: Mapping[str
 
 def _record_unsaved_files(findings: DetectedIssues, view: StoreView, reports: Mapping[str, StatsReport]) -> None:
     reported = reported_by_service(view, reports)
-    expected = (reports.get(node.id) for node in view.all(NODES) if node.state is not NodeState.DOWN)
+    expected = (reports.get(node.id) for node in view.all(NODES) if not node.is_down)
     is_complete = all(report is not None and report.unsaved_files is not None for report in expected)
     for service in view.all(SERVICES):
         own = reported.get(service.name.casefold())
@@ -286,10 +286,10 @@ def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: fl
         elif node.is_away_for_reboot and not is_overdue:
             yield from (Condition.NODE_DOWN, *_UNKNOWN_WHILE_AWAY)
             return
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         yield from _UNKNOWN_WHILE_AWAY
         if node.boot_id or not 0 <= now - node.created_at < JOIN_GRACE_S:
-            is_spare = node.spec.availability is Availability.DRAIN and node.manager is None
+            is_spare = node.is_drained and node.manager is None
             severity = Severity.WARNING if is_spare else Severity.CRITICAL
             has_data = any(claim.has_data for claim in claims_by(view, "node_id", node.id))
             may_run_only_copy = bool(unconfirmed_tasks(view, node))
@@ -418,7 +418,7 @@ def _mind_data(
 ) -> advice.IssueAdvice:
     """Return the advice for a stuck task, replacing `found` if that fix could start the task without its data."""
     own = view.get(NODES, task.node_id)
-    is_placed = own is not None and own.state is not NodeState.DOWN and (task.is_wanted or not task.desired_reason)
+    is_placed = is_reachable(own) and (task.is_wanted or not task.desired_reason)
     if is_placed or task.has_program_fault or (task.state is TaskState.NEW and task.is_wanted):
         return found
     affinity = placement_affinity(view, task)

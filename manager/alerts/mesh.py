@@ -15,7 +15,6 @@ from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.mesh import MeshDriver, NodeMesh
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
 
 JOIN_GRACE_S: Final = 30.0
 """How long a node that reports no problem may take to come onto the mesh."""
@@ -30,7 +29,7 @@ def mesh_issues(view: StoreView, now_s: float) -> Iterator[ClusterIssue]:
     for node in view.all(NODES):
         if node.mesh is not None:
             yield from _node_issues(node, node.mesh, now_s)
-        elif cluster.spec.mesh is None and node.uses_mesh_device and node.state is not NodeState.DOWN:
+        elif cluster.spec.mesh is None and node.uses_mesh_device and not node.is_down:
             cause = "the swarm was restored from a snapshot that was saved before its conversion"
             fix = "run `swarmpy swarm update --mesh`, with the former `--mesh-range` and `--mesh-port` if you set them"
             yield _issue(node, Condition.MESH_FAILED, "is on a mesh that the swarm does not know", cause, fix)
@@ -48,7 +47,7 @@ def _node_issues(node: Node, mesh: NodeMesh, now_s: float) -> Iterator[ClusterIs
         cause, fix = f"its switch {mesh.turn.message}", f"fix what it waits for, and it continues; {_FOLLOW}"
         issue = _stuck_conversion(node, "holds up the conversion to the mesh", cause, fix)
         yield replace(issue, since=mesh.turn.since)
-    if node.state is NodeState.DOWN or (node.is_on_mesh and has_fault(node, ProgramUse.MESH)):
+    if node.is_down or (node.is_on_mesh and has_fault(node, ProgramUse.MESH)):
         return
     fix = f"fix that on {node.name}, which then continues by itself"
     if node.is_off_mesh and (node.mesh_problem or now_s - node.updated_at >= JOIN_GRACE_S):

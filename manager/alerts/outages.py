@@ -17,7 +17,7 @@ from swarmpy.model.helper_services import is_helper
 from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
-from swarmpy.model.states import Availability, NodeState, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.task_waits import TaskWait, find_waits
 
@@ -76,12 +76,12 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
     """
     if task.node_id:
         node = view.get(NODES, task.node_id)
-        is_lost = node is not None and node.state is NodeState.DOWN and task.occupies_node
+        is_lost = node is not None and node.is_down and task.occupies_node
         return node if is_lost else None
     if task.state is not TaskState.PENDING:
         return None
     with_data = (view.get(NODES, claim.node_id) for claim in placement_affinity(view, task).binding)
-    if node := next((node for node in with_data if node is not None and _is_away(node)), None):
+    if node := next((node for node in with_data if node is not None and not node.is_in_service), None):
         return node
     if eligible := only_eligible_nodes(view, service):
         return eligible[0]
@@ -89,7 +89,7 @@ def find_awaited_node(view: StoreView, service: Service, task: Task) -> Node | N
     last = max(earlier, key=lambda other: other.created_at, default=None)
     left = view.get(NODES, last.node_id) if last is not None and last.desired_reason else None
     # The replica was evicted from this node and is still pending, so no other node has the capacity for it.
-    return left if left is not None and _is_away(left) else None
+    return left if left is not None and not left.is_in_service else None
 
 
 def only_eligible_nodes(view: StoreView, service: Service) -> list[Node]:
@@ -100,11 +100,7 @@ def only_eligible_nodes(view: StoreView, service: Service) -> list[Node]:
     eligible = []
     for node in view.all(NODES):
         if explain_placement_mismatch(service.spec.task.placement, node) is None:
-            if not _is_away(node):
+            if node.is_in_service:
                 return []
             eligible.append(node)
-    return sorted(eligible, key=lambda node: (node.state is not NodeState.DOWN, node.name))
-
-
-def _is_away(node: Node) -> bool:
-    return node.state is NodeState.DOWN or node.spec.availability is not Availability.ACTIVE
+    return sorted(eligible, key=lambda node: (not node.is_down, node.name))

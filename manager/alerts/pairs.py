@@ -23,7 +23,6 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.ping import OverlayKind, PathMtu, PeerFault
-from swarmpy.model.states import NodeState
 
 BROKEN_AFTER_S: Final = 30.0
 """How long a fault must last while both nodes are up. By then, the managers have marked a lost node as down."""
@@ -82,7 +81,7 @@ def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float)
 
 
 def _is_present(node: Node) -> bool:
-    return node.state is not NodeState.DOWN and not node.is_away_for_reboot and not node.is_off_mesh
+    return not node.is_down and not node.is_away_for_reboot and not node.is_off_mesh
 
 
 def _broken_paths(

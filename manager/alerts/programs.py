@@ -24,7 +24,6 @@ from swarmpy.model.issues import Condition, Severity
 from swarmpy.model.node import Node
 from swarmpy.model.required_capabilities import blocking_faults, program_uses
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
 
 CONDITIONS: Final = (Condition.PROGRAM_UNUSABLE, Condition.PROGRAM_NEEDS_ATTENTION)
@@ -59,7 +58,7 @@ def find_awaited_repair(view: StoreView, service: Service, task: Task) -> tuple[
     else:
         return None
     for node in filter(None, (view.get(NODES, node_id) for node_id in node_ids)):
-        is_suitable = task.pinned_to in ("", node.id) and _may_run(service, node) and node.state is not NodeState.DOWN
+        is_suitable = task.pinned_to in ("", node.id) and _may_run(service, node) and not node.is_down
         if is_suitable and (faults := blocking_faults(node.description.program_faults, service.spec.task)):
             cause = f"task {service.name}.{task.slot_id} waits for node {node.name}, where {describe_faults(faults)}"
             return node, IssueAdvice(cause, f"have an admin repair it: {_advice(node, faults).fix}")

@@ -35,7 +35,6 @@ from swarmpy.model.adoption import TRANSFER_ID, Adoption, AttemptPhase, DockerOb
 from swarmpy.model.host_paths import MAX_PATHS
 from swarmpy.model.node import Capability
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.states import NodeState
 from swarmpy.model.volume_copy import VolumeCopy
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -132,7 +131,7 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
 
         async with asyncio.TaskGroup() as group:
             for node in view.all(NODES):
-                if node.state is NodeState.READY and _NEEDED.issubset(node.description.capabilities):
+                if node.is_ready and _NEEDED.issubset(node.description.capabilities):
                     group.create_task(survey_node(node.id))
         return pack(survey)
 

@@ -21,7 +21,7 @@ from swarmpy.model.helper_services import is_helper
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import LogDriver, ServiceSpec
-from swarmpy.model.states import Availability, MountType, NodeState, TaskState, VolumeAffinity
+from swarmpy.model.states import MountType, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.validate.names import MAX_NAME
 
@@ -97,7 +97,7 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     if not node_ids:
         return None
     node = view.get(NODES, node_ids[0])
-    if node is None or node.state is NodeState.DOWN or node.spec.availability is not Availability.ACTIVE:
+    if node is None or not node.is_in_service:
         name = node_ids[0] if node is None else node.name
         raise precondition(
             f"node {name}, which has the data of {service.name}, takes no tasks because it is down, paused, drained or "

@@ -23,10 +23,10 @@ from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.store.watch import next_or_deadline
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network, NetworkRow, to_network_row
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.required_capabilities import network_capability
 from swarmpy.model.spec import NetworkAttachment
-from swarmpy.model.states import NetworkDriver, NodeState
+from swarmpy.model.states import NetworkDriver
 from swarmpy.model.subnets import check_address
 from swarmpy.rpc.convert import from_proto, to_proto
 
@@ -75,7 +75,7 @@ class ContainerAttachments:
             if not wanted.id or tx.get(SERVICES, wanted.id) is not None or tx.get(TASKS, wanted.id) is not None:
                 raise invalid(f"{wanted.id!r} is not the id of a standalone container")
             old = tx.get(ATTACHMENTS, wanted.id)
-            if old is not None and old.node_id != node_id and _is_node_up(tx, old.node_id):
+            if old is not None and old.node_id != node_id and is_reachable(tx.get(NODES, old.node_id)):
                 raise precondition(f"container {wanted.name} ({wanted.id}) belongs to another node")
             joined = {item.target for item in old.networks} if old is not None else set()
             for item, given in zip(networks, wanted.networks, strict=True):
@@ -177,11 +177,6 @@ class AttachmentsServicer(attachments_pb2_grpc.AttachmentsServicer):
         reported = [from_proto(container, ContainerAttachment) for container in request.containers]
         result = await self._containers.sync(self._caller(context), reported, request.revision)
         return pb.KeepAttachedResponse(revision=result.revision, again=result.again, unknown=result.unknown)
-
-
-def _is_node_up(view: StoreView, node_id: str) -> bool:
-    node = view.get(NODES, node_id)
-    return node is not None and node.state is not NodeState.DOWN
 
 
 def _check_requested_address(address: str, network: Network) -> None:

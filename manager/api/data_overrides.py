@@ -20,7 +20,7 @@ from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.model import features
 from swarmpy.model.first_start import half_initialized_tasks
 from swarmpy.model.service import MemberOverride, Service
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.stats_report import StatsReport
 from swarmpy.model.task import Task
 from swarmpy.model.unsaved_files import MAX_ACKNOWLEDGED
@@ -115,7 +115,7 @@ def _accept_half_initialized(tx: Transaction, service: Service) -> list[str]:
 def _is_waiting(tx: Transaction, task: Task) -> bool:
     """Return whether a task has no node yet, or is still assigned to a node that is down."""
     node = tx.get(NODES, task.node_id)
-    return task.is_wanted and (task.state is TaskState.PENDING or (node is not None and node.state is NodeState.DOWN))
+    return task.is_wanted and (task.state is TaskState.PENDING or (node is not None and node.is_down))
 
 
 def override_member_wait(ref: str, now_s: float, tx: Transaction) -> Service:

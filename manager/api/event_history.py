@@ -52,7 +52,6 @@ from swarmpy.model.detailed_events import (
 )
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.object_events import object_event
-from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -179,7 +178,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         before, after = change.before, change.after
         if change.table is NODES and after is None:
             self._returned_at.pop(change.id, None)
-        elif change.table is NODES and before and after and before.state is NodeState.DOWN is not after.state:
+        elif change.table is NODES and before and after and before.is_down and not after.is_down:
             self._returned_at[change.id] = self._time_of(change)
         if change.table not in (ALERTS, BACKUPS, UPGRADES, VOLUME_TRANSFERS) and (
             changed := object_event(after or before, before, self._time_of(change), removed=after is None)

@@ -20,7 +20,6 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.model.access import Role
 from swarmpy.model.host_paths import MAX_PATHS, PathLocations
 from swarmpy.model.node import Capability
-from swarmpy.model.states import NodeState
 
 _NODES_AT_ONCE: Final = 32
 _TIMEOUT_S: Final = 4.0
@@ -60,6 +59,6 @@ class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
 
         async with asyncio.TaskGroup() as group:
             for node in view.all(NODES) if paths else ():
-                if node.state is NodeState.READY and Capability.PROJECT_FILES in node.description.capabilities:
+                if node.is_ready and Capability.PROJECT_FILES in node.description.capabilities:
                     group.create_task(query_node(node.id))
         return pb.LocatePathsResponse(locations=msgspec.msgpack.encode(locations))

@@ -17,7 +17,6 @@ from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
 from swarmpy.model.logs.search import FoundLine, LoggedTask, LogPage
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.states import NodeState
 
 REPLY_TIMEOUT_S: Final = 10.0
 RECONNECT_TIMEOUT_S: Final = 5.0
@@ -71,8 +70,8 @@ class NodeResult:
             return
         deadline_s = self._clock.monotonic() + RECONNECT_TIMEOUT_S
         while (requests := get_requests(self.node.id)) is None:
-            if self.node.state is NodeState.DOWN or self._clock.monotonic() >= deadline_s:
-                self.problem = "is down" if self.node.state is NodeState.DOWN else "is not connected"
+            if self.node.is_down or self._clock.monotonic() >= deadline_s:
+                self.problem = "is down" if self.node.is_down else "is not connected"
                 return
             await self._clock.sleep(_POLL_S)
         try:

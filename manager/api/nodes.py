@@ -28,7 +28,7 @@ from swarmpy.model.access import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
 from swarmpy.model.node import DrainImpact, Node, NodeAbsence, NodeSpec, with_spec
 from swarmpy.model.service import Service
-from swarmpy.model.states import Availability, NodeRole, NodeState
+from swarmpy.model.states import NodeRole
 from swarmpy.model.validate import validate_node_spec
 from swarmpy.model.volume import OWNER_LABEL
 
@@ -122,7 +122,7 @@ class NodesApi:
                 raise precondition(f"node {node.name} is a manager and cannot be removed: demote it first")
             if node.role is NodeRole.MANAGER:
                 raise precondition(f"node {node.name} is still being demoted: see `swarmpy node ls`, and try again")
-            if node.state is not NodeState.DOWN and not force:
+            if not node.is_down and not force:
                 raise precondition(
                     f"node {node.name} is not down: run `swarmpy swarm leave` on it first, or use --force"
                 )
@@ -156,7 +156,7 @@ def _check_promotion(view: StoreView, node: Node) -> None:
 
     A drained node may be promoted, since its tasks have already left.
     """
-    if node.spec.availability is Availability.DRAIN:
+    if node.is_drained:
         return
     for service in filter(_is_confined, view.all(SERVICES)):
         claims = (data.claim for data in replica_data(view, service.spec) if data.claim.node_id == node.id)

@@ -18,8 +18,8 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model.backup import LostData
-from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState, VolumeAffinity
+from swarmpy.model.node import Node, is_reachable
+from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.volume_claim import DataState, VolumeClaim
 
 JOIN_TIMEOUT_S: Final = 30.0
@@ -30,7 +30,7 @@ Inventory = Mapping[str, Mapping[str, float]]
 
 def is_lost(node: Node | None) -> bool:
     """Return whether a node is removed or down, or has no boot id because it has not connected since a restore."""
-    return node is None or node.state is NodeState.DOWN or not node.boot_id
+    return not is_reachable(node) or not node.boot_id
 
 
 def is_joining(node: Node, now: float) -> bool:

@@ -30,9 +30,10 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.backup import TRIAL_PARTS, BackupStatus, BackupWork, SavedBackup, WorkStatus
 from swarmpy.model.backup_policy import BackupMode
+from swarmpy.model.node import is_reachable
 from swarmpy.model.schedule import is_too_far_ahead, next_run_after
 from swarmpy.model.spec import Schedule
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import TaskState
 
 MAX_JOBS: Final = {BackupWork.BACKUP: 8, BackupWork.TRIAL: 2}
 MAX_JOBS_PER_NODE: Final = {BackupWork.BACKUP: 2, BackupWork.TRIAL: 1}
@@ -322,7 +323,7 @@ def _job(view: StoreView, work: BackupWork, group: list[BackupSubject]) -> Job:
     if service is None or claim is None:
         return Job(work, tuple(group))
     node = view.get(NODES, claim.node_id)
-    if node is None or node.state is NodeState.DOWN:
+    if not is_reachable(node):
         obstacle = f"node {claim.node_name}, which has the data, is down or removed: see `swarmpy alert issues`"
         return Job(work, tuple(group), obstacle=obstacle)
     if work is BackupWork.TRIAL or group[0].policy.mode is not BackupMode.DUMP:

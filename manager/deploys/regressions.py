@@ -48,7 +48,7 @@ from swarmpy.model.renames import has_same_command
 from swarmpy.model.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.service import Service
 from swarmpy.model.smoke_test import has_responded
-from swarmpy.model.states import NodeState, Runtime
+from swarmpy.model.states import Runtime
 from swarmpy.model.verdict import Baseline
 from swarmpy.stack.plan import DeployAction, DeployStep
 
@@ -279,7 +279,7 @@ def _may_be_new_server(state: DeployState, service: Service) -> bool:
 
 
 def _is_down(view: StoreView, node_id: str) -> bool:
-    return (node := view.get(NODES, node_id)) is not None and node.state is NodeState.DOWN
+    return (node := view.get(NODES, node_id)) is not None and node.is_down
 
 
 def _entry_points(state: DeployState) -> Iterator[tuple[str, Service, SmokeTest]]:

@@ -11,12 +11,11 @@ from swarmpy.ids import short_id
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.endpoints import Backend, Neighbour, ServiceEndpoint, ServiceNetwork
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
 
 
 def is_up(row: ContainerAttachment, node: Node) -> bool:
     """Return whether a container's names should resolve: it is running and its node is not down."""
-    return row.running and node.state is not NodeState.DOWN
+    return row.running and not node.is_down
 
 
 def container_service(row: ContainerAttachment, node: Node) -> ServiceEndpoint | None:

@@ -273,7 +273,7 @@ class Dispatcher:
         """Return the nodes that serve routes and are not down; `is_current` is whether they have applied `revision`."""
         settings, statuses = self.spec.edge, []
         for node in self.view.all(NODES):
-            if node.state is not NodeState.DOWN and serves_routes(node, settings):
+            if not node.is_down and serves_routes(node, settings):
                 session = self._sessions.get(node.id)
                 addresses = client_addresses(node, () if session is None else session.edge.addresses)
                 status = EdgeNodeStatus(
@@ -343,7 +343,7 @@ class Dispatcher:
         self.watermark = AppliedRevisionTracker()
         self._returns = ReturnTracker()
         self._orphans.resync(view)
-        live = [node for node in view.all(NODES) if node.state is not NodeState.DOWN]
+        live = [node for node in view.all(NODES) if not node.is_down]
         self.reconnects.expect(node.id for node in (*live, *filter(_is_presumed_cut_off, view.all(NODES))))
         self._heartbeats = resume_heartbeats(view, live, self._clock.monotonic())
         for node in live:
@@ -467,7 +467,7 @@ class Dispatcher:
             self._orphans.removed.add(change.id)
             self._end_session(change.id, node_removed())
             self._forget_node(change.id)
-        elif change.after.state is NodeState.DOWN and change.id not in self._sessions:
+        elif change.after.is_down and change.id not in self._sessions:
             # Skip a node with a session: that node and its data plane have already come back.
             self.remove_from_watermark(change.id)
             if _is_presumed_cut_off(change.after):
@@ -619,7 +619,7 @@ class Dispatcher:
 
         def write(tx: Transaction) -> None:
             node = tx.get(NODES, node_id)
-            if node is not None and node.state is NodeState.READY and node_id not in self._sessions:
+            if node is not None and node.is_ready and node_id not in self._sessions:
                 message = "swarmpyd is restarting; its tasks keep running"
                 tx.update(
                     NODES, msgspec.structs.replace(node, state=NodeState.UNKNOWN, message=message, updated_at=now_s)

@@ -35,7 +35,7 @@ from swarmpy.model.network import PREDEFINED, to_network_row
 from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import is_rolling_out, is_withheld
 from swarmpy.model.service import Service
-from swarmpy.model.states import EndpointMode, MountType, NodeState
+from swarmpy.model.states import EndpointMode, MountType
 from swarmpy.model.task import Task
 
 MAX_HISTORY_UPDATES: Final = 256
@@ -99,7 +99,7 @@ def task_backend(task: Task, node: Node, *, autoscaled: bool = False) -> Backend
         closed_ports=task.closed_ports,
         starting=not task.ready,
         autoscaled=autoscaled,
-        node_is_down=node.state is NodeState.DOWN,
+        node_is_down=node.is_down,
     )
 
 
@@ -125,7 +125,7 @@ def node_address(node: Node | None) -> NodeAddress | None:
     address = (peer.address if peer else "") if node.is_off_mesh else node.data_addr
     if not address:
         return None
-    is_down = node.state is NodeState.DOWN
+    is_down = node.is_down
     ipv6 = [text for text in node.description.addresses if ":" in text and text != "::1"]
     return NodeAddress(
         node_id=node.id,
@@ -144,7 +144,7 @@ def moved_nodes(commit: Commit) -> list[str]:
 
 
 def _reachability(node: Node | None) -> object:
-    return node and (node.data_addr, node.is_off_mesh, node.state is NodeState.DOWN)
+    return node and (node.data_addr, node.is_off_mesh, node.is_down)
 
 
 def changed_rollouts(commit: Commit) -> list[str]:

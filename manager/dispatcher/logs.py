@@ -21,7 +21,6 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.model.logs.position import START_OF_LOG, LogCursor
 from swarmpy.model.logs.search import LogQuery, LogSelector
 from swarmpy.model.node import Capability
-from swarmpy.model.states import NodeState
 
 MAX_QUEUED_CHUNKS: Final = 64
 READER_TIMEOUT_S: Final = 2.0
@@ -194,7 +193,7 @@ class ClientLogSubscription:
                 self._disconnected.add(node_id)
                 row = self._dispatcher.view.get(NODES, node_id)
                 # A ready node without a session is about to reconnect, as all nodes do after a leader election.
-                if row is not None and row.state is NodeState.READY:
+                if row is not None and row.is_ready:
                     return []
             suffix = " until it reconnects" if self._follow else ""
             return [f"node {node_id} is not connected: the logs of its {len(task_ids)} task(s) are missing{suffix}"]

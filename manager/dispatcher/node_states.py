@@ -14,7 +14,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.model import features
 from swarmpy.model.absence import MAX_MISSED_HEARTBEATS
-from swarmpy.model.node import AbsenceCause, Capability, Node, NodeAbsence, NodeSilences
+from swarmpy.model.node import AbsenceCause, Capability, Node, NodeAbsence, NodeSilences, is_reachable
 from swarmpy.model.states import NodeState
 
 _NO_SILENCES: Final = NodeSilences(id="silences")
@@ -22,7 +22,7 @@ _NO_SILENCES: Final = NodeSilences(id="silences")
 
 def mark_down(tx: Transaction, node_id: str, message: str, cause: AbsenceCause, now: float) -> None:
     node = tx.get(NODES, node_id)
-    if node is not None and node.state is not NodeState.DOWN:
+    if is_reachable(node):
         absence = NodeAbsence(since=now, cause=cause) if cluster_level(tx) >= features.NODE_ABSENCES else None
         tx.update(NODES, replace(node, state=NodeState.DOWN, message=message, absence=absence, updated_at=now))
 

@@ -13,7 +13,7 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.absence import awaits_confirmation
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
 ORPHAN_AFTER_S: Final = 24 * 3600.0
@@ -37,7 +37,7 @@ class OrphanedTaskScanner:
             await self._clock.sleep(SCAN_INTERVAL_S)
             now_s = self._clock.now()
             view = self._store.view()
-            gone = [n for n in view.all(NODES) if n.state is NodeState.DOWN and n.updated_at < now_s - ORPHAN_AFTER_S]
+            gone = [n for n in view.all(NODES) if n.is_down and n.updated_at < now_s - ORPHAN_AFTER_S]
             lost = [task.id for node in gone for task in _unstopped_tasks(view, node.id) if _is_given_up(view, task)]
             left = self._tasks_on_removed_nodes(view)
             for task_ids, message in ((lost, "its node has been down for a day"), (left, "its node was removed")):

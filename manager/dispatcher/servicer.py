@@ -158,7 +158,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         try:
             self._record_applied(session, hello)
             reports = _parse_reports(hello.reports)
-            if row is not None and row.state is NodeState.DOWN:
+            if row is not None and row.is_down:
                 # Store the reports first. As soon as the node is up, the stored statuses decide which tasks are
                 # replaced.
                 await self._dispatcher.statuses.write([(row.id, report) for report in reports])

@@ -16,7 +16,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SWARM_IMAGES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.states import NodeRole
 from swarmpy.model.swarm_image import SwarmImage
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -47,7 +47,7 @@ class ImageDirectoryServicer(swarm_images_pb2_grpc.ImageDirectoryServicer):
             )
             for node in (*first, *nodes[len(first) :])
         )
-        down = (node.name for node in holders(view, image) if node.state is NodeState.DOWN)
+        down = (node.name for node in holders(view, image) if node.is_down)
         return pb.ImageLocation(sources=sources, down_holders=down)
 
     async def AuthorizeRead(self, request: pb.AuthorizeReadRequest, context: Any) -> pb.AuthorizeReadResponse:

@@ -20,7 +20,7 @@ from swarmpy.manager.policy.swarm_images import can_hold, has_task_with, holders
 from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.node import Node
-from swarmpy.model.states import Availability, NodeRole, NodeState
+from swarmpy.model.states import NodeRole
 from swarmpy.model.swarm_image import COPIES, SwarmImage
 
 NEW_IMAGE_GRACE_S: Final = 24 * 3600.0
@@ -45,7 +45,7 @@ def rank_nodes(view: StoreView, image: SwarmImage) -> list[Node]:
 
     def rank(node: Node) -> tuple[bool, bool, int, bool, bool, int, str]:
         shared_bytes = sum(sizes[digest] for digest in shared[node.id])
-        is_leaving, is_manager = _is_drained(node) or node.is_cordoned, node.role is NodeRole.MANAGER
+        is_leaving, is_manager = node.is_drained or node.is_cordoned, node.role is NodeRole.MANAGER
         is_resumed = node.id == image.upload_node
         return not is_resumed, is_leaving, -shared_bytes, node.id not in with_stack, is_manager, held[node.id], node.id
 
@@ -58,13 +58,13 @@ def new_holders(view: StoreView, image: SwarmImage) -> list[Node]:
     The list is empty if the image has enough copies, or there is nothing to copy from.
     """
     ready = ready_holders(view, image)
-    if not image.is_complete or sum(not _is_drained(node) for node in ready) >= COPIES:
+    if not image.is_complete or sum(not node.is_drained for node in ready) >= COPIES:
         return []
     if not (ready or view.all(BACKUP_TARGETS) or any(map(_is_candidate, _nodes_running(view, image)))):
         return []
 
     def helps(node: Node) -> bool:
-        return _is_candidate(node) and node.id not in image.holders and (len(ready) < COPIES or not _is_drained(node))
+        return _is_candidate(node) and node.id not in image.holders and (len(ready) < COPIES or not node.is_drained)
 
     return list(filter(helps, rank_nodes(view, image))) if any(map(helps, view.all(NODES))) else []
 
@@ -75,7 +75,7 @@ def reconciled(view: StoreView, image: SwarmImage, *, is_used: bool, now_s: floa
     if expires_at and expires_at <= now_s:
         return None
     kept = holders(view, image)
-    settled = [node for node in kept if node.state is NodeState.READY and not _is_drained(node)]
+    settled = [node for node in kept if node.is_ready and not node.is_drained]
     if len(settled) >= COPIES:
         kept, image = settled[:COPIES], replace(image, problem="")
     return replace(image, holders=tuple(node.id for node in kept), expires_at=expires_at)
@@ -122,7 +122,7 @@ def sources(view: StoreView, image: SwarmImage) -> list[Node]:
         *_nodes_running(view, image),
         *(n for other in related for n in holders(view, other)),
     )
-    return list({node.id: node for node in nodes if node.state is not NodeState.DOWN and can_hold(node)}.values())
+    return list({node.id: node for node in nodes if not node.is_down and can_hold(node)}.values())
 
 
 def after_report(view: StoreView, image: SwarmImage, node_id: str, digests: Collection[str]) -> SwarmImage:
@@ -160,8 +160,4 @@ def _nodes_running(view: StoreView, image: SwarmImage) -> list[Node]:
 
 
 def _is_candidate(node: Node) -> bool:
-    return node.state is NodeState.READY and can_hold(node)
-
-
-def _is_drained(node: Node) -> bool:
-    return node.spec.availability is Availability.DRAIN
+    return node.is_ready and can_hold(node)

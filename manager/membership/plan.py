@@ -12,7 +12,7 @@ from swarmpy.manager.membership.group import active_members, has_quorum_without,
 from swarmpy.manager.raft.types import RaftStatus, ReplicationMode
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.states import NodeRole
 from swarmpy.model.upgrade import Upgrade
 
 MAX_LEARNER_LAG: Final = 100
@@ -110,7 +110,7 @@ def _is_joining(node: Node, status: RaftStatus, now_s: float) -> bool:
     """
     has_vote = node.manager is not None and node.manager.raft_id in status.conf.voters
     is_recent = abs(now_s - node.updated_at) < JOIN_WAIT_S  # an earlier leader's clock may differ
-    return node.spec.role is NodeRole.MANAGER and not has_vote and node.state is NodeState.READY and is_recent
+    return node.spec.role is NodeRole.MANAGER and not has_vote and node.is_ready and is_recent
 
 
 def _removal_reason(node: Node | None) -> str:

@@ -11,7 +11,6 @@ from swarmpy.manager.membership.group import responsive_members
 from swarmpy.manager.raft.types import RaftStatus
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
 
 
 @dataclass(frozen=True)
@@ -33,7 +32,7 @@ def may_restart(node: Node, raft: RaftStatus) -> bool:
 
 def manager_problem(node: Node) -> str:
     """Return an error message if the node is an unreachable manager, which blocks other restarts; otherwise empty."""
-    if node.manager is not None and (node.state is NodeState.DOWN or not node.manager.reachable):
+    if node.manager is not None and (node.is_down or not node.manager.reachable):
         return (
             f"manager {node.name} is unreachable, so restarting another could lose the quorum: start it, "
             "run `swarmpy swarm unlock` on it if it is locked, or demote it"

@@ -34,13 +34,12 @@ from swarmpy.model.mesh import MeshPhase, MeshStatus, NodeMesh
 from swarmpy.model.node import Node
 from swarmpy.model.ping import PingResult
 from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.states import NodeState
 
 MAX_PROBLEMS: Final = 20
 
 
 def live_nodes(view: StoreView) -> list[Node]:
-    return sorted((node for node in view.all(NODES) if node.state is not NodeState.DOWN), key=lambda node: node.name)
+    return sorted((node for node in view.all(NODES) if not node.is_down), key=lambda node: node.name)
 
 
 def is_blocked(view: StoreView) -> bool:
@@ -107,7 +106,7 @@ def next_change(view: StoreView, raft: RaftStatus, now_s: float) -> Node | Clust
     if status.is_canceled or is_blocked(view):
         return None
     node, mesh = min(remaining, key=lambda pair: turn_order(pair[0], raft))
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         return replace(node, mesh=mesh.as_required())
     waiting = NodeReboot(step=RebootStep.WAITING, revision=view.revision, since=now_s, is_forced=status.is_forced)
     return replace(node, mesh=replace(mesh, turn=waiting))
@@ -130,11 +129,11 @@ def _next_step(turn: NodeRebootPlanner) -> SetReboot | None:
         return turn.recover()
     if node.is_on_mesh:
         return turn.proceed(RebootStep.RECOVERING)
-    if node.state is NodeState.DOWN and step is RebootStep.WAITING:
+    if node.is_down and step is RebootStep.WAITING:
         return turn.proceed(None)
     if step is RebootStep.REBOOTING:
         return turn.proceed(step, [f"waits for the node to use its mesh address{_cause(node)}"])
-    if node.state is not NodeState.READY or reports_shutdown(node):
+    if not node.is_ready or reports_shutdown(node):
         return turn.proceed(step, ["waits for the node to come back"])
     if node.mesh_problem or not node.is_prepared_for_mesh:
         return turn.proceed(step, [f"waits for the node to set up its WireGuard device{_cause(node)}"])
@@ -142,5 +141,5 @@ def _next_step(turn: NodeRebootPlanner) -> SetReboot | None:
 
 
 def _cause(node: Node) -> str:
-    problem = "it is down" if node.state is NodeState.DOWN else node.mesh_problem
+    problem = "it is down" if node.is_down else node.mesh_problem
     return problem and f": {problem}"

@@ -22,7 +22,6 @@ from swarmpy.model.endpoints import Transport
 from swarmpy.model.mesh import MeshImpact, MeshNodeImpact, MeshPhase, MeshSpec
 from swarmpy.model.node import Node
 from swarmpy.model.reboot import NodeReboot
-from swarmpy.model.states import NodeState
 from swarmpy.model.validate.mesh import check_mesh, with_free_range
 
 
@@ -85,11 +84,11 @@ def impact(view: StoreView, cluster: Cluster) -> MeshImpact:
     assert cluster.spec.mesh is not None, "`converting` sets it"
     remaining = [] if cluster.mesh_status.phase is MeshPhase.ACTIVE else view.all(NODES)
     nodes = sorted((node for node in remaining if not (node.mesh and node.mesh.is_active)), key=lambda node: node.name)
-    live = [node for node in nodes if node.state is not NodeState.DOWN]
+    live = [node for node in nodes if not node.is_down]
     warnings = [
         f"node {node.name} is down, so it cannot be tested; when it returns, it has no tasks until it is on the mesh"
         for node in nodes
-        if node.state is NodeState.DOWN
+        if node.is_down
     ]
     warnings += reboot_requests.interruptions(view, live, "switches")
     return MeshImpact(cluster.spec.mesh, tuple(_node_impact(view, node) for node in live), tuple(bounded(warnings)))

@@ -30,7 +30,6 @@ from swarmpy.model.mesh import MeshPhase
 from swarmpy.model.node import Node
 from swarmpy.model.operation import Operation, OperationKind
 from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeState, UpgradeStep
 from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
@@ -177,7 +176,7 @@ def of_reboot(view: StoreView, node: Node, reboot: NodeReboot) -> Activity:
 
 
 def _turn_stage(node: Node, turn: NodeReboot) -> Stage:
-    is_given_up = turn.is_canceled and node.state is NodeState.DOWN
+    is_given_up = turn.is_canceled and node.is_down
     return Stage.IDLE if is_given_up else _TURN_STAGES[turn.step]
 
 

@@ -18,9 +18,9 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.desired_slots import is_shutting_down
 from swarmpy.model.issues import Remedy
 from swarmpy.model.members import describe_member_wait, has_members, missing_members
+from swarmpy.model.node import is_reachable
 from swarmpy.model.reboot import NodeReboot
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
 
 STATUS_REPORT_S: Final = 5.0
@@ -97,7 +97,7 @@ class Members:
 
     def is_up(self, task: Task) -> bool:
         node = self._view().get(NODES, task.node_id) if task.is_endpoint else None
-        return node is not None and node.state is not NodeState.DOWN and not is_shutting_down(node)
+        return is_reachable(node) and not is_shutting_down(node)
 
     def _is_trusted(self, task: Task) -> bool:
         """Return whether a task is up and can be expected to stay up.

@@ -18,7 +18,6 @@ from swarmpy.model import features
 from swarmpy.model.backup import BackupWork
 from swarmpy.model.node import Node
 from swarmpy.model.operation import Operation, OperationKind
-from swarmpy.model.states import Availability, NodeState
 
 
 class Operations:
@@ -130,7 +129,7 @@ def _drain(view: StoreView, node: Node) -> Operation | None:
 
     Return None for a node that is down, because such a node cannot report that its tasks have stopped.
     """
-    if node.spec.availability is not Availability.DRAIN or node.state is NodeState.DOWN:
+    if not node.is_drained or node.is_down:
         return None
     tasks = sorted(
         (task for task in view.find(TASKS, "node_id", node.id) if task.occupies_node), key=lambda task: task.id

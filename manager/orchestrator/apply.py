@@ -29,7 +29,7 @@ from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_status import RolloutStatus
 from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import NodeState, RunState, TaskState, UpdateState
+from swarmpy.model.states import RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.template import target_ports
 from swarmpy.model.verdict import VersionVerdict
@@ -287,7 +287,7 @@ def _with_history(tx: Transaction, task: Task) -> Task:
 
 def _mark_stopped(tx: Transaction, task: Task, action: StopTask, now: float) -> Task:
     node = tx.get(NODES, task.node_id) if task.is_wanted and task.desired_state is TaskState.READY else None
-    is_held_on_down_node = node is not None and node.state is NodeState.DOWN
+    is_held_on_down_node = node is not None and node.is_down
     task = msgspec.structs.replace(task, desired_state=action.desired, desired_reason=action.reason)
     if task.state > TaskState.PENDING and not is_held_on_down_node:
         return task

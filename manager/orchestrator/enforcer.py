@@ -24,9 +24,9 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.companions import readers_left_behind
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.yielding import Throttle, no_throttle
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.spec import Placement, TaskSpec
-from swarmpy.model.states import NodeState, TaskState, UpdateState
+from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
 
 _log = structlog.get_logger()
@@ -67,7 +67,7 @@ class ConstraintEnforcer:
     async def _check_node(self, node_id: str) -> None:
         view = self._store.view()
         node = view.get(NODES, node_id)
-        if node is None or node.state is NodeState.DOWN:
+        if not is_reachable(node):
             return
         found = find_violations(
             node,

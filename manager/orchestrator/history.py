@@ -10,11 +10,11 @@ from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.absence import awaits_confirmation
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.rollout_progress import stable_version
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
 _MIN_HISTORY_DURING_UPDATE: Final = 2
@@ -51,8 +51,7 @@ def can_be_removed(task: Task, get_node: NodeLookup, service: Service | None = N
     if is_gone(task, get_node):
         return True
     node = get_node(task.node_id)
-    is_down = node is None or node.state is NodeState.DOWN
-    return is_down and not awaits_confirmation(None if service is None else service.spec, task, node)
+    return not is_reachable(node) and not awaits_confirmation(None if service is None else service.spec, task, node)
 
 
 def expired_tasks(tasks: Sequence[Task], service: Service, limit: int, get_node: NodeLookup) -> list[Task]:

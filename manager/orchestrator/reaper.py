@@ -18,10 +18,10 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
 _YIELD_EVERY: Final = 100
@@ -108,7 +108,7 @@ class TaskReaper:
                     self._slots.add((task.service_id, task.slot_id))
 
     def _node_changed(self, change: RowChange[Node]) -> None:
-        if change.after is None or change.after.state is NodeState.DOWN:
+        if not is_reachable(change.after):
             for task in self._store.view().find(TASKS, "node_id", change.id):
                 if not task.is_wanted:
                     self._slots.add((task.service_id, task.slot_id))

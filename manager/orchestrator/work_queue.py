@@ -12,7 +12,7 @@ from swarmpy.model.absence import node_absence
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import Availability, NodeState, TaskState
+from swarmpy.model.states import Availability, TaskState
 from swarmpy.model.task import Task
 
 WHOLE_SERVICE: Final = SlotId()
@@ -88,7 +88,7 @@ class WorkQueue:
             return
         self.services |= self.global_jobs | self.rebalancing
         if before is not None and (
-            before.spec.availability is Availability.PAUSE or before.state is NodeState.DOWN or before.is_cordoned
+            before.spec.availability is Availability.PAUSE or before.is_down or before.is_cordoned
         ):
             # An update may have skipped this node's tasks.
             self.services |= self.global_services
@@ -171,7 +171,7 @@ def _service_inputs(service: Service) -> object:
 def _node_inputs(node: Node) -> object:
     """Return the fields of a node that determine whether tasks belong on it."""
     cordon = (node.maintenance_step, node.is_off_mesh)
-    return node.state is NodeState.DOWN, node.spec, node.addr, node.description, node.former_hostnames, cordon
+    return node.is_down, node.spec, node.addr, node.description, node.former_hostnames, cordon
 
 
 def affects_tasks(before: Node | None, after: Node | None) -> bool:
@@ -189,7 +189,7 @@ def affects_tasks(before: Node | None, after: Node | None) -> bool:
 
 def may_accept_tasks(before: Node | None, after: Node | None) -> bool:
     """Return whether a node change may allow that node to take over tasks from nodes that are down."""
-    if after is None or after.state is not NodeState.READY:
+    if after is None or not after.is_ready:
         return False
     return before is None or before.is_restarting or _node_inputs(before) != _node_inputs(after)
 

@@ -12,12 +12,11 @@ from swarmpy.manager.policy.pair_advice import (
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.ping import PathMeasurement, PingResult, PingStatus
-from swarmpy.model.states import NodeState
 
 
 def tested_address(node: Node, *, on_mesh: bool) -> str:
     """Return the address at which a node is tested; empty if it is down or has none."""
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         return ""
     if on_mesh or node.is_off_mesh:
         return node.mesh.address if node.mesh is not None and node.mesh.public_key else ""
@@ -26,13 +25,13 @@ def tested_address(node: Node, *, on_mesh: bool) -> str:
 
 def can_measure(node: Node) -> bool:
     """Return whether the node is ready and supports ping tests, in which it sends and acknowledges test datagrams."""
-    return node.state is NodeState.READY and Capability.PING in node.description.capabilities
+    return node.is_ready and Capability.PING in node.description.capabilities
 
 
 def untested_node(node: Node, *, on_mesh: bool) -> PingResult | None:
     """Return a result that explains why a node cannot test its own paths to other nodes; None if it can."""
     name = node.name or node.id
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         cause, fix = f"{name} is down, so its pairs were not tested", "see `swarmpy alert issues`"
         return PingResult(node.id, name, PingStatus.NODE_DOWN.value, cause=cause, fix=fix)
     if not tested_address(node, on_mesh=on_mesh):

@@ -10,10 +10,11 @@ from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.node import is_reachable
 from swarmpy.model.rollout_progress import is_withheld
 from swarmpy.model.route_status import RouteStatus
 from swarmpy.model.service import Service
-from swarmpy.model.states import ModeKind, NodeState
+from swarmpy.model.states import ModeKind
 from swarmpy.model.task import Task
 
 
@@ -50,7 +51,7 @@ def serving_tasks(view: StoreView, service: Service) -> Iterator[tuple[Task, Por
     aliases = aliases_by_version(view, service)
     for task in view.find(TASKS, "service_id", service.id):
         node = view.get(NODES, task.node_id) if task.is_discoverable else None
-        if node is not None and node.state is not NodeState.DOWN and not is_withheld(service, task):
+        if is_reachable(node) and not is_withheld(service, task):
             yield task, aliases.get(task.spec_version, {})
 
 

@@ -12,7 +12,6 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.helper_services import helped_name
 from swarmpy.model.node import Node
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.states import NodeState
 from swarmpy.model.swarm_image import SwarmImage, is_swarm_image
 from swarmpy.model.task import Task
 
@@ -81,7 +80,7 @@ def holders(view: StoreView, image: SwarmImage) -> list[Node]:
 
 def ready_holders(view: StoreView, image: SwarmImage) -> list[Node]:
     """Return the nodes that hold an image and are not down. A restarting node counts, since it is back soon."""
-    return [node for node in holders(view, image) if node.state is not NodeState.DOWN]
+    return [node for node in holders(view, image) if not node.is_down]
 
 
 def can_hold(node: Node) -> bool:

@@ -19,7 +19,7 @@ from swarmpy.model.members import has_members
 from swarmpy.model.mounts import local_mounts, writable_mounts
 from swarmpy.model.node import DrainImpact, Node
 from swarmpy.model.service import Service
-from swarmpy.model.states import Availability, NodeState, RestartCondition, UpdateOrder
+from swarmpy.model.states import Availability, RestartCondition, UpdateOrder
 from swarmpy.model.task import Task
 
 
@@ -49,7 +49,7 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
     for service, tasks in tasks_by_service(view, node):
         if service.name.casefold() not in with_data and not has_no_other_node(view, service, node):
             warnings.append(describe_interruption(view, node, service, tasks))
-    others = (other for other in view.all(NODES) if other.id != node.id and other.state is NodeState.READY)
+    others = (other for other in view.all(NODES) if other.id != node.id and other.is_ready)
     if not any(map(can_hold, others)) and (images := describe_last_copies(view, node)):
         warnings.append(f"{images}, and no other node can take it")
     return DrainImpact(warnings=tuple(bounded(list(filter(None, warnings)))), volumes=tuple(volumes))

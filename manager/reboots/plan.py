@@ -37,13 +37,13 @@ from swarmpy.manager.volumes.location import services_with_data
 from swarmpy.model.desired_slots import reports_shutdown
 from swarmpy.model.host_programs import ProgramFault, ProgramUse, describe_faults, faults_for
 from swarmpy.model.members import has_members, member_names
-from swarmpy.model.node import Capability, Node, turn_key
+from swarmpy.model.node import Capability, Node, is_reachable, turn_key
 from swarmpy.model.operation import OperationKind
 from swarmpy.model.reboot import NodeReboot, RebootStep
 from swarmpy.model.required_capabilities import program_uses
 from swarmpy.model.rollout_progress import is_canary, is_retired, rollout_stage
 from swarmpy.model.service import Service
-from swarmpy.model.states import Availability, NodeState, RestartCondition, UpdateState
+from swarmpy.model.states import Availability, RestartCondition, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.task_counts import count_tasks
 
@@ -188,7 +188,7 @@ def _waiting_for_data(view: StoreView, node: Node) -> Iterator[str]:
     """
     for service in services_with_data(view, node.id):
         for task in view.find(TASKS, "service_id", service.id):
-            is_placed = task.node_id and (task.node_id != node.id or node.state is not NodeState.DOWN)
+            is_placed = task.node_id and (task.node_id != node.id or not node.is_down)
             binding = affinity_of(view, task).binding if task.is_wanted and not is_placed else ()
             is_awaited = bool(binding) and binding[0].node_id == node.id
             if is_awaited and binding != affinity_of(view, task, ignores_reboots=True).binding:
@@ -214,12 +214,12 @@ class NodeRebootPlanner:
         if step is RebootStep.RECOVERING:
             return self.recover()
         has_rebooted = node.boot_id != self.reboot.boot_id  # whether or not the managers ordered it
-        if has_rebooted or (self.reboot.is_canceled and node.state is NodeState.DOWN):
+        if has_rebooted or (self.reboot.is_canceled and node.is_down):
             return self.proceed(RebootStep.RECOVERING)
         if step is RebootStep.FAILED:
             return None
-        if node.state is not NodeState.READY or reports_shutdown(node):
-            is_skipped = step is RebootStep.WAITING and node.state is NodeState.DOWN and node.manager is None
+        if not node.is_ready or reports_shutdown(node):
+            is_skipped = step is RebootStep.WAITING and node.is_down and node.manager is None
             return self.proceed(None, () if is_skipped else [f"waits for the node to come back{self._unlock_hint()}"])
         if step is RebootStep.REBOOTING:
             return self._order(leader_since_s)
@@ -288,7 +288,7 @@ class NodeRebootPlanner:
     def _missing_managers(self) -> Iterator[str]:
         responsive = responsive_members(self.raft)
         for node in sorted(self.view.find(NODES, "group", MANAGERS), key=lambda node: node.name):
-            if node.manager is not None and (node.manager.raft_id not in responsive or node.state is NodeState.DOWN):
+            if node.manager is not None and (node.manager.raft_id not in responsive or node.is_down):
                 yield f"waits for manager {node.name} to be reachable"
 
     def _updates(self) -> Iterator[str]:
@@ -317,7 +317,7 @@ class NodeRebootPlanner:
         yield from (f"waits for {name} to return to its data" for name in _waiting_for_data(self.view, self.node))
         if self.reboot.is_canceled:
             return
-        if self.node.state is not NodeState.READY:
+        if not self.node.is_ready:
             yield "waits for the node to come back"
         yield from self._missing_managers()
         for service_id, before in self.reboot.replicas.items():
@@ -331,7 +331,7 @@ class NodeRebootPlanner:
         """Return whether a task waits for its data on a node that the user has drained, so that it will not return."""
         binding = placement_affinity(self.view, task).binding if task.is_wanted and not task.node_id else ()
         home = self.view.get(NODES, binding[0].node_id) if binding else None
-        return home is not None and home.spec.availability is Availability.DRAIN
+        return home is not None and home.is_drained
 
     def _replicas_before(self) -> dict[str, int]:
         """Return, by service id, how many replicas must be ready again after the reboot.
@@ -364,7 +364,7 @@ class NodeRebootPlanner:
         With `at_once`, it is enough that the task is ready now.
         """
         node, service = self.view.get(NODES, task.node_id), self.view.get(SERVICES, task.service_id)
-        if not task.is_endpoint or service is None or node is None or node.state is NodeState.DOWN:
+        if not task.is_endpoint or service is None or not is_reachable(node):
             return False
         settle_s = 0.0 if at_once else min(service.spec.update.monitor_s, MAX_SETTLE_S)
         return all(abs(self.now_s - at) >= settle_s for at in (task.ready_since, node.updated_at))  # clocks may differ

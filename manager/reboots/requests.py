@@ -20,7 +20,6 @@ from swarmpy.model import features
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.operation import OperationKind
 from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.states import NodeState
 
 
 def check(view: StoreView, nodes: Sequence[Node], *, force: bool) -> None:
@@ -85,7 +84,7 @@ def _starts_over(node: Node) -> bool:
 
 def _problem(view: StoreView, node: Node, force: bool) -> str:
     description = node.description
-    if node.state is NodeState.DOWN or not node.boot_id:
+    if node.is_down or not node.boot_id:
         return "it is down"
     if Capability.REBOOT in description.capabilities:
         return next(plan.conflicts(view, node, NodeReboot(is_forced=force)), "")

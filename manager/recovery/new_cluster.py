@@ -188,7 +188,7 @@ def _clear_boot_id(node: Node) -> Node:
 
 def _unconfirmed(node: Node) -> Node:
     """Mark a worker as UNKNOWN after a restore, since it may be gone. It keeps its tasks, but gets no new tasks."""
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         return node
     message = "it has not connected since the swarm was restored"
     return msgspec.structs.replace(node, state=NodeState.UNKNOWN, message=message)

@@ -19,7 +19,7 @@ from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.mounts import is_single_replica
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL, listed_in, shareable_mounts
-from swarmpy.model.states import Availability, MountType, NodeState, TaskState
+from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.reasons import Reason
@@ -106,8 +106,7 @@ def predecessor_is_stopping(node_set: NodeSet, requirements: NodeRequirements) -
     """Return whether a removed service of the same name still has tasks on nodes that are up."""
     footprint = requirements.need
     return any(
-        info.of_name[footprint.service_name] > info.of_service[footprint.service_id]
-        and info.node.state is not NodeState.DOWN
+        info.of_name[footprint.service_name] > info.of_service[footprint.service_id] and not info.node.is_down
         for info in node_set.nodes.values()
     )
 
@@ -166,7 +165,7 @@ class _NodesWithPlannedTasks:
 
     def will_have_capacity(self, task: Task, node_id: str) -> bool:
         """Return whether the node will take the task once the tasks that are on their way out have stopped."""
-        if node_id not in self._node_set.nodes or unavailable_reason(self._node_set.nodes[node_id]):
+        if node_id not in self._node_set.nodes or not self._node_set.nodes[node_id].node.takes_tasks:
             return False
         outgoing = filter(self._is_outgoing, self._view.find(TASKS, "node_id", node_id))
         freed = self._footprints((*self._predecessors(task), *outgoing), node_id)
@@ -180,7 +179,7 @@ class _NodesWithPlannedTasks:
         writer while the node was down.
         """
         info = self._node_set.nodes.get(claims[0].node_id)
-        if self._requirements.is_start_first or info is None or unavailable_reason(info):
+        if self._requirements.is_start_first or info is None or not info.node.takes_tasks:
             return False
         writers = (self._view.get(TASKS, claim.task_id) for claim in claims)
         return any(
@@ -226,14 +225,9 @@ class _NodesWithPlannedTasks:
 
 
 def _returns_shortly(info: NodeInfo | None) -> bool:
-    return info is not None and info.node.is_restarting and info.node.spec.availability is Availability.ACTIVE
+    return info is not None and info.node.is_restarting and info.node.is_in_service
 
 
 def unavailable_reason(info: NodeInfo) -> str:
     """Return why the node takes no tasks, apart from a restart of its swarmpyd; empty if it takes some."""
-    if info.node.is_cordoned:
-        return f"the node is {info.node.cordon_reason}"
-    if info.node.state is NodeState.DOWN:
-        return "the node is down"
-    reasons = {Availability.DRAIN: "the node is drained", Availability.PAUSE: "the node is paused"}
-    return reasons.get(info.node.spec.availability, "")
+    return "" if info.node.takes_tasks else f"the node is {info.node.no_tasks_reason}"

@@ -12,11 +12,9 @@ from swarmpy.manager.policy import pending_reasons
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.scheduler.nodes import NodeInfo, TaskFootprint, task_footprint
 from swarmpy.model.constraints import SERVICE, Constraint, matches, parse, spread_key
-from swarmpy.model.node import Node
 from swarmpy.model.required_capabilities import blocking_faults, explain_missing_capabilities, needed_capabilities
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import NO_RESOURCES
-from swarmpy.model.states import Availability, NodeState
 from swarmpy.reasons import Reason
 
 _NOT_READY: Final = PendingReason("not ready", (Reason.NODE_NOT_READY,))
@@ -75,20 +73,15 @@ class NodeRequirements:
 Filter = Callable[[NodeRequirements, NodeInfo], PendingReason | None]
 
 
-def accepts_tasks(node: Node) -> bool:
-    """Return whether a node is ready and available for new tasks."""
-    return node.state is NodeState.READY and node.spec.availability is Availability.ACTIVE and not node.is_cordoned
-
-
 def check_ready(_requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:
-    if info.node.state is not NodeState.READY:
-        return _NOT_READY
-    if info.node.spec.availability is not Availability.ACTIVE:
-        return _NOT_ACTIVE
-    if not info.node.is_cordoned:
+    if info.node.takes_tasks_now:
         return None
+    if not info.node.is_ready:
+        return _NOT_READY
+    if not info.node.is_in_service:
+        return _NOT_ACTIVE
     cause = Reason.NODE_OFF_MESH if info.node.is_off_mesh else Reason.NODE_NOT_READY
-    return PendingReason(info.node.cordon_reason, (cause,))
+    return PendingReason(info.node.no_tasks_reason, (cause,))
 
 
 def check_capabilities(requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:

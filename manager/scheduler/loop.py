@@ -25,7 +25,7 @@ from swarmpy.manager.scheduler.data_locality import (
     start_nodes,
 )
 from swarmpy.manager.scheduler.explain import explain_nodes
-from swarmpy.manager.scheduler.filters import NodeRequirements, accepts_tasks
+from swarmpy.manager.scheduler.filters import NodeRequirements
 from swarmpy.manager.scheduler.moves import plan_rebalance
 from swarmpy.manager.scheduler.nodes import NodeSet, TaskAllocation, TaskFootprint, task_footprint
 from swarmpy.manager.scheduler.only_copy import tasks_behind_other_copy
@@ -61,7 +61,7 @@ from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import rollout_stage
 from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.states import NodeState, TaskState, UpdateOrder
+from swarmpy.model.states import TaskState, UpdateOrder
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import NodeVerdict
 from swarmpy.reasons import Reason
@@ -516,7 +516,7 @@ def _may_unblock_tasks(change: RowChange[Node]) -> bool:
     before, after = change.before, change.after
     if before is None or after is None:
         return True
-    if after.state is not NodeState.READY:
+    if not after.is_ready:
         return (before.state, before.absence) != (after.state, after.absence)
     if (before.maintenance_step, before.is_off_mesh) != (after.maintenance_step, after.is_off_mesh):
         return True
@@ -535,7 +535,7 @@ def _assign_tasks(
         skipped, transfers, deploys = [], holding_transfers(tx), holding_deploys(tx)
         for task_id, node_id in nodes.items():
             task, node = tx.get(TASKS, task_id), tx.get(NODES, node_id)
-            if task is None or not is_waiting(task) or node is None or not accepts_tasks(node):
+            if task is None or not is_waiting(task) or node is None or not node.takes_tasks_now:
                 skipped.append(task_id)
                 continue
             # Since the node was chosen, a volume transfer or a deploy may have begun to hold the task back.

@@ -20,10 +20,8 @@ from swarmpy.model.node import Node
 from swarmpy.model.service import Move, Service
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import (
-    Availability,
     ModeKind,
     MountType,
-    NodeState,
     PlacementStrategy,
     TaskState,
     VolumeAffinity,
@@ -142,7 +140,7 @@ def _movable_tasks(tasks: Iterable[Task], nodes: Mapping[str, NodeInfo]) -> dict
 
 def _can_move_from(node: Node) -> bool:
     """Return whether tasks can be moved off a node: it is ready and not already being drained."""
-    return node.state is NodeState.READY and node.spec.availability is not Availability.DRAIN
+    return node.is_ready and not node.is_drained
 
 
 def describe_local_data(task: TaskSpec) -> str:

@@ -17,7 +17,6 @@ from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.absence import may_run_tasks
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -40,6 +39,6 @@ def tasks_behind_other_copy(
 
 def _waiting_reason(node: Node) -> PendingReason:
     message = f"waits for the earlier copy on node {node.name} to stop"
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         message += f"; if that node is off, run `swarmpy node confirm-off {shlex.quote(node.name)}`"
     return PendingReason(message, (Reason.WAITING_FOR_OTHER_COPY,))

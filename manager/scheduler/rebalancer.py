@@ -10,7 +10,6 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.manager.policy.rebalance import RebalancePlan, is_rebalancing, rebalance_blocker, start_rebalance
-from swarmpy.manager.scheduler.filters import accepts_tasks
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
@@ -80,7 +79,7 @@ class Rebalancer:
                 self._track_node(change.id, change.after)
 
     def _track_node(self, node_id: str, node: Node | None) -> None:
-        if node is None or not accepts_tasks(node) or blocking_faults(node.description.program_faults, TaskSpec()):
+        if node is None or not node.takes_tasks_now or blocking_faults(node.description.program_faults, TaskSpec()):
             self._available_since_s.pop(node_id, None)
             self._new.discard(node_id)
         elif node_id not in self._available_since_s:

@@ -12,9 +12,9 @@ from swarmpy.manager.stats.routes import RouteRates, RouteTotals
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import AppProtocol, PublishMode
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.stats import NodeStats, ServiceStats, TaskStats, TrafficTotals, Usage
 from swarmpy.model.stats_report import ResourceSample, StatsReport, Traffic
 from swarmpy.model.task import Task
@@ -159,7 +159,7 @@ class NodeStatsTable:
 
     def _current(self, view: StoreView, node_id: str, now_s: float) -> NodeStatsSample | None:
         sample, node = self._samples.get(node_id), view.get(NODES, node_id)
-        if sample is None or node is None or node.state is NodeState.DOWN:
+        if sample is None or not is_reachable(node):
             return None
         return sample if now_s - sample.received_s <= MAX_MISSED_REPORTS * sample.report.period_s else None
 
@@ -189,7 +189,7 @@ class NodeStatsTable:
         )
 
     def _why_unknown(self, node: Node) -> str:
-        if node.state is NodeState.DOWN:
+        if node.is_down:
             return "the node is down"
         if node.id in self._invalid:
             return "the node's last sample was invalid: see the leader's log"

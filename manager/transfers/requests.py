@@ -27,10 +27,10 @@ from swarmpy.manager.volumes.users import (
     mounted_volumes,
 )
 from swarmpy.model import features
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.shared_volumes import covers, shareable_mounts
 from swarmpy.model.spec import Resources
-from swarmpy.model.states import Availability, NodeState, RestartCondition, enum_name
+from swarmpy.model.states import Availability, RestartCondition, enum_name
 from swarmpy.model.volume_transfer import UNSAFE_RECEIVER, TransferKind, TransferStep, VolumeTransfer
 
 _MAX_ROWS: Final = MAX_CHANGES - 10
@@ -98,13 +98,13 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
     nodes = [node]
     if transfer.kind is TransferKind.MOVE:
         source = view.get(NODES, transfer.old_node_id)
-        if source is None or source.state is NodeState.DOWN:
+        if not is_reachable(source):
             yield f"node {transfer.old_node_name}, which has the data, is down or removed: bring it back, or restore"
         elif source.id == node.id:
             yield "the data is there already"
         else:
             nodes.append(source)
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         yield "the node is down"
     if node.is_unconfirmed:
         yield "it has not connected since the swarm was restored: wait for it, or add another node"

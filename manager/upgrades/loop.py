@@ -24,7 +24,6 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.upgrades import plan
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import NOT_INSTALLED, UPGRADE_ID, NodeUpgrade, Upgrade, UpgradeStep, upload_name
 
 if TYPE_CHECKING:
@@ -128,7 +127,7 @@ class UpgradeRunner:
         async with self._connect(entry.node_id) as releases:
             while self._clock.monotonic() < deadline_s:
                 node = self._store.view().get(NODES, entry.node_id)
-                if node is None or (node.state is NodeState.DOWN and entry.step is UpgradeStep.PENDING):
+                if node is None or (node.is_down and entry.step is UpgradeStep.PENDING):
                     return replace(entry, step=UpgradeStep.SKIPPED, message=plan.absence(node))
                 try:
                     if outcome := await step(upgrade, entry, node, releases):

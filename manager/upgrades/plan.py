@@ -34,7 +34,6 @@ from swarmpy.manager.membership.group import responsive_members
 from swarmpy.manager.membership.restarts import HandOver, may_restart, member_id_of
 from swarmpy.manager.raft.types import RaftStatus
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import NodeUpgrade, Upgrade, UpgradeState, UpgradeStep
 
 MAX_STAGING: Final = 4
@@ -102,7 +101,7 @@ def next_action(upgrade: Upgrade, nodes: Mapping[str, Node], raft: RaftStatus, t
         return _skip_absent(upgrade, pending, nodes) or Stage(pending)
     if upgrade.state is not UpgradeState.UPGRADING:
         return None
-    extended = with_new_nodes(upgrade, (node for node in nodes.values() if node.state is NodeState.READY))
+    extended = with_new_nodes(upgrade, (node for node in nodes.values() if node.is_ready))
     if extended != upgrade:
         return SavePlan(extended)
     return _plan_switch(upgrade, upgrade.nodes_at(UpgradeStep.STAGED), nodes, raft, turn_wait)
@@ -224,4 +223,4 @@ def absence(node: Node | None) -> str:
     """Return why a node cannot take part now, or "" if it can."""
     if node is None:
         return "it was removed from the swarm"
-    return "it was down" if node.state is NodeState.DOWN else ""
+    return "it was down" if node.is_down else ""

@@ -14,7 +14,6 @@ from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.manager.upgrades.plan import with_new_nodes, with_nodes
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import (
     UPGRADE_ID,
     NodeUpgrade,
@@ -86,7 +85,7 @@ def _check_archives(archives: Sequence[UpgradeArchive]) -> None:
 
 
 def _node_problem(node: Node, upgrade: Upgrade) -> str:
-    is_skipped = node.state is NodeState.DOWN or Capability.UPGRADE not in node.description.capabilities
+    is_skipped = node.is_down or Capability.UPGRADE not in node.description.capabilities
     return manager_problem(node) or ("" if is_skipped else upgrade.mismatch(node))
 
 

@@ -38,7 +38,7 @@ from swarmpy.model.mounts import is_kept_by_default, is_per_slot, local_mounts, 
 from swarmpy.model.node import Node
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import Mount
-from swarmpy.model.states import Availability, MountType, NodeState, TaskState, VolumeAffinity
+from swarmpy.model.states import MountType, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
 
@@ -160,14 +160,14 @@ def is_rebooting(node: Node | None) -> bool:
 
     Such a node will take its tasks back. A drained node does not count, because the user wants its tasks to move.
     """
-    if node is None or node.spec.availability is Availability.DRAIN:
+    if node is None or node.is_drained:
         return False
-    is_joining_mesh = node.is_off_mesh and node.state is not NodeState.DOWN
+    is_joining_mesh = node.is_off_mesh and not node.is_down
     return is_joining_mesh or (node.maintenance is not None and node.maintenance.has_begun)
 
 
 def _is_away(node: Node | None) -> bool:
-    return node is not None and (node.state is not NodeState.READY or is_shutting_down(node))
+    return node is not None and (not node.is_ready or is_shutting_down(node))
 
 
 def _mounted_copies(

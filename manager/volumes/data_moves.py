@@ -26,11 +26,11 @@ from swarmpy.model.helper_services import is_helper
 from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.members import has_members, member_names, missing_members
 from swarmpy.model.mounts import is_kept_by_default, local_mounts, normalize_path
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volumes
 from swarmpy.model.spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
-from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, TaskState, UpdateOrder, VolumeAffinity
+from swarmpy.model.states import ModeKind, MountType, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
 from swarmpy.registry.reference import is_from_tag
@@ -258,7 +258,7 @@ def _group_warnings(view: StoreView, service: Service, group: VolumeGroup) -> It
 def _drain_wait_warnings(view: StoreView, service: Service, node: Node) -> Iterator[str]:
     tasks = view.find(TASKS, "service_id", service.id)
     here = sorted({task.slot for task in tasks if task.node_id == node.id and task.is_endpoint})
-    if not here or node.state is NodeState.DOWN or not has_members(service.spec):
+    if not here or node.is_down or not has_members(service.spec):
         return
     missing = _missing_members(view, service)
     if held := here if missing else here[1:]:
@@ -287,10 +287,8 @@ def placement_obstacle(task: TaskSpec, node: Node | None, replicas: int) -> str:
     """Return why a node cannot run this many replicas, whatever else runs there; empty if it can."""
     if node is None:
         return "the node was removed"
-    if node.state is NodeState.DOWN:
-        return "the node is down"
-    if node.spec.availability is not Availability.ACTIVE:
-        return "the node is drained" if node.spec.availability is Availability.DRAIN else "the node is paused"
+    if not node.is_in_service:
+        return f"the node is {node.out_of_service_reason}"
     if 0 < task.placement.max_replicas < replicas:
         return "the node has its maximum of replicas"
     have, need = node.description.resources, task.reservations
@@ -417,8 +415,7 @@ def _missing_members(view: StoreView, service: Service) -> list[int]:
     """
 
     def is_serving(task: Task) -> bool:
-        node = view.get(NODES, task.node_id)
-        return task.is_endpoint and node is not None and node.state is not NodeState.DOWN
+        return task.is_endpoint and is_reachable(view.get(NODES, task.node_id))
 
     tasks = _tasks(view, service) if has_members(service.spec) else ()
     return sorted(missing_members(service, tasks, is_serving)) if any(map(is_serving, tasks)) else []
@@ -427,14 +424,13 @@ def _missing_members(view: StoreView, service: Service) -> list[int]:
 def has_no_other_node(view: StoreView, service: Service, node: Node) -> bool:
     placement = service.spec.task.placement
     return not service.spec.mode.kind.is_global and not any(
-        other.id != node.id and other.state is NodeState.READY and _keeps_tasks(placement, other)
+        other.id != node.id and other.is_ready and other.is_in_service and _fits(placement, other)
         for other in view.all(NODES)
-        if other.spec.availability is Availability.ACTIVE
     )
 
 
 def _keeps_tasks(placement: Placement, node: Node) -> bool:
-    return node.spec.availability is not Availability.DRAIN and _fits(placement, node)
+    return not node.is_drained and _fits(placement, node)
 
 
 def _fits(placement: Placement, node: Node) -> bool:

@@ -36,7 +36,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.shared_volumes import GROUP_LABEL, listed_in, shareable_mounts, shareable_volumes
 from swarmpy.model.spec import STACK_LABEL, Mount
-from swarmpy.model.states import Availability, NodeState, VolumeAffinity
+from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume import OWNER_LABEL
 from swarmpy.model.volume_claim import VolumeClaim, slot_key
@@ -316,7 +316,7 @@ class VolumeGroup:
         node = self._view.get(NODES, node_id)
         if node is None or is_rebooting(node):
             return node is None
-        return node.state is NodeState.DOWN or node.spec.availability is Availability.DRAIN or is_shutting_down(node)
+        return node.is_down or node.is_drained or is_shutting_down(node)
 
 
 def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None:

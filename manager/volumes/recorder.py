@@ -28,8 +28,9 @@ from swarmpy.manager.volumes.reports import depends_on_other_nodes, rejoined_hos
 from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model import features
 from swarmpy.model.mounts import local_mounts
+from swarmpy.model.node import is_reachable
 from swarmpy.model.service import DataLeftBehind
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
@@ -127,7 +128,7 @@ class VolumeClaimRecorder:
             elif task.state >= TaskState.STARTING and _has_local_mounts(view, task):
                 self._tasks.add(task.id)
         for node_change in commit.changes_to(NODES):
-            if node_change.after is None or node_change.after.state is NodeState.DOWN:
+            if not is_reachable(node_change.after):
                 self._nodes.update((node_change.id, *self._dependent_nodes))
         for claim_change in commit.changes_to(VOLUME_CLAIMS):
             if claim_change.before is not None and claim_change.before.is_left_behind:

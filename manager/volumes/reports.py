@@ -24,7 +24,6 @@ from swarmpy.manager.volumes.location import is_orphaned
 from swarmpy.manager.volumes.users import active_transfer, current_claims, is_away
 from swarmpy.model import features
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.states import NodeState
 from swarmpy.model.volume_claim import OtherCopy, VolumeClaim, slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.rpc.convert import from_proto
@@ -93,7 +92,7 @@ def depends_on_other_nodes(view: StoreView, claim: VolumeClaim) -> bool:
 
 def _is_yet_to_report(node: Node, reports: Mapping[str, VolumeReport]) -> bool:
     has_volumes = Capability.CONTAINER in node.description.capabilities
-    return has_volumes and node.state is not NodeState.DOWN and node.id not in reports
+    return has_volumes and not node.is_down and node.id not in reports
 
 
 def _is_from_snapshot(view: StoreView, claim: VolumeClaim) -> bool:

@@ -12,10 +12,10 @@ from swarmpy.manager.volumes.location import Slot, claims_by, expand_source, is_
 from swarmpy.model.hook import owner_name
 from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.spec import Mount
-from swarmpy.model.states import MountType, NodeState, TaskState, VolumeAffinity
+from swarmpy.model.states import MountType, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.model.volume_transfer import VolumeTransfer
@@ -74,8 +74,7 @@ def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUs
 
 
 def is_away(view: StoreView, node_id: str) -> bool:
-    node = view.get(NODES, node_id)
-    return node is None or node.state is NodeState.DOWN
+    return not is_reachable(view.get(NODES, node_id))
 
 
 def require_stopped(view: StoreView, volumes: Collection[str], node_id: str) -> None:

@@ -17,7 +17,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.members import describe_wait
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
-from swarmpy.model.states import Availability, NodeState
+from swarmpy.model.states import Availability
 from swarmpy.model.task import Task
 from swarmpy.model.task_waits import find_waits
 
@@ -55,7 +55,7 @@ async def drain(client: _Client, clock: Clock, ref: str, on_wait: Callable[[str]
     since_s = clock.monotonic()
     while True:
         node = await client.nodes.get(node.id)
-        if node.spec.availability is not Availability.DRAIN:
+        if not node.is_drained:
             raise precondition(f"the availability of node {node.name} was changed during its drain")
         services = {service.service.id: service.service for service in await client.services.list()}
         moved = await client.tasks.list(affected) if present else []
@@ -96,7 +96,7 @@ def _waits(
     node: Node, remaining: Collection[Task], successors: Collection[Task], services: Mapping[str, Service]
 ) -> Iterator[str]:
     """Yield what a drain still waits for. A node that is down cannot report that its tasks have stopped."""
-    for task in sorted(remaining, key=lambda task: task.id) if node.state is not NodeState.DOWN else ():
+    for task in sorted(remaining, key=lambda task: task.id) if not node.is_down else ():
         if task.occupies_node:
             held = describe_wait(services[task.service_id]) if task.service_id in services else ""
             yield held or f"waits for {_name(task, services)} to leave"
@@ -108,7 +108,7 @@ def _waits(
 def _held_by_node(node: Node, tasks: Collection[Task], services: Mapping[str, Service], now: float) -> dict[str, str]:
     """Return the replicas that stay on a node because it is down, each with the reason, by `Task.slot_key`."""
     held = {}
-    for service in services.values() if node.state is NodeState.DOWN else ():
+    for service in services.values() if node.is_down else ():
         own = [task for task in tasks if task.service_id == service.id]
         for wait in find_waits(service, own, {node.id: node}.get, now):
             if not wait.is_for_data:
@@ -132,17 +132,11 @@ async def _awaited_copy(client: _Client, node: Node) -> str:
 
     An image is not waited for if no other node can store a copy.
     """
-    if not node.description.image_port or node.state is NodeState.DOWN:
+    if not node.description.image_port or node.is_down:
         return ""
     held = [status.image for status in await client.swarm_images.list() if node.id in status.image.holders]
     others = await client.nodes.list() if held else []
-    takers = {
-        other.id
-        for other in others
-        if other.description.image_port
-        and other.state is NodeState.READY
-        and other.spec.availability is not Availability.DRAIN
-    }
+    takers = {other.id for other in others if other.description.image_port and other.is_ready and not other.is_drained}
     for image in held:
         if takers.difference(image.holders):
             return f"waits for a copy of {image.id}" + (f": {image.problem}" if image.problem else "")

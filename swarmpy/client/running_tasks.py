@@ -9,7 +9,7 @@ from swarmpy.client.selection import TaskFilter
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.base import Model
-from swarmpy.model.states import NodeState, TaskState, enum_name
+from swarmpy.model.states import TaskState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -77,7 +77,7 @@ async def find_running_tasks(
     # List the nodes only if some task may be on a down node. The managers do not count such a task as running, so their
     # count is then lower than the number of running tasks found here.
     if nodes is not None and len(ranked) > 1 and listed.status.running < sum(map(is_running, found)):
-        down = {node.id for node in await nodes.list() if node.state is NodeState.DOWN}
+        down = {node.id for node in await nodes.list() if node.is_down}
         ranked.sort(key=lambda task: task.node_id in down)
     if not ranked:
         where = f" in slot {slot}" if slot else ""

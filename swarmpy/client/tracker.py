@@ -38,7 +38,7 @@ from swarmpy.model.run_once import has_finished_a_batch, restart_policy
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import NodeState, RestartCondition, TaskState, UpdateState
+from swarmpy.model.states import RestartCondition, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.task_waits import find_waits
 from swarmpy.model.template import lasting_template, target_ports, task_template
@@ -370,7 +370,7 @@ class ProgressTracker:
     def _outage(self, task: Task) -> str:
         """Return a message if the task's node is down. The task itself still shows its last reported state."""
         node = self._nodes.get(task.node_id)
-        return f"node {node.name} is down" if node is not None and node.state is NodeState.DOWN else ""
+        return f"node {node.name} is down" if node is not None and node.is_down else ""
 
     def _node_wait(self) -> str:
         """Describe the first task that waits for a down node. Tasks that wait for their data there are left out."""

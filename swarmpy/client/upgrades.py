@@ -13,7 +13,6 @@ from swarmpy.api.v1 import upgrades_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeAction, UpgradeArchive
 from swarmpy.rpc.convert import fill, from_proto
 
@@ -129,7 +128,7 @@ class Upgrades:
         sizes = {archive: path.stat().st_size for archive, path in archives.items()}
 
         async def check(node: Node) -> str:
-            if node.state is not NodeState.READY or (archive := plan.archive_for(node)) is None:
+            if not node.is_ready or (archive := plan.archive_for(node)) is None:
                 return ""
             async with limit:
                 return await self._on_node(node.id).find_space_problem(archive, sizes[archive])

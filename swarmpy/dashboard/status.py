@@ -15,7 +15,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import awaited_action, awaits_promotion, rollout_stage
 from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import Service
-from swarmpy.model.states import Availability, NodeState, RunState, TaskState, UpdateState, enum_name
+from swarmpy.model.states import Availability, RunState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.task_waits import find_waits
 
@@ -168,7 +168,7 @@ def task_badge(mirror: ClusterMirror, task: Task) -> Badge:
     if task.state.is_stopped:
         return Badge(BadgeColor.IDLE, label)
     node = mirror.nodes.get(task.node_id)
-    if node is not None and node.state is NodeState.DOWN:
+    if node is not None and node.is_down:
         return Badge(BadgeColor.BAD, "Node down")
     if not task.is_wanted:
         return Badge(BadgeColor.IDLE, "Stopping")
@@ -182,15 +182,15 @@ def task_badge(mirror: ClusterMirror, task: Task) -> Badge:
 
 
 def node_badge(node: Node) -> Badge:
-    if node.is_away_for_reboot or (node.is_cordoned and node.state is not NodeState.DOWN):
+    if node.is_away_for_reboot or (node.is_cordoned and not node.is_down):
         return Badge(BadgeColor.WARN, (node.reboot.status_text if node.reboot else node.cordon_reason).capitalize())
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         return Badge(BadgeColor.BAD, "Down")
     if node.is_restarting:
         return Badge(BadgeColor.WARN, node.status_text)
     if node.spec.availability is Availability.ACTIVE:
         return Badge(BadgeColor.GOOD, "Ready")
-    return Badge(BadgeColor.IDLE, "Drained" if node.spec.availability is Availability.DRAIN else "Paused")
+    return Badge(BadgeColor.IDLE, "Drained" if node.is_drained else "Paused")
 
 
 def node_role(node: Node) -> str:

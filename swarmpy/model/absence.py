@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
 JOB_WAIT_S: Final = 300.0
@@ -82,7 +82,7 @@ def node_absence(node: Node) -> NodeAbsence | None:
 
     Swarms below feature level 11 store no such record, so one is derived from the node's last update.
     """
-    if node.state is not NodeState.DOWN:
+    if not node.is_down:
         return None
     return node.absence or NodeAbsence(since=node.updated_at)
 
@@ -98,7 +98,7 @@ def awaits_confirmation(spec: ServiceSpec | None, task: Task, node: Node | None)
     `spec` is None if the task's service was removed.
     """
     is_only_copy = task.at_most_one if spec is None else spec.at_most_one
-    return is_only_copy and node is not None and node.state is NodeState.DOWN and _may_run(task, node)
+    return is_only_copy and node is not None and node.is_down and _may_run(task, node)
 
 
 def rule_on_task(

@@ -11,7 +11,6 @@ from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.shared_volumes import can_run_on, covers, peak_tasks, total_reservations
 from swarmpy.model.spec import PortSpec, ServiceSpec
-from swarmpy.model.states import Availability, NodeState
 
 
 class Obstacle(NamedTuple):
@@ -23,9 +22,8 @@ class Obstacle(NamedTuple):
 
 
 def available_nodes(nodes: Iterable[Node]) -> list[Node]:
-    """Return the nodes that take new tasks, now or after a restart, in order of name."""
-    active = (node for node in nodes if node.spec.availability is Availability.ACTIVE)
-    return sorted((node for node in active if node.state is not NodeState.DOWN), key=lambda node: node.name)
+    """Return the nodes that are in service, in order of name."""
+    return sorted((node for node in nodes if node.is_in_service), key=lambda node: node.name)
 
 
 def common_nodes(specs: Sequence[ServiceSpec], nodes: Iterable[Node]) -> list[Node]:

@@ -10,7 +10,6 @@ from swarmpy.model.constraints import matches, parse
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.reboot import RebootStep
 from swarmpy.model.spec import Placement
-from swarmpy.model.states import Availability, NodeState
 
 RUNTIME_CAPABILITIES: Final = frozenset({Capability.PROCESS, Capability.CONTAINER})
 """A node that can run tasks has at least one of these capabilities."""
@@ -46,16 +45,16 @@ def desired_state_for_node(placement: Placement, node: Node | None, node_id: str
     """Return a global service's desired state for one node. `node` is None if it was removed."""
     if node is None:
         return DesiredSlot(DesiredSlotState.GONE, f"node {node_id} was removed")
-    if node.spec.availability is Availability.DRAIN:
+    if node.is_drained:
         return DesiredSlot(DesiredSlotState.EMPTY, f"node {node.name} is drained")
-    if node.state is NodeState.DOWN:
+    if node.is_down:
         return LEFT  # the node may just be overloaded, and no other node can take its task
     if is_shutting_down(node):
         return DesiredSlot(DesiredSlotState.EMPTY, shutdown_reason(node))
     problem = explain_placement_mismatch(placement, node)
     if problem is not None:
         return DesiredSlot(DesiredSlotState.EMPTY, problem)
-    return LEFT if node.spec.availability is Availability.PAUSE or node.is_cordoned else HELD
+    return HELD if node.takes_tasks else LEFT
 
 
 def desired_node_ids(placement: Placement, nodes: Iterable[Node]) -> set[str]:

@@ -15,7 +15,7 @@ from swarmpy.model.rollout_progress import describe_rollout, rollout_stage
 from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import peak_tasks
-from swarmpy.model.states import NodeState, TaskState, UpdateState, enum_name
+from swarmpy.model.states import TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import Upgrade
 from swarmpy.model.volume_transfer import VolumeTransfer
@@ -115,8 +115,8 @@ def node_events(before: Node, after: Node, at: float) -> Iterator[NodeEvent]:
     def event(action: str, message: str = "") -> NodeEvent:
         return _event("node", action, after.id, at, {"name": after.name}, message)
 
-    if (after.state is NodeState.DOWN) != (before.state is NodeState.DOWN):
-        yield event("down", after.message) if after.state is NodeState.DOWN else event("up")
+    if after.is_down != before.is_down:
+        yield event("down", after.message) if after.is_down else event("up")
     if before.manager is not None and after.manager is not None:
         if after.manager.reachable != before.manager.reachable:
             yield event("reachable" if after.manager.reachable else "unreachable")

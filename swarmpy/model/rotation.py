@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 from swarmpy.model.cluster import RootCA
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.states import NodeRole
 
 
 def issuing_digest(root_ca: RootCA) -> str:
@@ -53,7 +53,7 @@ def _expired_while_down(node: Node, now_s: float) -> bool:
 
     A returning manager is not affected: it issues itself a new certificate from its stored state.
     """
-    is_down_worker = node.state is NodeState.DOWN and node.role is NodeRole.WORKER
+    is_down_worker = node.is_down and node.role is NodeRole.WORKER
     return is_down_worker and node.security is not None and node.security.expires_at <= now_s
 
 

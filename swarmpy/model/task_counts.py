@@ -10,7 +10,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import ModeKind, NodeState, TaskState
+from swarmpy.model.states import ModeKind, TaskState
 from swarmpy.model.task import Task
 
 
@@ -41,7 +41,7 @@ def count_tasks(
         # Enum members are singletons, and comparing by identity is twice as fast as by value.
         if task.desired_state is TaskState.RUNNING and task.state is TaskState.RUNNING:
             node = get_node(task.node_id)
-            if node is None or node.state is not NodeState.DOWN:  # tasks on a down node keep a stale RUNNING state
+            if node is None or not node.is_down:  # tasks on a down node keep a stale RUNNING state
                 running += 1
                 ready += task.ready and not is_withheld(service, task) and not task.serves_no_port
         if task.pinned_to and task.is_wanted:

@@ -10,7 +10,6 @@ from swarmpy.model.absence import JOB_WAIT_S, NETWORK_WAIT_S, FateDecision, Slot
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
 from swarmpy.model.task import Task
 
 
@@ -68,7 +67,7 @@ def find_waits(
             is, so they pass None, and the service's settings decide.
     """
     nodes = ((task, get_node(task.node_id)) for task in tasks if task.occupies_node)
-    silent = [(task, node) for task, node in nodes if node is not None and node.state is NodeState.DOWN]
+    silent = [(task, node) for task, node in nodes if node is not None and node.is_down]
     if not silent:
         return []
     latest = {task.slot_id: task for task in sorted(tasks, key=lambda task: task.created_at) if task.is_wanted}

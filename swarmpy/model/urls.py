@@ -12,7 +12,6 @@ from swarmpy.model.endpoints import WILDCARD_ADDRESS, AppProtocol, PublishMode, 
 from swarmpy.model.node import Node, client_addresses
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
 
 _TLS_PORTS: Final = frozenset({443, 8443})
 NON_HTTP_PORTS: Final = frozenset(
@@ -56,7 +55,7 @@ def port_url(port: ServicePort, host: str) -> str:
 
 def port_urls(service: Service, nodes: Iterable[Node]) -> list[str]:
     """Return the URL on a ready node for each web port that the load balancer publishes."""
-    serving = (node for node in nodes if node.state is NodeState.READY and not node.is_off_mesh)
+    serving = (node for node in nodes if node.is_ready and not node.is_off_mesh)
     any_node = min((client_addresses(node)[0] for node in serving if node.addr), default="")
     urls = []
     for port in service.endpoint.ports:

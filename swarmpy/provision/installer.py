@@ -27,7 +27,7 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.firewall import manager_rule
 from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.node import Node
-from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
+from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.model.version_order import version_key
 from swarmpy.provision import checks, firewall, programs
 from swarmpy.provision.archive import ReleaseArchive, find_archives
@@ -403,7 +403,7 @@ class Installer:
         async def is_ready() -> bool:
             node = await cluster.nodes.get(node_id)
             is_voter = node.manager is not None and node.manager.reachable and not node.manager.learner
-            return node.state is NodeState.READY and (is_voter or role is NodeRole.WORKER)
+            return node.is_ready and (is_voter or role is NodeRole.WORKER)
 
         await self._wait(is_ready, "it has joined, but is not ready: see `journalctl -u swarmpyd` there")
 

@@ -29,7 +29,7 @@ from swarmpy.model.node import Capability, Node
 from swarmpy.model.payloads import mounted_files
 from swarmpy.model.service import Service
 from swarmpy.model.spec import Mount, ServiceSpec
-from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, TaskState
+from swarmpy.model.states import ModeKind, MountType, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.validate.names import MAX_DATA_NAME
 from swarmpy.parsing.engine_paths import map_engine_path
@@ -278,5 +278,4 @@ def _eligible_nodes(spec: ServiceSpec, nodes: Collection[Node]) -> Collection[No
     """Return the nodes on which a new task could start now or, if there are none, those on which it might later."""
     rules = [constraints.parse(text) for text in spec.task.placement.constraints]
     matching = [node for node in nodes if all(constraints.matches(rule, node) for rule in rules)] or nodes
-    is_active = (node for node in matching if node.spec.availability is Availability.ACTIVE)
-    return [node for node in is_active if node.state is NodeState.READY] or matching
+    return [node for node in matching if node.is_ready and node.is_in_service] or matching

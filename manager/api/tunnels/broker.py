@@ -13,7 +13,6 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.store.store import Store
-from swarmpy.model.states import NodeState
 
 
 class NodeSession(Protocol):
@@ -56,7 +55,7 @@ class TunnelBroker(tunnels_pb2_grpc.TunnelBrokerServicer):
     async def _send(self, request: pb.TunnelRequest) -> pb.TunnelResult:
         node = find_node(self._store.view(), request.node_id)
         session = self._get_session(node.id)
-        if session is None and node.state is NodeState.DOWN:
+        if session is None and node.is_down:
             message = f"node {node.name} is down: start it, or check its connection to the managers"
             raise SwarmError(Code.UNAVAILABLE, message, retryable=False)
         if session is not None and not session.supports_tunnels:

@@ -16,7 +16,6 @@ from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
 from swarmpy.rpc.tunnel import raise_for_result
 
 OPEN_TIMEOUT_S: Final = 8.0
@@ -64,7 +63,7 @@ class TunnelCall:
             if current is None:
                 raise _lost_error(self._node, "it was removed from the swarm")
             # A follower may still have the row from before the node came back.
-            if current.state is NodeState.DOWN and current.updated_at != self._node.updated_at:
+            if current.is_down and current.updated_at != self._node.updated_at:
                 raise _lost_error(self._node, "it is down")
 
 

@@ -11,7 +11,6 @@ from swarmpy.cli.batch import collect_each
 from swarmpy.cli.confirmation import confirm_on_terminal
 from swarmpy.cli.session import Session
 from swarmpy.model.node import Node
-from swarmpy.model.states import NodeState
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -47,7 +46,7 @@ def confirm_off(session: Session, refs: Sequence[str], yes: bool) -> int:
     # Keep the nodes as they were read before the prompt, so that the managers can notice if a node has reconnected in
     # the meantime.
     nodes = dict(found)
-    if names := ", ".join(node.name for node in nodes.values() if node.state is NodeState.DOWN):
+    if names := ", ".join(node.name for node in nodes.values() if node.is_down):
         warning = f"Jobs and services with --at-most-one will run twice if any of these is still running: {names}."
         if not confirm_on_terminal(session, warning, yes=yes):
             return 1

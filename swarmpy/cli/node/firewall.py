@@ -9,7 +9,7 @@ from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, TASK_PORTS, VXLAN_
 from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.mesh import MeshPhase
-from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.states import NodeRole
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -133,11 +133,11 @@ async def confirm_firewalls(session: Session, client: Client, node_ids: Collecti
 
 
 def _is_unreported(node: Node) -> bool:
-    is_expected = node.state is not NodeState.DOWN or not node.boot_id  # a new node is down until it has connected
+    is_expected = not node.is_down or not node.boot_id  # a new node is down until it has connected
     return is_expected and node.description.firewall is None and not node.description.ufw_problem
 
 
 def _problem(node: Node) -> str:
     if _is_unreported(node):
         return "it has not reported on its ufw: see `journalctl -u swarmpyd` there"
-    return "it is down: start it" if node.state is NodeState.DOWN else node.description.ufw_problem
+    return "it is down: start it" if node.is_down else node.description.ufw_problem

@@ -29,7 +29,7 @@ from swarmpy.model.cluster import RootCA
 from swarmpy.model.labels import has_labels, parse_label_filters
 from swarmpy.model.node import AbsenceCause, Node, NodeSpec
 from swarmpy.model.rotation import issuing_digest
-from swarmpy.model.states import Availability, NodeRole, NodeState, enum_name
+from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.pairs import parse_labels
 from swarmpy.suppress import suppress_code
@@ -224,7 +224,7 @@ def rm(session: Session, refs: Sequence[str], force: bool) -> int:
     async def remove(client: Client, ref: str) -> str:
         node = await _get_node(client, ref)
         # The managers remove only a worker that is down, or any worker with --force. Other cases need no warning.
-        if node.role is NodeRole.WORKER and (force or node.state is NodeState.DOWN):
+        if node.role is NodeRole.WORKER and (force or node.is_down):
             _warn(session, await client.nodes.impact(node.id))
         removed = await client.nodes.remove(node.id, force=force)
         if client.remote is not None:

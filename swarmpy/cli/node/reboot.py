@@ -15,7 +15,6 @@ from swarmpy.cli.session import Session
 from swarmpy.errors import precondition
 from swarmpy.model.node import Capability, Node, turn_key
 from swarmpy.model.reboot import MAX_NODES, RebootStep
-from swarmpy.model.states import NodeState
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -79,10 +78,10 @@ async def _select(session: Session, client: Client, refs: Sequence[str]) -> tupl
     for node in sorted(await client.nodes.list(), key=lambda node: node.name):
         if not node.requires_reboot:
             continue
-        if node.reboot or (node.state is not NodeState.DOWN and Capability.REBOOT in node.description.capabilities):
+        if node.reboot or (not node.is_down and Capability.REBOOT in node.description.capabilities):
             nodes.append(node)
         else:
-            why = "it is down" if node.state is NodeState.DOWN else "managers may not reboot it, so do that by hand"
+            why = "it is down" if node.is_down else "managers may not reboot it, so do that by hand"
             session.warn(f"Warning: node {node.name} requires a reboot, but is skipped: {why}")
             skipped = True
     return nodes, skipped
@@ -138,7 +137,7 @@ def _progress(before: Node, node: Node | None) -> tuple[str, bool | None]:
     old_boot_id = before.reboot.boot_id if before.reboot and not before.reboot.is_canceled else before.boot_id
     if node.boot_id not in ("", old_boot_id):
         return "rebooted", True
-    return "skipped, because it is down" if node.state is NodeState.DOWN and not node.reboot else "canceled", False
+    return "skipped, because it is down" if node.is_down and not node.reboot else "canceled", False
 
 
 async def _cancel(session: Session, client: Client) -> None:

@@ -34,7 +34,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import is_canary, is_retired
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import TaskSpec
-from swarmpy.model.states import NodeState, TaskState, enum_name
+from swarmpy.model.states import TaskState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.task_waits import TaskWait, find_waits
 
@@ -134,7 +134,7 @@ class TaskListing:
         service, node = self.services.get(task.service_id), self.nodes.get(task.node_id)
         if service is None or node is None or not task.is_wanted:
             return ""
-        if node.state is NodeState.DOWN:
+        if node.is_down:
             if not (task.slot and (mounts := local_mounts(service.effective_spec.task))):
                 return f"node {node.name} is down"
             reason = f"waits for node {node.name}, which has its data: the node is down"

@@ -9,10 +9,10 @@ from swarmpy.ids import short_id
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.hostnames import first_hostname, task_hostname
 from swarmpy.model.network import PREDEFINED
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.rollout_progress import is_canary, is_retired, is_withheld
 from swarmpy.model.service import Service
-from swarmpy.model.states import EndpointMode, NodeState, TaskState, enum_name
+from swarmpy.model.states import EndpointMode, TaskState, enum_name
 from swarmpy.model.task import Task
 
 
@@ -46,7 +46,7 @@ class DnsTargetContainer(NamedTuple):
 
     @property
     def is_on_down_node(self) -> bool:
-        return self.node is not None and self.node.state is NodeState.DOWN
+        return self.node is not None and self.node.is_down
 
     @property
     def node_address(self) -> str:
@@ -111,7 +111,7 @@ def service_target(service: Service, tasks: Iterable[Task], nodes: Mapping[str, 
 def container_target(row: ContainerAttachment, nodes: Mapping[str, Node]) -> DnsTarget:
     """Build a `DnsTarget` from a standalone container attached to swarm networks."""
     node = nodes.get(row.node_id)
-    lost = node is None or node.state is NodeState.DOWN
+    lost = not is_reachable(node)
     unavailable_reason = "its node is down" if lost else "" if row.running else "it is not running"
     addresses = {address.network_id: address.address for address in row.addresses}
     names = (row.name, row.id, short_id(row.id))

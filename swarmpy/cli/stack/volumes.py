@@ -11,7 +11,6 @@ from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -86,7 +85,7 @@ async def _find(
     found: list[StackVolume] = []
     is_complete = True
     for node in sorted(await client.nodes.list(), key=lambda node: node.name):
-        problem = f"node {node.name} is down" if node.state is NodeState.DOWN else ""
+        problem = f"node {node.name} is down" if node.is_down else ""
         if not problem and Capability.CONTAINER not in node.description.capabilities:
             continue
         try:

@@ -16,7 +16,6 @@ from swarmpy.model.cluster import Cluster
 from swarmpy.model.mesh import DEFAULT_MESH_PORT, MeshImpact, MeshPhase, MeshSpec
 from swarmpy.model.node import Node
 from swarmpy.model.operation import Operation, OperationKind
-from swarmpy.model.states import NodeState
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -124,4 +123,4 @@ def _progress(node: Node) -> str:
         return ": ".join(filter(None, (node.mesh_text, turn.message)))
     if node.is_on_mesh:
         return f"on the mesh as {node.data_addr}"
-    return "down" if node.state is NodeState.DOWN else node.mesh_text or "joining"
+    return "down" if node.is_down else node.mesh_text or "joining"

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.cli.session import Session
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.states import NodeState
 from swarmpy.model.swarm_image import SwarmImageStatus
 
 if TYPE_CHECKING:
@@ -54,7 +53,7 @@ async def _missing_images(client: Client) -> tuple[list[SwarmImageStatus], bool]
         if error.code is Code.NOT_SUPPORTED:  # a release without swarm images
             return [], False
         raise
-    connected = {node.id for node in await client.nodes.list() if node.state is NodeState.READY}
+    connected = {node.id for node in await client.nodes.list() if node.is_ready}
     missing = [
         status
         for status in statuses

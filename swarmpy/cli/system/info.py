@@ -14,7 +14,7 @@ from swarmpy.cli.image.credentials import login_name
 from swarmpy.cli.output.formats import show_objects
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.states import NodeRole, NodeState, enum_name
+from swarmpy.model.states import NodeRole, enum_name
 from swarmpy.suppress import suppress_code
 from swarmpy.template.values import as_json
 
@@ -224,7 +224,7 @@ def _swarm_lines(cluster: ClusterInfo, nodes: list[Node]) -> Iterator[str]:
     spec = cluster.cluster.spec
     yield f"  Leader: {cluster.leader_addr or 'none'}"
     yield f"  Managers: {sum(node.spec.role is NodeRole.MANAGER for node in nodes)}"
-    yield f"  Nodes: {len(nodes)} ({sum(node.state is NodeState.READY for node in nodes)} ready)"
+    yield f"  Nodes: {len(nodes)} ({sum(node.is_ready for node in nodes)} ready)"
     if spec.mesh is not None:
         yield f"  Mesh: {cluster.cluster.mesh_status.phase}, {spec.mesh.address_range}, {spec.mesh.port}/udp"
     yield f"  Heartbeat: {spec.heartbeat_period_s:g}s"

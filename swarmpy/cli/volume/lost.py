@@ -18,7 +18,6 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.volume.transfers import announce, follow
 from swarmpy.errors import SwarmError
 from swarmpy.model.backup import LostData
-from swarmpy.model.states import NodeState
 from swarmpy.model.volume_transfer import VolumeTransfer
 
 if TYPE_CHECKING:
@@ -40,7 +39,7 @@ def restore_lost(session: Session, *, at: float, yes: bool) -> int:
     for message in errors:
         session.warn(f"Error: {message}")
     nodes = () if errors else session.run(lambda client: client.nodes.list())
-    if down := [node for node in nodes if node.state is NodeState.DOWN]:  # suggest IDs: names may be ambiguous
+    if down := [node for node in nodes if node.is_down]:  # suggest IDs: names may be ambiguous
         managers = " ".join(node.id for node in down if node.manager is not None)
         demote = f"{session.command_prefix} node demote {managers} && " if managers else ""
         remove = f"{session.command_prefix} node rm {' '.join(node.id for node in down)}"

@@ -11,7 +11,6 @@ from swarmpy.dashboard.pages.events import event_rows, recent_events
 from swarmpy.dashboard.pages.nodes import node_stats, sorted_nodes
 from swarmpy.dashboard.pages.services import service_rows
 from swarmpy.model.event import NodeEvent
-from swarmpy.model.states import NodeState
 
 MAX_ROWS: Final = 6
 MAX_ISSUES: Final = 4
@@ -35,7 +34,7 @@ def overview(view: PageContext) -> Page:
         "issues": issues,
         "shown_issues": view.paginate(issues.value or (), MAX_ISSUES),
         "nodes": sorted_nodes(view)[:MAX_ROWS],
-        "ready_nodes": sum(node.state is NodeState.READY for node in mirror.nodes.values()),
+        "ready_nodes": sum(node.is_ready for node in mirror.nodes.values()),
         "stats": stats,
         "services": services[:MAX_ROWS],
         "service_count": len(services),

@@ -9,7 +9,6 @@ from typing import Final
 from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.node import Node, UnservedPort
 from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
 
 VIP_RANGE: Final = "127.64.0.0/10"
 """Range of node-local service VIPs. Ports on these addresses are not published ports."""
@@ -26,7 +25,7 @@ def port_errors_by_node(service: Service, nodes: Iterable[Node]) -> Mapping[str,
             for port in node.unserved_ports
             if (port.port, port.transport) in published and not _is_virtual(port, {node.data_addr, *bound_addresses})
         ]
-        if reasons and node.state is NodeState.READY:
+        if reasons and node.is_ready:
             found[node.id] = f"on node {node.name}, {'; '.join(reasons)}"
     return found
 

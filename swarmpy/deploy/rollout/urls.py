@@ -12,7 +12,6 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import PublishMode, Transport
 from swarmpy.model.node import client_addresses
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.states import NodeState
 from swarmpy.model.urls import port_url, route_url
 
 if TYPE_CHECKING:
@@ -35,7 +34,7 @@ async def find_urls(console: Console, client: Client, services: Sequence[Service
     published = [(service, port) for service in services for port in service.endpoint.ports if port.published]
     if not published:
         return []
-    nodes = [node for node in await client.nodes.list() if node.state is NodeState.READY]
+    nodes = [node for node in await client.nodes.list() if node.is_ready]
     addresses = {node.id: client_addresses(node)[0] for node in sorted(nodes, key=lambda node: node.manager is None)}
     urls = []
     for service, port in published:
