@@ -313,6 +313,9 @@ EMAIL_RECEIVERS: Final = 11
 IPV6: Final = 11
 """Minimum feature level for the IPv6 setting of networks."""
 
+PROJECT_VOLUMES: Final = 12
+"""Minimum feature level for volumes in place of a project's directories, and for guarding data in any kind of mount."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -22,6 +22,9 @@ OWNER_LABEL: Final = "swarmpy.volume.owner"
 The node refuses such a mount if another stack has created the volume.
 """
 
+PROJECT_PATH_LABEL: Final = "swarmpy.volume.path"
+"""The label of a volume that stands for a directory of the project. It holds the path, such as `./data`."""
+
 OPTIONS: Final = ("type", "device", "o")
 """The `local` driver's options, as in `mount -t type -o o device`. `type` and `device` must be given together."""
 
