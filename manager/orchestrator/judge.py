@@ -1,12 +1,10 @@
 """The verdict on a service's current version: pending, good or bad. Pure.
 
 Workers report facts, and this module decides what they mean. `judge_version` returns the verdict that is stored, and
-that clients, deploys and the history show. It rests on a finding for each slot:
+that clients, deploys and the history show. It rests on a finding for each slot, from the table `RULES`:
 
-    during an update   `find_update_failure`. Enough bad slots pause the update or roll it back (`updater.py`), and
-                       make the verdict bad.
-    at any other time  `RULES`: for a first version, and for one whose update has ended. The verdict is good once all
-                       slots are, and bad while any is.
+    during an update   enough bad slots pause the update or roll it back (`updater.py`), and make the verdict bad.
+    at any other time  as for a first version: the verdict is good once all slots are, and bad while any is.
     in a job           `_job_keeps_failing`. Otherwise the verdict is the outcome of the latest run.
 
 A good verdict is not revisited for each task that fails, only if none of the tasks has stayed up. Here a first version
@@ -96,11 +94,17 @@ class JudgedSlot(NamedTuple):
     tasks: Sequence[Task]
     head: Task
     last: Task | None
-    is_up: bool
+    is_up: bool = False
+    in_update: bool = False
 
 
-Rule = Callable[[ServiceContext, JudgedSlot], Finding | None]
-"""Returns None if the rule does not apply to the slot."""
+class Rule(NamedTuple):
+    """A row of `RULES`. `judge` returns None if it has nothing to say about the slot."""
+
+    judge: Callable[[ServiceContext, JudgedSlot], Finding | None]
+    in_update: bool = False
+    outside_update: bool = False
+
 
 _GOOD: Final = Finding(VerdictState.GOOD)
 _PENDING: Final = Finding(VerdictState.PENDING)
@@ -237,22 +241,33 @@ def _job_keeps_failing(context: ServiceContext, tasks: Sequence[Task]) -> Findin
 
 
 def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
-    """Judge a slot outside an update, given its tasks oldest first.
-
-    The first rule that finds the slot good, bad or excused decides. If no rule does, the slot is pending.
-    """
+    """Judge a slot outside an update, given its tasks oldest first."""
     if not tasks:
         return _PENDING
     wanted = [task for task in tasks if task.is_wanted and not context.is_outdated(task) and not context.is_lost(task)]
     head = next((task for task in reversed(wanted) if task.is_endpoint), (wanted or tasks)[-1])
     is_up = bool(wanted) and head.is_endpoint and not head.is_initializing and not context.is_on_down_node(head)
-    slot = JudgedSlot(tasks, head, head if exited_on_its_own(head) else context.proof.last_exit(head), is_up)
+    last = head if exited_on_its_own(head) else context.proof.last_exit(head)
+    finding = _apply_rules(context, JudgedSlot(tasks, head, last, is_up))
+    if finding.state is not VerdictState.BAD or (task := finding.task) is None:
+        return finding
+    parts = (f"task {task.slot_id}: {finding.text}", failure_hint(context, task, ()))
+    return finding._replace(text="; ".join(filter(None, parts)), advice=_advice(context.service))
+
+
+def judge_updated_slot(context: ServiceContext, tasks: Iterable[Task]) -> Finding:
+    """Judge a slot by the tasks that the current update has started in it, oldest first."""
+    runs = [task for task in all_runs(tasks) if task.is_wanted or _exit_counts(context, task)]
+    last = next((task for task in reversed(runs) if not task.is_wanted), None)
+    return _apply_rules(context, JudgedSlot(runs, runs[-1], last, in_update=True)) if runs else _PENDING
+
+
+def _apply_rules(context: ServiceContext, slot: JudgedSlot) -> Finding:
+    """Return the first finding that is good, bad or excused. If there is none, the slot is pending."""
     due_at, symptoms = math.inf, tuple[Symptom, ...]()
-    for finding in filter(None, (rule(context, slot) for rule in RULES)):
+    rules = (rule for rule in RULES if (rule.in_update if slot.in_update else rule.outside_update))
+    for finding in filter(None, (rule.judge(context, slot) for rule in rules)):
         due_at, symptoms = min(due_at, finding.due_at), (*symptoms, *finding.symptoms)
-        if finding.state is VerdictState.BAD and (task := finding.task) is not None:
-            parts = (f"task {task.slot_id}: {finding.text}", failure_hint(context, task, ()))
-            return finding._replace(text="; ".join(filter(None, parts)), advice=_advice(context.service))
         if finding.state is not VerdictState.PENDING or finding.is_excused:
             return finding._replace(symptoms=symptoms)
     return Finding(VerdictState.PENDING, due_at=due_at, symptoms=symptoms)
@@ -278,6 +293,18 @@ def _is_not_restarted(context: ServiceContext, slot: JudgedSlot) -> Finding | No
     return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, text, advice=_advice(service))
 
 
+def _exits_before_proof(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    for task in slot.tasks:
+        if not (task.is_wanted or _gets_another_try(context, task)):
+            text = _STOPPED_RUNNING if _has_stopped_running(context.service, task) else task.error or task.message
+            return Finding(VerdictState.BAD, Reason.parse(task.status_reason) or Reason.EXITED_EARLY, text, task)
+    return None
+
+
+def _awaits_another_try(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    return Finding(VerdictState.PENDING, task=slot.head, is_excused=True) if slot.head is slot.last else None
+
+
 def _has_finished_a_batch(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     return _GOOD if slot.last is not None and has_finished_a_batch(context.service, slot.last) else None
 
@@ -297,16 +324,12 @@ def _cannot_run_its_command(context: ServiceContext, slot: JudgedSlot) -> Findin
     return Finding(VerdictState.BAD, Reason.parse(last.status_reason), last.exit_reason, last)
 
 
-def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    """Judge a slot whose task exits soon after it starts.
+def _fails_to_take_over(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    finding = judge_updated_slot(context, slot.tasks) if is_taking_over(context.service) else _PENDING
+    return finding if finding.state is VerdictState.BAD else None
 
-    If the service is new and replaces another service, the stricter rule for updates applies. Otherwise the task must
-    keep crashing for `STEADY_S` before the slot is judged bad.
-    """
-    if is_taking_over(context.service):
-        finding = find_update_failure(context, slot.tasks)
-        if finding.state is VerdictState.BAD:
-            return finding
+
+def _keeps_failing(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     if (last := _early_failure(context, slot)) is None:
         return None
     bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, f"it keeps failing: {last.exit_reason}", last)
@@ -320,11 +343,7 @@ def _exits_early(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
 
 
 def _has_no_listener(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    """Judge a running task that listens on none of its ports.
-
-    The task may only be slow to start. So it gets more time here than its node waited before reporting the ports as
-    closed.
-    """
+    """Judge a running task that listens on none of its ports. It gets time, as it may only be slow to start."""
     task, is_elsewhere = slot.head, slot.head.status_reason == Reason.LISTENS_ELSEWHERE
     if task.state is not TaskState.RUNNING or not _lacks_listener(context, task):
         return None
@@ -335,7 +354,7 @@ def _has_no_listener(context: ServiceContext, slot: JudgedSlot) -> Finding | Non
 
 
 def _looks_broken(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    return judge_symptom(context, slot.head) if slot.head.state is TaskState.RUNNING else None
+    return judge_symptom(context, slot.head) if slot.in_update or slot.head.state is TaskState.RUNNING else None
 
 
 def _stays_up(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
@@ -367,18 +386,21 @@ def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     return Finding(VerdictState.BAD, Reason.NOT_READY_IN_TIME, text, advice=advice)
 
 
-RULES: Final[Sequence[Rule]] = (
-    _has_half_initialized_data,
-    _has_run_once,
-    _is_not_restarted,
-    _has_finished_a_batch,
-    _awaits_repair,
-    _cannot_run_its_command,
-    _exits_early,
-    _has_no_listener,
-    _looks_broken,
-    _stays_up,
-    _is_not_ready,
+RULES: Final = (
+    Rule(_has_half_initialized_data, outside_update=True),
+    Rule(_has_run_once, outside_update=True),
+    Rule(_is_not_restarted, outside_update=True),
+    Rule(_exits_before_proof, in_update=True),  # within `min_uptime_s`, unless it gets another try
+    Rule(_has_finished_a_batch, in_update=True, outside_update=True),
+    Rule(_awaits_another_try, in_update=True),
+    Rule(_awaits_repair, outside_update=True),
+    Rule(_cannot_run_its_command, outside_update=True),
+    Rule(_fails_to_take_over, outside_update=True),  # a service that replaces another gets the rules for updates too
+    Rule(_keeps_failing, outside_update=True),  # `MIN_LOOP_RESTARTS` times, and for `STEADY_S`
+    Rule(_has_no_listener, outside_update=True),  # until the deadline; for `STEADY_S` if it listens elsewhere
+    Rule(_looks_broken, in_update=True, outside_update=True),  # for `STEADY_PROBE_S`; `STEADY_S` if it is elsewhere
+    Rule(_stays_up, outside_update=True),  # an update has its proof instead: see `proof.py`
+    Rule(_is_not_ready, outside_update=True),  # an update has its own deadline: see `phase.py`
 )
 """The rules for a slot, in order of precedence. docs/reference/tasks.md describes the common ones."""
 
@@ -451,38 +473,23 @@ def _once_steady(context: ServiceContext, bad: Finding, since: float, limit_s: f
     return bad if due_at <= context.now else Finding(VerdictState.PENDING, due_at=due_at)
 
 
-def find_update_failure(context: ServiceContext, tasks: Iterable[Task]) -> Finding:
-    """Judge a slot by the tasks that the current update has started in it, oldest first. Deadlines are not covered.
-
-    The finding is good only for a background worker that has finished a batch and exited. In all other cases,
-    `proof.py` decides when the version is good.
-    """
-    service, finding = context.service, _PENDING
-    for task in all_runs(tasks):
-        if task.is_wanted:
-            finding = finding if finding.state is VerdictState.GOOD else judge_symptom(context, task)
-        elif not is_blamed_for_exit(task, service.spec.restart) or _is_finished(service, task):
-            continue
-        elif context.proof.is_lenient and has_finished_a_batch(service, task):
-            finding = Finding(VerdictState.GOOD, task=task)
-        elif not task.ready_since or ready_duration_s(task) <= context.proof.min_uptime_s(task):
-            if not _gets_another_try(context, task):
-                reason = Reason.parse(task.status_reason) or Reason.EXITED_EARLY
-                text = _STOPPED_RUNNING if _has_stopped_running(service, task) else task.error or task.message
-                return Finding(VerdictState.BAD, reason, text, task)
-            finding = Finding(VerdictState.PENDING, task=task)
-    return finding
+def _exit_counts(context: ServiceContext, task: Task) -> bool:
+    """Return whether a task's exit is evidence about an update: it was early, or it ended a batch."""
+    if not is_blamed_for_exit(task, context.service.spec.restart) or _is_finished(context.service, task):
+        return False
+    is_batch = context.proof.is_lenient and has_finished_a_batch(context.service, task)
+    return is_batch or ready_duration_s(task) <= context.proof.min_uptime_s(task)
 
 
 def _gets_another_try(context: ServiceContext, task: Task) -> bool:
-    """Return whether to forgive an early exit: it is the slot's first, or a dependency was restarting."""
-    is_certain = task.status_reason in COMMAND_REASONS
+    """Return whether to forgive an exit: it ended a batch, is the slot's first, or a dependency was restarting."""
     is_restarted = plan_restart(task, restart_policy(context.service, task), context.now) is not None
-    if not context.proof.is_lenient or is_certain or not is_restarted:
+    if not context.proof.is_lenient or task.status_reason in COMMAND_REASONS or not is_restarted:
         return False
     is_first = not task.restarts and task.status_reason != Reason.UNHEALTHY  # a health check has its own retries
     # An earlier leader may have seen a dependency restart.
-    return is_first or (bool(context.service.stack) and _started_at(task) <= max(context.excused_until, context.since))
+    is_excused = bool(context.service.stack) and _started_at(task) <= max(context.excused_until, context.since)
+    return has_finished_a_batch(context.service, task) or is_first or is_excused
 
 
 def _has_stopped_running(service: Service, task: Task) -> bool:
@@ -494,19 +501,12 @@ def failure_hint(context: ServiceContext, failed: Task, tasks: Iterable[Task]) -
     service = context.service
     if failed.status_reason == Reason.SMOKE_TEST_FAILED or _has_stopped_running(service, failed):
         return REGRESSION_HINT
-    return "" if context.proof.loopback_problem(failed) else _overlap_hint(service, failed, tasks)
-
-
-def _overlap_hint(service: Service, failed: Task, tasks: Iterable[Task]) -> str:
-    """Return advice if a single replica failed while its predecessor was running, which suggests a lock conflict."""
-    other_causes = (*COMMAND_REASONS, Reason.LISTENS_ELSEWHERE)
-    has_run = failed.state is not TaskState.REJECTED and failed.status_reason not in other_causes
+    # A single replica that fails while its predecessor runs suggests a lock conflict.
+    has_other_cause = failed.status_reason in (*COMMAND_REASONS, Reason.LISTENS_ELSEWHERE)
+    if has_other_cause or failed.state is TaskState.REJECTED or context.proof.loopback_problem(failed):
+        return ""
     overlaps = any(task.is_endpoint and task.spec_version != failed.spec_version for task in tasks)
-    if (
-        not (has_run and overlaps and service.has_safe_defaults)
-        or service.desired_replicas != 1
-        or is_rollback(service)
-    ):
+    if not (overlaps and service.has_safe_defaults) or service.desired_replicas != 1 or is_rollback(service):
         return ""
     setting = "`deploy.update_config.order: stop-first`" if service.stack else "`--update-order stop-first`"
     return f"if it cannot run beside its predecessor, set {setting}"

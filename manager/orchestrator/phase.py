@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from swarmpy.manager.orchestrator.judge import Finding, failure_hint, find_update_failure, prepare_grace_s
+from swarmpy.manager.orchestrator.judge import Finding, failure_hint, judge_updated_slot, prepare_grace_s
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free, needs_space
 from swarmpy.model.absence import TaskFate
@@ -77,10 +77,8 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     """Return the update status of a slot, given its tasks oldest first; None for a free slot."""
     if is_free(tasks):
         return None
-    is_in_rollout = context.is_in_rollout(tasks[-1])
-    finding = find_update_failure(
-        context, [task for task in tasks if is_in_rollout and _belongs_to_update(context, task)]
-    )
+    candidates = tasks if context.is_in_rollout(tasks[-1]) else ()
+    finding = judge_updated_slot(context, (task for task in candidates if _belongs_to_update(context, task)))
     if (task := finding.task) is not None and finding.state is VerdictState.BAD:
         hint = failure_hint(context, task, tasks)
         return SlotUpdateStatus(
