@@ -7,12 +7,12 @@ most once per interval.
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.clock import Clock
+from swarmpy.model.container import HealthState
 from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.worker.health.checks import HealthCheckConfig
 from swarmpy.worker.machine.listening_ports import Listener
@@ -20,14 +20,6 @@ from swarmpy.worker.machine.listening_ports import Listener
 TIMED_OUT: Final = -1
 """The exit code of a check that timed out."""
 _INITIAL_DELAY_S: Final = 0.050
-
-
-class HealthCheckStatus(enum.Enum):
-    """The state of a check. STARTING means that it has neither passed yet nor failed often enough to give up."""
-
-    STARTING = enum.auto()
-    HEALTHY = enum.auto()
-    UNHEALTHY = enum.auto()
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +73,7 @@ class HealthCheckStateMachine:
         self._start_period_ends_s = started_s + check.start_period_s
         self._counts_from_s = self._start_period_ends_s + check.interval_s
         self.next_probe_s = started_s + (check.interval_s if passed else 0.0)
-        self.verdict = HealthCheckStatus.HEALTHY if passed else HealthCheckStatus.STARTING
+        self.verdict = HealthState.HEALTHY if passed else HealthState.STARTING
         self.output = ""
         self.is_lenient = False
 
@@ -90,7 +82,7 @@ class HealthCheckStateMachine:
         if result.passed:
             self._passed = True
             self.failures = 0
-            self.verdict = HealthCheckStatus.HEALTHY
+            self.verdict = HealthState.HEALTHY
             self.next_probe_s = now_s + self._check.interval_s
             return
         self.output = result.output
@@ -100,7 +92,7 @@ class HealthCheckStateMachine:
             self.failures += 1
             self._counts_from_s = now_s + self._check.interval_s
             if self.failures >= self._check.retries:
-                self.verdict = HealthCheckStatus.UNHEALTHY
+                self.verdict = HealthState.UNHEALTHY
         self.next_probe_s = now_s + (self._check.interval_s if self._passed else self._next_startup_delay_s(now_s))
 
     def _failure_counts(self, now_s: float) -> bool:
@@ -120,7 +112,7 @@ async def run_probe_loop(
     machine: HealthCheckStateMachine,
     probe: Callable[[], Awaitable[ProbeResult]],
     clock: Clock,
-    report: Callable[[HealthCheckStatus, str], None],
+    report: Callable[[HealthState, str], None],
 ) -> None:
     """Probe until cancelled.
 

@@ -12,6 +12,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from swarmpy.clock import Clock
+from swarmpy.model.endpoints import PublishMode
+from swarmpy.model.states import Runtime
+from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.task.tracked_task import TrackedTask
 
 POLL_INTERVAL_S: Final = 0.05
@@ -39,25 +42,23 @@ class ConnectionDrainTracker:
         self._tasks: dict[str, TrackedTask] = {}
         self._idle_polls: dict[str, int] = {}
         self._wake = asyncio.Event()
-        self.settled = 0
-        self.busy: frozenset[str] = frozenset()
+        self._settled = 0
+        self._busy: frozenset[str] = frozenset()
 
-    def add(self, held: TrackedTask) -> None:
+    def add(self, tracked: TrackedTask) -> None:
         """Start tracking the connections of a task that is about to be stopped."""
-        self._tasks[held.id] = held
+        self._tasks[tracked.id] = tracked
         self._wake.set()
 
     def discard(self, task_id: str) -> None:
         """Stop tracking a task that was removed or no longer needs to be drained."""
         self._idle_polls.pop(task_id, None)
-        tracked = self._tasks.pop(task_id, None)
-        if tracked is not None:
-            tracked.quiet = False
+        self._tasks.pop(task_id, None)
 
     def update(self, settled: int, busy: Iterable[str]) -> None:
         """Record the endpoints revision that all nodes have applied, and the tasks that still have connections."""
-        self.settled = settled
-        self.busy = frozenset(busy)
+        self._settled = settled
+        self._busy = frozenset(busy)
         for tracked in list(self._tasks.values()):
             if tracked.status.state.is_stopped:
                 self.discard(tracked.id)
@@ -74,9 +75,23 @@ class ConnectionDrainTracker:
                 await self._poll(waiting)
                 await self._clock.sleep(POLL_INTERVAL_S)
 
+    def is_drained(self, tracked: TrackedTask) -> bool:
+        """Return whether no connection can reach a withdrawn task any more."""
+        is_direct = _is_reached_directly(tracked.assignment)
+        if not tracked.was_discoverable or not (tracked.status.host_ports or is_direct):
+            return True
+        return self._is_withdrawn_everywhere(tracked) and (self._is_idle(tracked) or not is_direct)
+
+    def _is_withdrawn_everywhere(self, tracked: TrackedTask) -> bool:
+        """Return whether no node's load balancer routes to the task or has a connection to it."""
+        return self._settled >= tracked.assignment.withdrawn_at and tracked.id not in self._busy
+
+    def _is_idle(self, tracked: TrackedTask) -> bool:
+        return self._idle_polls.get(tracked.id, 0) >= REQUIRED_IDLE_POLLS
+
     def _is_waiting(self, tracked: TrackedTask) -> bool:
-        finished = tracked.quiet or tracked.signalled_s is not None or tracked.status.state.is_stopped
-        return not finished and tracked.is_reached_directly and tracked.is_withdrawn_everywhere(self.settled, self.busy)
+        finished = self._is_idle(tracked) or tracked.stop.signalled_s is not None or tracked.status.state.is_stopped
+        return not finished and _is_reached_directly(tracked.assignment) and self._is_withdrawn_everywhere(tracked)
 
     async def _poll(self, waiting: Sequence[TrackedTask]) -> None:
         """Poll connection counts once. A task that cannot be inspected waits for its drain timeout."""
@@ -85,9 +100,17 @@ class ConnectionDrainTracker:
             if tracked.id not in self._tasks or tracked.id not in counts:
                 continue
             self._idle_polls[tracked.id] = 0 if counts[tracked.id] else self._idle_polls.get(tracked.id, 0) + 1
-            if self._idle_polls[tracked.id] >= REQUIRED_IDLE_POLLS:
-                tracked.quiet = True
+            if self._is_idle(tracked):
                 self._poke(tracked)
+
+
+def _is_reached_directly(task: Assignment) -> bool:
+    """Return whether clients bypass the data plane, through a network or a container's host-mode port.
+
+    A process that binds a host port itself is excluded, because it accepts connections until it gets its stop signal.
+    """
+    is_container = task.version.task.runtime is Runtime.CONTAINER
+    return bool(task.networks) or (is_container and any(port.mode is PublishMode.HOST for port in task.version.ports))
 
 
 async def no_connections(task_ids: Sequence[str]) -> Mapping[str, int]:

@@ -49,7 +49,6 @@ class TaskRecord(Model, frozen=True):
     status: TaskStatus
     boot_id: str
     data_addr: str = ""
-    start_time: int = 0
     removed: bool = False
     checks: tuple[CheckResult, ...] = ()
     failed_checks: int = 0

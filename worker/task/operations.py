@@ -16,7 +16,6 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.model.endpoints import HostPort, PortHistory, Transport
 from swarmpy.model.local_restart import plan_local_restart
-from swarmpy.model.smoke_test import SLOW_START_STATUSES
 from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
@@ -31,7 +30,7 @@ from swarmpy.worker.task.named_resources import NamedResourceAllocator
 from swarmpy.worker.task.outcome import TaskOutcome, outcome_from_error, outcome_from_exit
 from swarmpy.worker.task.reports import TaskStatusOutbox
 from swarmpy.worker.task.state import Process, TaskOperationKind
-from swarmpy.worker.task.tracked_task import TrackedTask
+from swarmpy.worker.task.tracked_task import RestartPhase, TrackedTask, UserRequest
 
 if TYPE_CHECKING:
     from swarmpy.worker.task.start_monitor import StartMonitor
@@ -111,14 +110,18 @@ class TaskOperations:
         """Return the task's executor, or None if this node does not support its runtime."""
         return self._executors.get(tracked.assignment.version.task.runtime)
 
-    def reattach(self, held: TrackedTask) -> None:
-        """Reattach to a task that a previous worker process prepared."""
-        self.resources.record(held.assignment)
-        executor = self.executor(held)
-        if executor is not None:
-            executor.reattach(held.assignment, held.status.host_ports)
+    def required_executor(self, tracked: TrackedTask) -> Executor:
+        """Return the executor of a task that has been prepared."""
+        return self._executors[tracked.assignment.version.task.runtime]
 
-    def publish(self, held: TrackedTask, *, save: bool = True, **changes: Any) -> None:
+    def reattach(self, tracked: TrackedTask) -> None:
+        """Reattach to a task that a previous worker process prepared."""
+        self.resources.record(tracked.assignment)
+        executor = self.executor(tracked)
+        if executor is not None:
+            executor.reattach(tracked.assignment, tracked.status.host_ports)
+
+    def publish(self, tracked: TrackedTask, *, save: bool = True, **changes: Any) -> None:
         """Update the task's status, report it if it changed, and save it to the journal.
 
         The status timestamp is updated only when the state or the PID changes.
@@ -126,15 +129,15 @@ class TaskOperations:
         Raises:
             SwarmError: the journal cannot be written. The status is still updated and reported.
         """
-        before = held.status
+        before = tracked.status
         after = msgspec.structs.replace(before, **changes).in_short()
         if (after.state, after.pid) != (before.state, before.pid):
             after = msgspec.structs.replace(after, at=self._clock.now())
         if after != before:
-            held.status = after
-            self._notify(held, before)
+            tracked.status = after
+            self._notify(tracked, before)
         if save:
-            self.save(held)
+            self.save(tracked)
 
     def _enter(self, tracked: TrackedTask, state: TaskState, message: str) -> None:
         """Report a transient state without saving it. On a retry, the message that explains the delay is kept."""
@@ -149,20 +152,20 @@ class TaskOperations:
             self._reports.put(tracked.id, tracked.status, desired=tracked.assignment.desired_state)
             self._on_service(tracked.assignment, before, tracked.status)
 
-    def save(self, held: TrackedTask) -> None:
+    def save(self, tracked: TrackedTask) -> None:
         """Write the task's journal record. From STARTING on, a write failure is logged and retried later.
 
         A stale record is enough to reattach to the task, because the task host (the tasks' parent process) also tracks
         running processes.
         """
         try:
-            self._journal.save(held.to_record())
-            held.unsaved = False
+            self._journal.save(tracked.to_record())
+            tracked.unsaved = False
         except SwarmError as error:
-            held.unsaved = True
-            if held.status.state < TaskState.STARTING:
+            tracked.unsaved = True
+            if tracked.status.state < TaskState.STARTING:
                 raise
-            _log.warning("task_record_write_failed", task=held.id, error=error.message)
+            _log.warning("task_record_write_failed", task=tracked.id, error=error.message)
 
     def handle_failure(self, operation: TaskOperationKind, tracked: TrackedTask, error: SwarmError) -> bool:
         """Handle a failed operation. Return True to retry it; otherwise put the task in a final state."""
@@ -178,7 +181,7 @@ class TaskOperations:
             if not self._should_give_up(operation, tracked):
                 return True
         # If this node has failed to restart an exited task, treat that as another exit, so that it tries again.
-        if operation is TaskOperationKind.START and tracked.is_restarting:
+        if operation is TaskOperationKind.START and tracked.restart.is_in_progress:
             tracked.process, tracked.failing_since_s = Process.EXITED, None
             tracked.ended = TaskExitResult(None, self._clock.now(), problem=error.message)
             return False
@@ -189,15 +192,15 @@ class TaskOperations:
         self._set_final_state(tracked, outcome_from_error(error, tracked.status.state), gave_up=gave_up)
         return False
 
-    def delayed(self, held: TrackedTask, message: str) -> None:
+    def delayed(self, tracked: TrackedTask, message: str) -> None:
         """Record that part of a running preparation is being retried. An empty `message` means it has recovered."""
-        if held.preparation is None:
+        if tracked.preparation is None:
             return
         if message:
-            self._report_delay(held, message, Reason.NONE)
-        elif held.failing_since_s is not None:
-            held.failing_since_s = None
-            self.publish(held, save=False, message="preparing", not_ready_reason="", reason="")
+            self._report_delay(tracked, message, Reason.NONE)
+        elif tracked.failing_since_s is not None:
+            tracked.failing_since_s = None
+            self.publish(tracked, save=False, message="preparing", not_ready_reason="", reason="")
 
     def interrupt_if_late(self, tracked: TrackedTask) -> None:
         """Cancel a preparation that has been failing for `RETRY_TIMEOUT_S`.
@@ -309,27 +312,23 @@ class TaskOperations:
 
     async def _start(self, tracked: TrackedTask) -> None:
         self._enter(tracked, TaskState.STARTING, "starting")
-        executor = self.executor(tracked)
-        assert executor is not None, "a task without an executor is never prepared"
-        if tracked.needs_reset:
+        executor = self.required_executor(tracked)
+        if tracked.restart.phase is RestartPhase.RESETTING:
             await executor.reset(tracked.assignment)
-            tracked.needs_reset, tracked.process, tracked.ended = False, Process.ABSENT, None
+            tracked.restart.phase, tracked.process, tracked.ended = RestartPhase.STARTING, Process.ABSENT, None
         if self._starts is not None and await self._starts.before_start(tracked):
-            self.publish(tracked, half_initialized=tracked.half_initialized)
+            self.publish(tracked, half_initialized=tracked.first_start.half_initialized)
         started = await executor.start(tracked.assignment, tracked.status.host_ports)
         self.started += 1
-        tracked.start_time = started.start_time
-        if tracked.is_restart_requested:  # a restart requested during this start needs no further start
-            tracked.is_restart_requested = tracked.is_interrupted = False
+        if tracked.restart.request is UserRequest.RESTART:  # requested during this start, which satisfies it
+            tracked.restart.request = UserRequest.NONE
         if tracked.process is not Process.EXITED:
             tracked.process = Process.RUNNING
         plan = executor.health_plan(tracked.assignment, tracked.status.host_ports)
-        tracked.healthy = plan.health is None
-        tracked.ready = plan.readiness is None
         # A task without a health check becomes RUNNING in the next step, which saves the PID.
         self.publish(
             tracked,
-            save=not tracked.healthy,
+            save=plan.health is not None,
             pid=started.pid,
             message="started",
             not_ready_reason="",
@@ -342,66 +341,41 @@ class TaskOperations:
 
     def publish_running(self, tracked: TrackedTask) -> None:
         """Report the task as RUNNING with its current readiness, if that has changed."""
-        status = tracked.status
-        # A task that is restarted in place keeps the state RUNNING from its first run.
-        is_starting = tracked.is_restarting and not tracked.healthy
-        ready = tracked.ready and not (is_starting or tracked.awaits_smoke_test or tracked.smoke_test_failure)
-        problem = "" if ready else tracked.not_ready_reason or "waiting for the first readiness check"
-        message, reason = "running", Reason.NONE if ready else tracked.reason
-        fails_check = is_starting or bool(tracked.unhealthy) or (tracked.has_checks and not ready)
-        # A task that reports closed ports stays in DNS. A task that fails a check must not, so it reports none.
-        closed_ports = () if fails_check else tracked.closed_ports
-        if tracked.smoke_test_failure and not tracked.unhealthy:
-            problem = tracked.smoke_test_failure
-            reason = Reason.NONE if status.http_status in SLOW_START_STATUSES else Reason.SMOKE_TEST_FAILED
-        elif tracked.ready and not ready and not is_starting:
-            problem = "waiting for the smoke test"
-        elif closed_ports and tracked.other_listeners:
-            message = tracked.other_listeners
-            reason = Reason.AWAITS_EXPOSED_PORT if tracked.may_still_open else Reason.LISTENS_ELSEWHERE
-            problem = problem and f"{problem}; {message}"
-        texts = status.message, status.not_ready_reason, status.reason
-        is_running = status.state == TaskState.RUNNING
-        if is_running and (status.ready, status.closed_ports, *texts) == (
-            ready,
-            closed_ports,
-            message,
-            problem,
-            reason,
-        ):
+        status, found = tracked.status, tracked.health.readiness(tracked.status.http_status)
+        if status == msgspec.structs.replace(status, state=TaskState.RUNNING, **found._asdict()):
             return
-        tracked.is_restarting &= not ready
+        if found.ready:
+            tracked.restart.phase = RestartPhase.NONE
         since = status.ready_since if status.ready else self._clock.now()
-        tracked.was_discoverable = tracked.was_discoverable or ready or bool(closed_ports)
-        self.publish(
-            tracked,
-            state=TaskState.RUNNING,
-            message=message,
-            ready=ready,
-            ready_since=since if ready else 0.0,
-            not_ready_reason=problem,
-            reason=reason.value,
-            closed_ports=closed_ports,
-        )
+        tracked.was_discoverable |= found.ready or bool(found.closed_ports)
+        self.publish(tracked, state=TaskState.RUNNING, ready_since=since if found.ready else 0.0, **found._asdict())
 
     async def _signal(self, tracked: TrackedTask) -> None:
-        executor = self.executor(tracked)
-        assert executor is not None, "a running task has an executor"
-        delivered = await self._send_signal(tracked, executor.stop_signal(tracked.assignment))
+        delivered = await self._send_signal(tracked, self.required_executor(tracked).stop_signal(tracked.assignment))
         if delivered or tracked.is_withdrawn:
-            tracked.signalled_s = self._clock.monotonic()
+            tracked.stop.signalled_s = self._clock.monotonic()
         else:
-            tracked.unhealthy = ""  # the check failed because the process exited; its exit event follows
+            tracked.stop.failure = ""  # the check failed because the process exited; its exit event follows
 
     async def _kill(self, tracked: TrackedTask) -> None:
         await self._send_signal(tracked, signal.SIGKILL)
-        tracked.killed_s = self._clock.monotonic()
+        tracked.stop.killed_s = self._clock.monotonic()
+
+    def stop_as_unhealthy(self, tracked: TrackedTask, failure: str) -> None:
+        """Have the state machine stop a task without waiting for its connections, and report it as failed."""
+        tracked.stop.failure = failure
+
+    def extend_grace_period(self, tracked: TrackedTask, paused_s: float) -> None:
+        """Give a stopping task back the time since `paused_s`, during which it was frozen."""
+        if tracked.stop.signalled_s is not None:
+            tracked.stop.signalled_s += self._clock.monotonic() - max(paused_s, tracked.stop.signalled_s)
+
+    def record_request(self, tracked: TrackedTask, request: UserRequest) -> None:
+        tracked.restart.request, tracked.restart.backoff_until_s = request, 0.0
 
     async def _send_signal(self, tracked: TrackedTask, number: int) -> bool:
-        executor = self.executor(tracked)
-        assert executor is not None, "a prepared task has an executor"
         try:
-            return await executor.signal(tracked.id, number)
+            return await self.required_executor(tracked).signal(tracked.id, number)
         except SwarmError as error:
             if error.code is not Code.NOT_FOUND or tracked.status.pid:
                 raise
@@ -421,8 +395,8 @@ class TaskOperations:
         return await self._send_signal(tracked, 0) and tracked.process is not Process.EXITED
 
     async def _finish(self, tracked: TrackedTask) -> None:
-        if tracked.pending_restart is not None:
-            self._set_final_state(tracked, tracked.pending_restart.outcome)
+        if tracked.restart.pending is not None:
+            self._set_final_state(tracked, tracked.restart.pending.outcome)
             return
         if await self._has_unreported_process(tracked):
             tracked.process = Process.RUNNING  # stop it before its replacement is allowed to start
@@ -431,16 +405,16 @@ class TaskOperations:
         in_own_directory = task.runtime is Runtime.PROCESS and not task.container.workdir
         outcome = outcome_from_exit(
             ended=self._without_old_oom_kills(tracked),
-            stopping=tracked.signalled_s is not None,
-            unhealthy="" if tracked.assignment.local else tracked.unhealthy,
+            stopping=tracked.stop.signalled_s is not None,
+            unhealthy=tracked.stop.failure,
             reason=tracked.assignment.desired_reason,
             relative=(*task.container.command, *task.container.args) if in_own_directory else (),
             port=_assigned_port(tracked),
             eviction=tracked.eviction,
-            is_interrupted=tracked.is_interrupted,
+            is_interrupted=tracked.restart.request is not UserRequest.NONE,
         )
         if self._starts is not None:
-            has_finished = outcome.state is TaskState.COMPLETE and not tracked.is_interrupted
+            has_finished = outcome.state is TaskState.COMPLETE and tracked.restart.request is UserRequest.NONE
             await self._starts.after_exit(tracked, has_finished=has_finished)
         if (pending := self._plan_restart(tracked, outcome)) is None:
             self._set_final_state(tracked, outcome)
@@ -458,9 +432,9 @@ class TaskOperations:
         # Do not restart a process whose exit status is lost, since other state of the task may be lost too.
         if ended.exit_code is None and status.pid:
             return None
-        if tracked.is_restart_requested:
+        if tracked.restart.request is UserRequest.RESTART:
             policy = msgspec.structs.replace(policy, policy=RestartPolicy(delay_s=0.0))
-        elif tracked.is_interrupted:
+        elif tracked.restart.request is UserRequest.STOP:
             return None
         final = msgspec.structs.replace(
             status,
@@ -480,14 +454,14 @@ class TaskOperations:
         acknowledgement thus proves that the leader has a quorum.
         """
         now_s, backoff_s = self._clock.monotonic(), pending.due_at - pending.history.exited_at
-        tracked.pending_restart, tracked.exit_reported_s, tracked.acknowledged = pending, now_s, False
-        tracked.backoff_until_s = now_s + min(pending.due_at - self._clock.now(), backoff_s)  # a clock may be set back
+        tracked.restart.pending, tracked.restart.exit_reported_s, tracked.acknowledged = pending, now_s, False
+        remaining_s = min(pending.due_at - self._clock.now(), backoff_s)  # a clock may be set back
+        tracked.restart.backoff_until_s = now_s + remaining_s
         self.publish(tracked, ready=False, message="exited", exit_code=pending.outcome.exit_code)
         self._reports.put(tracked.id, tracked.status, desired=tracked.status.state)  # at once, even if unchanged
 
     async def _restart(self, tracked: TrackedTask) -> None:
-        executor, pending = self.executor(tracked), tracked.pending_restart
-        assert executor is not None, "a task that has run has an executor"
+        executor, pending = self.required_executor(tracked), tracked.restart.pending
         assert pending is not None, "the state machine restarts only such tasks"
         obstacle = self._restart_obstacle(tracked) or await executor.find_shared_storage(tracked.assignment)
         if not tracked.awaits_restart:
@@ -502,8 +476,8 @@ class TaskOperations:
             # The task was ready before, so expect the same ports to open again. It is then ready without a probation
             # period or a smoke test.
             ports = dict.fromkeys(port.target_port for port in tracked.status.host_ports)
-            served = tuple(port for port in ports if port not in tracked.closed_ports)
-            history = PortHistory(served, tracked.closed_ports)
+            served = tuple(port for port in ports if port not in tracked.health.closed_ports)
+            history = PortHistory(served, tracked.health.closed_ports)
             tracked.assignment = msgspec.structs.replace(tracked.assignment, port_history=history)
         tracked.begin_next_run()
         self.publish(
@@ -526,12 +500,12 @@ class TaskOperations:
         if ended is None or not 0 < ended.oom_kills <= tracked.status.oom_kills:
             return ended
         is_recent = seen_s is not None and self._clock.monotonic() - seen_s < OOM_BLAME_S
-        is_to_blame = is_recent and tracked.signalled_s is None
+        is_to_blame = is_recent and tracked.stop.signalled_s is None
         return ended if is_to_blame else dataclasses.replace(ended, oom_limit_bytes=0, oom_kills=0)
 
     def _set_final_state(self, tracked: TrackedTask, outcome: TaskOutcome, *, gave_up: bool = False) -> None:
         self.ended[outcome.state] += 1
-        tracked.pending_restart = None
+        tracked.restart.pending = None
         self.publish(
             tracked,
             state=outcome.state,
@@ -542,7 +516,7 @@ class TaskOperations:
             not_ready_reason=outcome.error if gave_up else "",
             reason=outcome.reason.value,
             is_initializing=False,
-            half_initialized=tracked.half_initialized,
+            half_initialized=tracked.first_start.half_initialized,
             oom_kills=max(tracked.status.oom_kills, tracked.ended.oom_kills if tracked.ended else 0),
         )
 

@@ -27,6 +27,7 @@ from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.executor.protocol import Executor, ExistingTaskProcess, TaskExitResult
 from swarmpy.worker.task.draining import ConnectionDrainTracker, CountConnections, no_connections
 from swarmpy.worker.task.error_boundary import error_boundary
+from swarmpy.worker.task.health import HealthLog
 from swarmpy.worker.task.health_monitor import HealthMonitor
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.manager_contact import WAITS_AFTER_REBOOT, ManagerContact, describe_ended_tasks
@@ -35,7 +36,7 @@ from swarmpy.worker.task.orphans import OrphanProcessReaper
 from swarmpy.worker.task.outcome import Eviction, no_record_error
 from swarmpy.worker.task.reports import TaskStatusOutbox
 from swarmpy.worker.task.state import NEVER, Process, TaskOperationKind, TaskStep, next_step
-from swarmpy.worker.task.tracked_task import AssignmentsView, HealthLog, TrackedTask, recover_task
+from swarmpy.worker.task.tracked_task import AssignmentsView, TrackedTask, UserRequest, recover_task
 
 if TYPE_CHECKING:
     from swarmpy.worker.task.start_monitor import StartMonitor
@@ -173,7 +174,7 @@ class TaskRunner:
     def health_log(self, task_id: str) -> HealthLog | None:
         """Return a task's recent health check results, even after it has exited, or None if the task is unknown."""
         tracked = self._tasks.get(task_id)
-        return None if tracked is None else tracked.health_log
+        return None if tracked is None else tracked.health.log
 
     def is_live(self, task_id: str) -> bool:
         """Return whether the task is known and has not stopped, so its log may still grow."""
@@ -192,8 +193,7 @@ class TaskRunner:
             yield
         finally:
             tracked.is_briefly_paused = False
-            if tracked.signalled_s is not None:
-                tracked.signalled_s += self._clock.monotonic() - max(paused_s, tracked.signalled_s)
+            self._operations.extend_grace_period(tracked, paused_s)
             self.thaw(task_id)
             if self._tasks.get(task_id) is tracked:
                 self._poke(tracked)
@@ -308,8 +308,8 @@ class TaskRunner:
                     self.reports.put(tracked.id, tracked.status)
             elif record.status.state >= TaskState.READY:
                 self._operations.reattach(tracked)
-                if tracked.pending_restart is not None:
-                    self._operations.await_restart(tracked, tracked.pending_restart)
+                if tracked.restart.pending is not None:
+                    self._operations.await_restart(tracked, tracked.restart.pending)
 
     def inventory(self, executor: Executor, found: Mapping[str, ExistingTaskProcess]) -> None:
         """Reconcile tasks with an executor's full list of processes, and stop processes that belong to no task."""
@@ -342,7 +342,6 @@ class TaskRunner:
         elif found is not None:
             if tracked.process in (Process.UNKNOWN, Process.ABSENT):
                 tracked.process = Process.RUNNING
-                tracked.start_time = found.started.start_time
                 if not tracked.status.pid:  # the start was in progress, or only appeared to fail
                     state = max(tracked.status.state, TaskState.STARTING)
                     self._operations.publish(tracked, state=state, pid=found.started.pid)
@@ -357,10 +356,9 @@ class TaskRunner:
 
     def _watch(self, tracked: TrackedTask) -> None:
         self.health_monitor.watch(tracked)
-        if tracked.is_restarting and tracked.status.state is TaskState.RUNNING:
+        if tracked.restart.is_in_progress and tracked.status.state is TaskState.RUNNING:
             self._operations.publish_running(tracked)
-        if self._starts is not None and self._group is not None and not tracked.is_observed:
-            tracked.is_observed = True
+        if self._starts is not None and self._group is not None:
             self._group.create_task(self._starts.watch(tracked, self._operations.publish))
 
     def record_interruption(self, task_id: str, *, restarts: bool = False) -> None:
@@ -371,7 +369,7 @@ class TaskRunner:
                 ends.
         """
         if tracked := self._tasks.get(task_id):
-            tracked.is_interrupted, tracked.is_restart_requested, tracked.backoff_until_s = True, restarts, 0.0
+            self._operations.record_request(tracked, UserRequest.RESTART if restarts else UserRequest.STOP)
             self._save_desired_state(tracked)
             self._poke(tracked)
 
@@ -417,7 +415,7 @@ class TaskRunner:
             self.contact.record_loss()
         self._announce_down_tasks()
         for tracked in list(self._tasks.values()):
-            if tracked.pending_restart is not None:
+            if tracked.restart.pending is not None:
                 self._poke(tracked)
 
     def exited(self, task_id: str, ended: TaskExitResult) -> None:
@@ -482,7 +480,7 @@ class TaskRunner:
         tracked = self._tasks.get(task_id)
         if tracked is not None:
             tracked.acknowledged = True
-            if tracked.removed or tracked.pending_restart is not None:
+            if tracked.removed or tracked.restart.pending is not None:
                 self._poke(tracked)
 
     def _notify_local(self, task_id: str, status: TaskStatus) -> None:
@@ -526,9 +524,10 @@ class TaskRunner:
             tracked.timer = None
         restart_at_s = None
         if tracked.awaits_restart:
-            restart_at_s = max(tracked.backoff_until_s, self.contact.deadline_s(tracked.exit_reported_s))
-        settled, busy = self._draining.settled, self._draining.busy
-        inputs = tracked.step_inputs(settled=settled, busy=busy, restart_at_s=restart_at_s)
+            restart_at_s = max(
+                tracked.restart.backoff_until_s, self.contact.deadline_s(tracked.restart.exit_reported_s)
+            )
+        inputs = tracked.step_inputs(drained=self._draining.is_drained(tracked), restart_at_s=restart_at_s)
         upcoming = next_step(inputs, self._clock.monotonic())
         if upcoming.operation is TaskOperationKind.START and self._must_wait_for_predecessor(tracked):
             upcoming = TaskStep(TaskOperationKind.WAIT, self._clock.monotonic() + PREDECESSOR_POLL_S)

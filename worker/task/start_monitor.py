@@ -64,7 +64,7 @@ class StartMonitor:
     async def before_prepare(self, tracked: TrackedTask) -> None:
         with _logging_errors(tracked):
             if names := self._volumes(tracked):
-                tracked.unused_volumes |= await asyncio.to_thread(self._records.find_unused, names)
+                tracked.first_start.unused_volumes |= await asyncio.to_thread(self._records.find_unused, names)
 
     async def before_start(self, tracked: TrackedTask) -> bool:
         """Record on each of a task's new volumes that the task is about to initialize it.
@@ -76,16 +76,18 @@ class StartMonitor:
         with _logging_errors(tracked):
             if names := self._volumes(tracked):
                 start = FirstStart(task.id, task.version.name)
-                await asyncio.to_thread(self._records.begin, names, tracked.unused_volumes, start, self._is_live)
+                await asyncio.to_thread(
+                    self._records.begin, names, tracked.first_start.unused_volumes, start, self._is_live
+                )
                 progress = await asyncio.to_thread(self._records.advance, names, task.id, StartObservations())
-                tracked.has_new_data = progress.has_new_data
-                tracked.first_start_until = self._clock.now() + task.first_start_s if progress.unfinished else 0.0
+                tracked.first_start.has_new_data = progress.has_new_data
+                tracked.first_start.until = self._clock.now() + task.first_start_s if progress.unfinished else 0.0
                 await self.refresh(tracked)
-        return bool(tracked.first_start_until or tracked.half_initialized)
+        return bool(tracked.first_start.until or tracked.first_start.half_initialized)
 
     async def after_exit(self, tracked: TrackedTask, *, has_finished: bool) -> None:
         """Decide whether an exited task has initialized its new volumes. Its network namespace must still exist."""
-        if not tracked.first_start_until:
+        if not tracked.first_start.until:
             return
         with _logging_errors(tracked):
             seen = StartObservations(
@@ -97,7 +99,7 @@ class StartMonitor:
             await self.refresh(tracked)
 
     async def refresh(self, tracked: TrackedTask) -> None:
-        """Set `tracked.half_initialized` to the task's volumes whose initialization has failed.
+        """Record the task's volumes whose initialization has failed.
 
         If the user has accepted the data as it is, those failures are forgotten first.
         """
@@ -105,14 +107,17 @@ class StartMonitor:
             names, task = self._volumes(tracked), tracked.assignment
             if task.accepts_data:
                 await asyncio.to_thread(self._records.accept, names)
-            tracked.half_initialized = await asyncio.to_thread(self._records.half_initialized, names, task.version.name)
+            tracked.first_start.half_initialized = await asyncio.to_thread(
+                self._records.half_initialized, names, task.version.name
+            )
 
     async def watch(self, tracked: TrackedTask, publish: Callable[..., None]) -> None:
         """Poll a running task until it listens on a port or ends. `publish` updates and reports the task's status."""
         task, interval_s = tracked.assignment, FIRST_INTERVAL_S
-        if task.local or task.version.task.runtime is not Runtime.CONTAINER:
+        if task.local or task.version.task.runtime is not Runtime.CONTAINER or tracked.first_start.is_observed:
             return
-        is_first, pid, started_s = bool(tracked.first_start_until), tracked.status.pid, self._clock.monotonic()
+        tracked.first_start.is_observed = True
+        is_first, pid, started_s = bool(tracked.first_start.until), tracked.status.pid, self._clock.monotonic()
         while is_first or not _is_known_server(tracked.status):
             await self._clock.sleep(interval_s)
             # After a restart in place, another `watch` call observes the new process.
@@ -123,22 +128,22 @@ class StartMonitor:
             with _logging_errors(tracked):
                 listens, ports = await self._find_listeners(tracked)
                 progress = await self._advance(tracked, listens=listens) if is_first else FirstStartProgress()
-                is_first, is_in_time = bool(progress.unfinished), self._clock.now() < tracked.first_start_until
+                is_first, is_in_time = bool(progress.unfinished), self._clock.now() < tracked.first_start.until
                 status, is_initializing = tracked.status, progress.has_database and is_in_time
                 known = status.has_listened, status.listening_ports, status.is_initializing
                 if (listens, ports, is_initializing) != known and not status.state.is_stopped:
                     publish(tracked, has_listened=listens, listening_ports=ports, is_initializing=is_initializing)
-            is_urgent = is_first and self._clock.now() < tracked.first_start_until
+            is_urgent = is_first and self._clock.now() < tracked.first_start.until
             by_age_s = 0.0 if is_urgent else _INTERVAL_PER_AGE * (self._clock.monotonic() - started_s)
             interval_s = min(2 * interval_s, max(by_age_s, MAX_FIRST_START_INTERVAL_S), MAX_INTERVAL_S)
 
     async def _advance(self, tracked: TrackedTask, *, listens: bool) -> FirstStartProgress:
         status = tracked.status
         # A database with only a Unix socket never listens on a port, so being ready at the deadline counts as success.
-        has_lasted = status.ready and not status.closed_ports and self._clock.now() >= tracked.first_start_until
+        has_lasted = status.ready and not status.closed_ports and self._clock.now() >= tracked.first_start.until
         seen = StartObservations(has_succeeded=listens or has_lasted, was_ready=status.ready)
         progress = await asyncio.to_thread(self._records.advance, self._volumes(tracked), tracked.id, seen)
-        tracked.has_new_data = tracked.has_new_data or progress.has_new_data
+        tracked.first_start.has_new_data = tracked.first_start.has_new_data or progress.has_new_data
         return progress
 
     def _volumes(self, tracked: TrackedTask) -> set[str]:

@@ -3,42 +3,70 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass, field
-from typing import Final
+from dataclasses import dataclass, field, replace
 
 import msgspec
 
 from swarmpy import legacy_messages
-from swarmpy.model.container import CheckResult, HealthState
-from swarmpy.model.endpoints import HostPort, PublishMode, SmokeTest, TargetPort
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer
 from swarmpy.worker.executor.protocol import TaskExitResult
-from swarmpy.worker.health.checks import HealthCheckConfig
+from swarmpy.worker.task.health import HealthLog, TaskHealth
 from swarmpy.worker.task.journal import PendingRestart, TaskRecord
 from swarmpy.worker.task.outcome import Eviction
 from swarmpy.worker.task.state import Process, TaskStepInputs
 
-MAX_CHECK_RESULTS: Final = 5
+
+@dataclass(slots=True)
+class FirstStartState:
+    """A task's first start on a new or empty volume. `StartMonitor` writes it."""
+
+    until: float = 0.0  # the Unix deadline; 0 if this is not a first start
+    has_new_data: bool = False  # the volume is new, or the task has written to it
+    half_initialized: tuple[str, ...] = ()
+    unused_volumes: frozenset[str] = frozenset()  # its volumes that were new before it was prepared
+    is_observed: bool = False
+
+
+class RestartPhase(enum.Enum):
+    NONE = enum.auto()
+    RESETTING = enum.auto()  # its executor still has the previous process
+    STARTING = enum.auto()  # it has not been ready since
+
+
+class UserRequest(enum.Enum):
+    NONE = enum.auto()
+    STOP = enum.auto()
+    RESTART = enum.auto()  # overrides the restart policy
 
 
 @dataclass(slots=True)
-class HealthLog:
-    """The last `MAX_CHECK_RESULTS` results of a task's health check, as in Docker.
+class RestartState:
+    """A task's restart in place, and what a user has told its container to do. `TaskOperations` writes it."""
 
-    `failures` is the number of consecutive failed checks.
-    """
+    phase: RestartPhase = RestartPhase.NONE
+    request: UserRequest = UserRequest.NONE
+    pending: PendingRestart | None = None
+    exit_reported_s: float = 0.0  # when the exit behind `pending` was reported to the managers
+    backoff_until_s: float = 0.0
 
-    results: tuple[CheckResult, ...] = ()
-    failures: int = 0
-    health: HealthState = HealthState.STARTING
+    @property
+    def is_in_progress(self) -> bool:
+        return self.phase is not RestartPhase.NONE
 
-    def add(self, result: CheckResult) -> None:
-        self.results = (*self.results, result)[-MAX_CHECK_RESULTS:]
+
+@dataclass(slots=True)
+class StopState:
+    """The stop of a task's process. `TaskOperations` writes it."""
+
+    failure: str = ""  # why the node stops it as unhealthy
+    signalled_s: float | None = None
+    killed_s: float | None = None
 
 
 @dataclass(slots=True)
@@ -50,51 +78,22 @@ class TrackedTask:
     boot_id: str
     data_addr: str = ""
 
+    health: TaskHealth = field(default_factory=TaskHealth)
+    first_start: FirstStartState = field(default_factory=FirstStartState)
+    restart: RestartState = field(default_factory=RestartState)
+    stop: StopState = field(default_factory=StopState)
+
     process: Process = Process.ABSENT
-    start_time: int = 0  # in clock ticks; with the PID, identifies the process uniquely
     ended: TaskExitResult | None = None
     eviction: Eviction | None = None
     oom_seen_s: float | None = None  # when an OOM kill was last noticed while it kept running
 
+    withdrawn_s: float | None = None
     removed: bool = False  # no longer assigned; deleted once it has stopped
     released: bool = False  # stopped, and its node resources have been freed
     has_ports: bool = True  # if False, the host ports in its status may belong to another task
     acknowledged: bool = False  # the manager has stored its status
-
-    healthy: bool = False  # a health check has passed, or there is none
-    unhealthy: str = ""  # why it is unhealthy; a service task is stopped for this
-    health_log: HealthLog = field(default_factory=HealthLog)
-    ready: bool = False
-    not_ready_reason: str = ""
-    reason: Reason = Reason.NONE  # the cause that `not_ready_reason` describes
-    closed_ports: tuple[TargetPort, ...] = ()  # no listener yet
-    other_listeners: str = ""  # where the program listens instead of on `closed_ports`
-    may_still_open: bool = False  # its image exposes one of `closed_ports`
-    smoke_test: tuple[SmokeTest, HostPort] | None = None  # the test and its port; None once it has passed
-    awaits_smoke_test: bool = False  # not ready until the smoke test passes, even if its own checks pass
-    smoke_test_failure: str = ""
-    has_checks: bool = False  # readiness depends on the task's own checks, not on its open ports
-    port_check: HealthCheckConfig | None = None  # the port probe that starts once its own checks have passed
     was_discoverable: bool = False  # clients could find the task, so it may have connections
-
-    unused_volumes: frozenset[str] = frozenset()  # its volumes that were new before it was prepared
-    first_start_until: float = 0.0  # Unix deadline of its first start on a new or empty volume; otherwise 0
-    has_new_data: bool = False  # the volume of its first start is new, or the task has written to it
-    half_initialized: tuple[str, ...] = ()
-    is_observed: bool = False  # the start monitor is watching it
-    is_interrupted: bool = False  # a user has told its container to stop
-
-    pending_restart: PendingRestart | None = None
-    exit_reported_s: float = 0.0  # when the exit behind `pending_restart` was reported to the managers
-    backoff_until_s: float = 0.0
-    is_restart_requested: bool = False  # a user asked for a restart, which overrides the restart policy
-    is_restarting: bool = False  # it was restarted in place, and has not been ready since
-    needs_reset: bool = False  # its executor still has the previous process
-
-    withdrawn_s: float | None = None
-    quiet: bool = False  # its node sees no more direct connections to it
-    signalled_s: float | None = None
-    killed_s: float | None = None
 
     failures: int = 0  # consecutive failures of the operation that is being retried
     failing_since_s: float | None = None  # when that operation, or part of it, began failing
@@ -103,7 +102,6 @@ class TrackedTask:
     unsaved: bool = False  # the last journal write failed, so the record is stale
     driving: bool = False  # an asyncio task is currently running its operations
     timer: Timer | None = None  # wakes it at the end of a WAIT step
-    monitors: tuple[asyncio.Task[None], ...] = ()  # health and readiness monitors
     thawed: asyncio.Event | None = None  # set when its latest pause ends; None if never paused
     is_briefly_paused: bool = False  # paused by a backup or a commit, not by the user
 
@@ -119,32 +117,29 @@ class TrackedTask:
     @property
     def has_had_process(self) -> bool:
         """Whether the executor should list a running or exited process for the task. False during a restart."""
-        is_running = self.status.state == TaskState.RUNNING and bool(self.status.pid or not self.is_restarting)
-        return is_running or self.process is Process.RUNNING or self.pending_restart is not None
+        is_running = self.status.state == TaskState.RUNNING and bool(self.status.pid or not self.restart.is_in_progress)
+        return is_running or self.process is Process.RUNNING or self.restart.pending is not None
 
     @property
     def awaits_restart(self) -> bool:
         """Whether the task has exited, and neither the managers nor a user have ruled out its restart in place."""
-        is_stopped_by_user = self.is_interrupted and not self.is_restart_requested
-        return self.pending_restart is not None and not (self.acknowledged or self.is_withdrawn or is_stopped_by_user)
+        is_stopped_by_user = self.restart.request is UserRequest.STOP
+        return self.restart.pending is not None and not (self.acknowledged or self.is_withdrawn or is_stopped_by_user)
 
     def is_in_first_start(self, now: float) -> bool:
         """Return whether the task is still initializing a new volume.
 
         A failed health check must not count then, because killing the task would leave the data half initialized.
         """
-        is_unfinished = not self.healthy or self.status.is_initializing
-        return self.has_new_data and is_unfinished and now < self.first_start_until
+        is_unfinished = not self.health.has_passed or self.status.is_initializing
+        return self.first_start.has_new_data and is_unfinished and now < self.first_start.until
 
     def begin_next_run(self) -> None:
         """Forget what was known about the exited process, so that the state machine starts another."""
-        self.process, self.start_time = Process.ABSENT, 0
-        self.ended = self.eviction = self.oom_seen_s = self.signalled_s = self.killed_s = self.pending_restart = None
-        self.healthy = self.ready = self.is_observed = self.is_interrupted = self.is_restart_requested = False
-        self.unhealthy = self.not_ready_reason = self.other_listeners = self.smoke_test_failure = ""
-        self.reason, self.closed_ports, self.health_log = Reason.NONE, (), HealthLog()
-        self.unused_volumes = frozenset()
-        self.is_restarting = self.needs_reset = True
+        self.process, self.ended, self.eviction, self.oom_seen_s = Process.ABSENT, None, None, None
+        self.health, self.stop = TaskHealth(), StopState()
+        self.first_start = replace(self.first_start, unused_volumes=frozenset(), is_observed=False)
+        self.restart = RestartState(RestartPhase.RESETTING)
 
     def interrupt(self) -> None:
         """Cancel the running preparation, such as an image pull, if there is one."""
@@ -160,27 +155,19 @@ class TrackedTask:
             status=self.status,
             boot_id=self.boot_id,
             data_addr=self.data_addr,
-            start_time=self.start_time,
             removed=self.removed,
-            checks=self.health_log.results if has_ended else (),
-            failed_checks=self.health_log.failures if has_ended else 0,
-            first_start_until=self.first_start_until,
-            has_new_data=self.has_new_data,
-            is_interrupted=self.is_interrupted and not self.is_restart_requested,
-            is_restarting=self.is_restarting,
-            pending_restart=self.pending_restart,
+            checks=self.health.log.results if has_ended else (),
+            failed_checks=self.health.log.failures if has_ended else 0,
+            first_start_until=self.first_start.until,
+            has_new_data=self.first_start.has_new_data,
+            is_interrupted=self.restart.request is UserRequest.STOP,
+            is_restarting=self.restart.is_in_progress,
+            pending_restart=self.restart.pending,
         )
 
-    def step_inputs(self, *, settled: int, busy: frozenset[str], restart_at_s: float | None = None) -> TaskStepInputs:
-        """Return the state machine's inputs for this task.
-
-        Args:
-            settled: the endpoints revision that every data plane has applied.
-            busy: withdrawn tasks that still have connections on some node.
-            restart_at_s: when its pending restart is due.
-        """
+    def step_inputs(self, *, drained: bool, restart_at_s: float | None = None) -> TaskStepInputs:
+        """Return the state machine's inputs for this task."""
         container = self.assignment.version.task.container
-        withdrawn_s = self.withdrawn_s if self.withdrawn_s is not None else 0.0
         return TaskStepInputs(
             state=self.status.state,
             desired=self.assignment.desired_state,
@@ -188,45 +175,17 @@ class TrackedTask:
             removed=self.removed,
             acknowledged=self.acknowledged,
             released=self.released,
-            healthy=self.healthy,
-            # An unhealthy standalone container is only reported, not stopped.
-            failing=bool(self.unhealthy) and not self.assignment.local,
-            drained=self._is_drained(settled, busy),
-            drain_until_s=withdrawn_s + container.drain_timeout_s,
-            signalled_s=self.signalled_s,
-            killed_s=self.killed_s,
+            healthy=self.health.has_passed,
+            failing=bool(self.stop.failure),
+            drained=drained,
+            drain_until_s=(self.withdrawn_s or 0.0) + container.drain_timeout_s,
+            signalled_s=self.stop.signalled_s,
+            killed_s=self.stop.killed_s,
             grace_s=container.stop_grace_period_s,
             retry_at_s=self.retry_at_s,
             briefly_paused=self.is_briefly_paused,
             restart_at_s=restart_at_s,
         )
-
-    @property
-    def is_reached_directly(self) -> bool:
-        """Whether clients bypass the data plane, through a network or a container's host-mode port.
-
-        Only the task's own node can see such connections. A process that binds a host port itself is excluded, because
-        it accepts connections until it gets its stop signal.
-        """
-        version = self.assignment.version
-        is_container = version.task.runtime is Runtime.CONTAINER
-        return bool(self.assignment.networks) or (
-            is_container and any(port.mode is PublishMode.HOST for port in version.ports)
-        )
-
-    def is_withdrawn_everywhere(self, settled: int, busy: frozenset[str]) -> bool:
-        """Return whether no node's load balancer routes to the task or has a connection to it.
-
-        `settled` is the revision of the service endpoints that every node has applied. `busy` holds the IDs of the
-        stopping tasks that still have connections.
-        """
-        return settled >= self.assignment.withdrawn_at and self.id not in busy
-
-    def _is_drained(self, settled: int, busy: frozenset[str]) -> bool:
-        directly = self.is_reached_directly
-        if not self.was_discoverable or not (self.status.host_ports or directly):
-            return True
-        return self.is_withdrawn_everywhere(settled, busy) and (self.quiet or not directly)
 
 
 class AssignmentsView(Mapping[str, Assignment]):
@@ -263,19 +222,17 @@ def recover_task(
         reason = legacy_messages.status_reason(status.error, status.not_ready_reason)
         status = msgspec.structs.replace(status, reason=reason.value)
     tracked = TrackedTask(record.assignment, status, record.boot_id, record.data_addr, removed=record.removed)
-    tracked.start_time = record.start_time
-    tracked.first_start_until, tracked.has_new_data = record.first_start_until, record.has_new_data
-    tracked.half_initialized = status.half_initialized
-    tracked.health_log = HealthLog(record.checks, record.failed_checks)
     tracked.acknowledged = record.assignment.local
-    tracked.ready, tracked.closed_ports = record.status.ready, record.status.closed_ports
-    tracked.was_discoverable = tracked.ready or bool(tracked.closed_ports)
-    tracked.is_interrupted, tracked.is_restarting = record.is_interrupted, record.is_restarting
-    tracked.healthy = record.status.state == TaskState.RUNNING and not record.is_restarting
-    if tracked.healthy:  # before RUNNING, `not_ready_reason` describes a start delay
-        tracked.not_ready_reason, tracked.reason = status.not_ready_reason, Reason.parse(status.reason)
-    if tracked.is_withdrawn:
-        tracked.withdrawn_s = now_s
+    tracked.first_start = FirstStartState(record.first_start_until, record.has_new_data, status.half_initialized)
+    tracked.restart.phase = RestartPhase.STARTING if record.is_restarting else RestartPhase.NONE
+    tracked.restart.request = UserRequest.STOP if record.is_interrupted else UserRequest.NONE
+    tracked.was_discoverable = status.ready or bool(status.closed_ports)
+    tracked.withdrawn_s = now_s if tracked.is_withdrawn else None
+    health = tracked.health = TaskHealth(HealthLog(record.checks, record.failed_checks))
+    health.ready, health.closed_ports = status.ready, status.closed_ports
+    health.has_passed = status.state == TaskState.RUNNING and not record.is_restarting
+    if health.has_passed:  # before RUNNING, `not_ready_reason` describes a start delay
+        health.not_ready_reason, health.reason = status.not_ready_reason, Reason.parse(status.reason)
     if record.status.state.is_stopped:
         tracked.process = Process.EXITED
         tracked.has_ports = False
@@ -287,9 +244,9 @@ def recover_task(
         problem = f"exit status lost: this node no longer runs {enum_name(runtime)} tasks"
         tracked.ended = TaskExitResult.lost(record.status.at, problem)
     else:
-        tracked.process, tracked.pending_restart = Process.UNKNOWN, record.pending_restart
+        tracked.process, tracked.restart.pending = Process.UNKNOWN, record.pending_restart
         moved = record.data_addr not in ("", data_addr) and not record.assignment.local
         if record.status.host_ports and moved:
-            tracked.unhealthy = f"it listens on {record.data_addr}, but the node's address is now {data_addr}"
-            tracked.ready, tracked.not_ready_reason, tracked.reason = False, tracked.unhealthy, Reason.NONE
+            tracked.stop.failure = f"it listens on {record.data_addr}, but the node's address is now {data_addr}"
+            tracked.health = TaskHealth(not_ready_reason=tracked.stop.failure)
     return tracked

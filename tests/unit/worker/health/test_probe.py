@@ -4,8 +4,9 @@ import itertools
 
 import pytest
 
+from swarmpy.model.container import HealthState
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
-from swarmpy.worker.health.probe import HealthCheckStateMachine, HealthCheckStatus, ProbeResult
+from swarmpy.worker.health.probe import HealthCheckStateMachine, ProbeResult
 
 PASS = ProbeResult(True)
 FAIL = ProbeResult(False, "no")
@@ -18,7 +19,7 @@ def check(**more: object) -> HealthCheckConfig:
 def run_failing(machine: HealthCheckStateMachine, *, until_s: float) -> list[float]:
     """Fail every probe up to `until_s` or the verdict; return when each was due."""
     times: list[float] = []
-    while machine.verdict is not HealthCheckStatus.UNHEALTHY and machine.next_probe_s <= until_s:
+    while machine.verdict is not HealthState.UNHEALTHY and machine.next_probe_s <= until_s:
         times.append(machine.next_probe_s)
         machine.record(FAIL, machine.next_probe_s)
     return times
@@ -26,15 +27,15 @@ def run_failing(machine: HealthCheckStateMachine, *, until_s: float) -> list[flo
 
 def test_first_probe_is_immediate_and_a_pass_is_healthy() -> None:
     machine = HealthCheckStateMachine(check(), 100.0)
-    assert (machine.next_probe_s, machine.verdict) == (100.0, HealthCheckStatus.STARTING)
+    assert (machine.next_probe_s, machine.verdict) == (100.0, HealthState.STARTING)
     machine.record(PASS, 100.5)
-    assert (machine.verdict, machine.next_probe_s) == (HealthCheckStatus.HEALTHY, 130.5)
+    assert (machine.verdict, machine.next_probe_s) == (HealthState.HEALTHY, 130.5)
 
 
 def test_rapid_startup_probes_do_not_count_as_failures() -> None:
     machine = HealthCheckStateMachine(check(), 0.0)
     times = run_failing(machine, until_s=1000.0)
-    assert machine.verdict is HealthCheckStatus.UNHEALTHY
+    assert machine.verdict is HealthState.UNHEALTHY
     assert times[-1] == pytest.approx(90.0, abs=0.2)  # three intervals, as without eager probes
     assert times[:4] == pytest.approx([0.0, 0.05, 0.15, 0.35])
     assert machine.output == "no"
@@ -66,11 +67,11 @@ def test_consecutive_failures_mark_unhealthy_and_a_pass_resets() -> None:
     for result, at_s in ((FAIL, 90.0), (FAIL, 120.0), (PASS, 150.0)):
         machine.record(result, at_s)
         verdicts.append(machine.verdict)
-    assert verdicts == [HealthCheckStatus.HEALTHY, HealthCheckStatus.UNHEALTHY, HealthCheckStatus.HEALTHY]
+    assert verdicts == [HealthState.HEALTHY, HealthState.UNHEALTHY, HealthState.HEALTHY]
 
 
 def test_reattached_task_keeps_its_verdict_until_it_fails() -> None:
     machine = HealthCheckStateMachine(check(retries=1), 100.0, passed=True)
-    assert (machine.verdict, machine.next_probe_s) == (HealthCheckStatus.HEALTHY, 130.0)
+    assert (machine.verdict, machine.next_probe_s) == (HealthState.HEALTHY, 130.0)
     machine.record(FAIL, 130.0)
-    assert machine.verdict is HealthCheckStatus.UNHEALTHY
+    assert machine.verdict is HealthState.UNHEALTHY

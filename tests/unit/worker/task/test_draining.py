@@ -49,7 +49,7 @@ class DrainHarness:
         return {} if self.fails else dict.fromkeys(task_ids, self.count)
 
     def is_drained(self, one: TrackedTask) -> bool:
-        return one.step_inputs(settled=self.draining.settled, busy=self.draining.busy).drained
+        return self.draining.is_drained(one)
 
 
 @pytest.fixture
@@ -97,9 +97,9 @@ async def test_connection_resets_the_idle_count(harness: DrainHarness) -> None:
     await harness.clock.advance(POLL_INTERVAL_S)
     harness.count = 0
     await harness.clock.advance(POLL_INTERVAL_S)
-    assert not one.quiet
+    assert not harness.is_drained(one)
     await harness.clock.advance(POLL_INTERVAL_S)
-    assert one.quiet
+    assert harness.is_drained(one)
 
 
 async def test_task_without_networks_is_not_polled(harness: DrainHarness) -> None:
@@ -118,7 +118,7 @@ async def test_uninspectable_task_waits_for_its_drain_timeout(harness: DrainHarn
     harness.draining.update(WITHDRAWN_AT, [])
     await harness.clock.advance(1.0)
     assert not harness.is_drained(one)
-    one.signalled_s = harness.clock.monotonic()
+    one.stop.signalled_s = harness.clock.monotonic()
     await harness.clock.advance(POLL_INTERVAL_S)
     asked = harness.asked
     await harness.clock.advance(1.0)

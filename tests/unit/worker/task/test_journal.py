@@ -22,7 +22,6 @@ def record(task_id: str = "a", state: TaskState = TaskState.RUNNING) -> TaskReco
         assignment=Assignment(id=task_id, service_id=version.service_id, slot=1, version=version),
         status=status,
         boot_id="boot",
-        start_time=7,
     )
 
 

@@ -167,7 +167,7 @@ async def test_preparation_is_cancelled_when_the_task_is_withdrawn(harness: Runn
 def test_recovered_start_delay_is_not_used_as_check_output() -> None:
     waited = TaskStatus(state=TaskState.STARTING, not_ready_reason="no task host")
     held = recover_task(record(TaskState.STARTING, status=waited), boot_id="boot", data_addr=HERE, now_s=0.0)
-    assert held.not_ready_reason == ""
+    assert held.health.not_ready_reason == ""
 
 
 async def test_a_task_that_is_retried_can_be_stopped(harness: RunnerHarness) -> None:

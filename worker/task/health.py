@@ -1,0 +1,80 @@
+"""The health and readiness of one run of a task, and the status that follows from them. `HealthMonitor` writes them."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+from swarmpy.model.container import CheckResult, HealthState
+from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
+from swarmpy.model.smoke_test import SLOW_START_STATUSES
+from swarmpy.reasons import Reason
+from swarmpy.worker.health.checks import HealthCheckConfig
+
+MAX_CHECK_RESULTS: Final = 5
+
+
+@dataclass(slots=True)
+class HealthLog:
+    """The last results of a task's health check, as in Docker. `failures` counts consecutive failed checks."""
+
+    results: tuple[CheckResult, ...] = ()
+    failures: int = 0
+    health: HealthState = HealthState.STARTING
+
+    def add(self, result: CheckResult) -> None:
+        self.results = (*self.results, result)[-MAX_CHECK_RESULTS:]
+
+
+class Readiness(NamedTuple):
+    """The fields of a running task's `TaskStatus` that its checks determine."""
+
+    ready: bool
+    message: str
+    not_ready_reason: str
+    reason: str
+    closed_ports: tuple[TargetPort, ...]
+
+
+@dataclass(slots=True)
+class TaskHealth:
+    """The findings of a task's health check, readiness check, port probes and smoke test."""
+
+    log: HealthLog = field(default_factory=HealthLog)
+    has_passed: bool = False  # the health check has passed once, or there is none
+    ready: bool = False  # the readiness check passes, or there is none
+    not_ready_reason: str = ""
+    reason: Reason = Reason.NONE  # the cause that `not_ready_reason` describes
+    closed_ports: tuple[TargetPort, ...] = ()  # no listener yet
+    other_listeners: str = ""  # where the program listens instead of on `closed_ports`
+    may_still_open: bool = False  # its image exposes one of `closed_ports`
+    smoke_test: tuple[SmokeTest, HostPort] | None = None  # the test and its port; None once it has passed
+    awaits_smoke_test: bool = False  # not ready until the smoke test passes, even if its own checks pass
+    smoke_test_failure: str = ""
+    has_checks: bool = False  # readiness depends on the task's own checks, not on its open ports
+    port_check: HealthCheckConfig | None = None  # the port probe that starts once its own checks have passed
+    monitors: tuple[asyncio.Task[None], ...] = ()
+
+    @property
+    def is_unhealthy(self) -> bool:
+        return self.log.health is HealthState.UNHEALTHY
+
+    def readiness(self, http_status: int) -> Readiness:
+        """Return what to report for a running task. `http_status` is its last status in the smoke test."""
+        ready = self.ready and self.has_passed and not (self.awaits_smoke_test or self.smoke_test_failure)
+        problem = "" if ready else self.not_ready_reason or "waiting for the first readiness check"
+        message, reason = "running", Reason.NONE if ready else self.reason
+        fails_check = not self.has_passed or self.is_unhealthy or (self.has_checks and not ready)
+        # A task that reports closed ports stays in DNS. A task that fails a check must not, so it reports none.
+        closed_ports = () if fails_check else self.closed_ports
+        if self.smoke_test_failure and not self.is_unhealthy:
+            problem = self.smoke_test_failure
+            reason = Reason.NONE if http_status in SLOW_START_STATUSES else Reason.SMOKE_TEST_FAILED
+        elif self.ready and self.has_passed and not ready:
+            problem = "waiting for the smoke test"
+        elif closed_ports and self.other_listeners:
+            message = self.other_listeners
+            reason = Reason.AWAITS_EXPOSED_PORT if self.may_still_open else Reason.LISTENS_ELSEWHERE
+            problem = problem and f"{problem}; {message}"
+        return Readiness(ready, message, problem, reason.value, closed_ports)
