@@ -34,13 +34,14 @@ from swarmpy.model.backup import BackupWork, RestoredBackup
 from swarmpy.model.backup_policy import BackupMode
 from swarmpy.model.deploy_run import DeployEvent, DeployEventKind
 from swarmpy.model.deploys import DeployResult, StackDeploy
+from swarmpy.model.engines import find_engine
 from swarmpy.model.history import VersionOutcome
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.protection import keep_backups
 from swarmpy.model.restore_point import BackupRequest, RestorePoint, SavedService
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.update_defaults import has_new_image_for_data, is_database
+from swarmpy.model.update_defaults import has_new_image_for_data
 from swarmpy.stack.plan import STOP_MARGIN_S, DeployAction, takes_data
 from swarmpy.units import human_bytes
 
@@ -229,7 +230,7 @@ def _exposed_data(state: DeployState, point: RestorePoint) -> list[str]:
     needed = {name for saved in point.services if saved.name in point.updated for name in saved.after}
     owners, others = list[Service](), list[Service]()
     for service in stack_services(state.view, state.deploy.stack):
-        is_exposed = service.name in point.updated or (service.name in needed and is_database(service.effective_spec))
+        is_exposed = service.name in point.updated or (service.name in needed and find_engine(service.spec) is not None)
         (owners if is_exposed else others).append(service)
     own = set(_omitted(state, owners, ())).difference(_omitted(state, others, ()))
     return [name for name in point.omitted if name in own]

@@ -10,6 +10,7 @@ from collections.abc import Iterable
 
 from swarmpy.manager.store.tables import NETWORKS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.engines import runs_only_server
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.network import NONE
@@ -34,9 +35,13 @@ class DataUsers:
         sources = {mount.source for mount in writable_mounts(owner.effective_spec.task)}
         if user.name == owner.name or any(mount.source in sources for mount in writable_mounts(user.task)):
             return True
-        if is_database(user) or user.name in self.dependencies(owner.name):
+        if owner.name in self.dependencies(user.name):
+            return True
+        # A service does not call those that depend on it. But a database may depend on its client just to start later.
+        is_upstream = user.name in self.dependencies(owner.name) and not is_database(owner.effective_spec)
+        if is_upstream or runs_only_server(user):
             return False
-        return owner.name in self.dependencies(user.name) or bool(self._networks(user) & self._networks(owner.spec))
+        return bool(self._networks(user) & self._networks(owner.spec))
 
     def clients(self, owner: Service) -> list[Service]:
         """Return the other services, of any stack, that may change a service's data."""

@@ -1,6 +1,11 @@
 """What counts as data: the table of database engines, and the tables of data files and disposable paths. Pure.
 
-Every guess about a user's data is here, so that the client, the managers and the nodes agree.
+Every guess about a user's data is here, so that the client, the managers and the nodes agree. A guess may add
+protection, but never removes any. So there are three tests for a database, from the widest to the narrowest:
+
+    `find_engine`       the image may contain a database    it gets more time to stop, and warnings about backups
+    `server_engine`     the service probably runs it        it starts before its clients
+    `runs_only_server`  the service runs nothing else       it does not count as a writer of other data
 """
 
 from __future__ import annotations
@@ -44,14 +49,14 @@ _POSTGRES_IMAGES: Final = ("postgres", "postgresql", "postgis", "pgvector", "tim
 POSTGRES: Final = Engine(5432, _POSTGRES_IMAGES, "PG_VERSION", "postgres", marker="PG_VERSION")
 ENGINES: Final = (
     POSTGRES,
-    Engine(3306, ("mysql",), "MYSQL_VERSION", marker="ibdata1"),
-    Engine(3306, ("mariadb",), "MARIADB_VERSION", marker="ibdata1"),
-    Engine(27017, ("mongo", "mongodb"), "MONGO_VERSION", marker="WiredTiger"),
+    Engine(3306, ("mysql",), "MYSQL_VERSION", "mysqld", marker="ibdata1"),
+    Engine(3306, ("mariadb",), "MARIADB_VERSION", "mariadbd", marker="ibdata1"),
+    Engine(27017, ("mongo", "mongodb"), "MONGO_VERSION", "mongod", marker="WiredTiger"),
     Engine(6379, ("redis",), "REDIS_VERSION", "redis-server", data_path="/data"),
     Engine(6379, ("valkey",), "VALKEY_VERSION", "valkey-server", data_path="/data"),
-    Engine(9042, ("cassandra",), "CASSANDRA_VERSION"),
-    Engine(8086, ("influxdb",), "INFLUXDB_VERSION"),
-    Engine(0, ("rabbitmq",), "RABBITMQ_VERSION"),  # no port, because RabbitMQ's port is often published on purpose
+    Engine(9042, ("cassandra",), "CASSANDRA_VERSION", "cassandra"),
+    Engine(8086, ("influxdb",), "INFLUXDB_VERSION", "influxd"),
+    Engine(0, ("rabbitmq",), "RABBITMQ_VERSION", "rabbitmq-server"),  # its port is often published on purpose
     # SQL Server, Oracle, etcd, CouchDB, Elasticsearch and Memcached are known only by their ports.
     *map(Engine, (1433, 1521, 2379, 5984, 9200, 11211)),
 )
@@ -71,6 +76,9 @@ JOURNAL_SUFFIXES: Final = ("-wal", "-journal", ".wal")
 SQLITE_HEADER: Final = b"SQLite format 3\0"
 THUMBNAIL_CACHE: Final = "Thumbs.db"
 
+_SERVERS: Final = frozenset(engine.server for engine in ENGINES if engine.server)
+_LAUNCHERS: Final = ("exec", "docker-entrypoint.sh")
+_SHELL_OPERATORS: Final = re.compile(r"[;&|\n]")
 _SCRATCH_PATHS: Final = ("/tmp/", "/var/tmp/", "/run/", "/var/run/", "/var/cache/", "/var/log/")
 _SYSTEM_PATHS: Final = ("/dev/", "/proc/", "/sys/", "/var/lib/dnf/", "/var/lib/rpm/")
 _DISPOSABLE_DIRECTORIES: Final = frozenset(
@@ -125,7 +133,7 @@ def database_base(image_env: Iterable[str], image_command: Sequence[str] = ()) -
     """
     names = {"PGDATA", *(engine.version_variable for engine in ENGINES if engine.version_variable)}
     entries = {entry for entry in image_env if entry.partition("=")[0] in names}
-    if (program := posixpath.basename("".join(image_command[:1]))) and any(row.server == program for row in ENGINES):
+    if (program := posixpath.basename("".join(image_command[:1]))) in _SERVERS:
         entries.add(f"CMD={program}")
     return " ".join(sorted(entries))
 
@@ -136,12 +144,61 @@ def database_versions(spec: ServiceSpec) -> list[str]:
 
 
 def find_engine(spec: ServiceSpec) -> Engine | None:
-    """Return the database engine that a service's image is, or is built on."""
+    """Return the database engine that a service's image is, or may be built on.
+
+    The result can be wrong: PHP images set `REDIS_VERSION` for an extension.
+    """
     name = _repository(spec).rpartition("/")[2]
     base = spec.labels.get(DATABASE_LABEL, "")
     entries = {word for entry in base.split() for word in (entry, entry.partition("=")[0])}
     is_base = (row for row in ENGINES if entries & {row.version_variable, f"CMD={row.server}"})
     return next(is_base, None) or next((row for row in ENGINES if name in row.images), None)
+
+
+def server_engine(spec: ServiceSpec) -> Engine | None:
+    """Return `find_engine`'s result if the image's name or a command confirms it. A version variable is not enough."""
+    if (engine := find_engine(spec)) is None:
+        return None
+    programs = {posixpath.basename(word) for word in _command_words(spec.task.container)}
+    is_named_so = _repository(spec).rpartition("/")[2] in engine.images
+    return engine if is_named_so or _is_built_to_serve(spec) or programs & _SERVERS else None
+
+
+def runs_only_server(spec: ServiceSpec) -> bool:
+    """Return whether a service is known to run a database server and nothing else. A script may do anything."""
+    container = spec.task.container
+    script = _shell_script([*container.command, *container.args])
+    if (engine := find_engine(spec)) is None or _SHELL_OPERATORS.search(script):
+        return False
+    programs = (word if word.startswith("-") else posixpath.basename(word) for word in _command_words(container))
+    program = next((program for program in programs if program not in _LAUNCHERS), "")
+    if program and not program.startswith("-") and not program.endswith(".conf"):
+        return program in _SERVERS
+    if DATABASE_LABEL in spec.labels or (spec.omitted is not None and spec.omitted.is_image_built):
+        return _is_built_to_serve(spec)
+    return _is_official(spec, engine)
+
+
+def _is_built_to_serve(spec: ServiceSpec) -> bool:
+    return any(entry.startswith("CMD=") for entry in spec.labels.get(DATABASE_LABEL, "").split())
+
+
+def _shell_script(words: Sequence[str]) -> str:
+    """Return the script of a command such as `sh -eu -c SCRIPT`; empty for any other command."""
+    if not words or not re.fullmatch(r"(ba|da|a|z)?sh", posixpath.basename(words[0])):
+        return ""
+    options = (number for number, word in enumerate(words) if re.fullmatch(r"-[a-z]*c[a-z]*", word))
+    return next((word.strip() for word in words[next(options, len(words)) :] if not word.startswith("-")), "")
+
+
+def _command_words(container: ContainerSpec) -> list[str]:
+    """Return the words of a container's command or, if that is a shell with `-c`, of its script."""
+    words = [*container.command, *container.args]
+    script = _shell_script(words)
+    try:
+        return shlex.split(script) or words
+    except ValueError:
+        return script.split()
 
 
 def official_postgres_base(spec: ServiceSpec) -> str:
@@ -165,13 +222,7 @@ def undeclared_data_paths(spec: ServiceSpec) -> list[str]:
 
 def _may_save(container: ContainerSpec, engine: Engine) -> bool:
     """Return whether a command may run a Redis server that saves to disk. Assume so for a script or a config file."""
-    words = [*container.command, *container.args]
-    if len(words) > 2 and words[0].endswith("sh") and re.fullmatch(r"-\w*c", words[1]):
-        script = words[2]
-        try:
-            words = shlex.split(script)
-        except ValueError:
-            words = script.split()
+    words = _command_words(container)
     programs = [posixpath.basename(word) for word in words]
     if engine.server in programs:
         words = words[programs.index(engine.server) + 1 :]

@@ -10,7 +10,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.engines import DATABASE_LABEL, database_versions, find_engine, is_scratch
+from swarmpy.model.engines import DATABASE_LABEL, database_versions, is_scratch, server_engine
 from swarmpy.model.image_volumes import uncovering_paths
 from swarmpy.model.mounts import normalize_path
 from swarmpy.model.network import HOST
@@ -61,10 +61,10 @@ def has_new_image_for_data(old_spec: ServiceSpec, new_spec: ServiceSpec) -> bool
 
 
 def is_database(spec: ServiceSpec) -> bool:
-    """Return whether a service runs a well-known database server, which changes no other service's data."""
+    """Return whether a service probably runs a well-known database server. It may still write to other services."""
     container = spec.task.container
     # A service with its own command and no volume may be running the client, which a database image also contains.
-    return find_engine(spec) is not None and (not _is_stateless(spec) or not (container.command or container.args))
+    return server_engine(spec) is not None and (not _is_stateless(spec) or not (container.command or container.args))
 
 
 def omitted_paths(spec: ServiceSpec) -> list[str]:

@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmpy.model.endpoints import PublishMode
+from swarmpy.model.engines import runs_only_server
 from swarmpy.model.network import HOST
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.update_defaults import is_database
 
 if TYPE_CHECKING:
     from swarmpy.model.task import Task
@@ -31,4 +31,4 @@ def may_have_served(spec: ServiceSpec, seen: Iterable[Task], last: Iterable[Task
         return any(task.is_endpoint and not task.serves_no_port for task in seen)
     # Any program except a database may pull work from elsewhere. Having a port does not rule that out: a queue worker
     # often has one for metrics.
-    return not spec.mode.kind.is_job and not is_database(spec) and any(task.is_endpoint for task in last)
+    return not spec.mode.kind.is_job and not runs_only_server(spec) and any(task.is_endpoint for task in last)

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.engines import DATABASE_LABEL, database_base
+from swarmpy.model.engines import DATABASE_LABEL, database_base, runs_only_server
 from swarmpy.model.image_volumes import engine_volumes
 from swarmpy.model.update_defaults import has_new_image_for_data, is_database
 from swarmpy.stack.convert import convert
@@ -87,3 +87,27 @@ def test_a_build_keeps_the_data_only_if_it_runs_the_server():
 def test_a_label_of_release_0_6_describes_the_same_database():
     new = built(["PG_VERSION=17.2", "PGDATA=/data"], ["postgres"], digest="1")
     assert not has_new_image_for_data(built(["PG_VERSION=17.2"]), new)
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        ("image: postgres", True),
+        ("image: postgres, command: -c fsync=on", True),
+        ("image: mariadb, command: mysqld --skip-name-resolve", True),
+        ("image: mysql, command: --datadir=/data", True),
+        ("image: redis, command: [sh, -eu, -c, 'exec redis-server']", True),
+        ("image: redis, command: [sh, -c, 'redis-server & php worker.php']", False),
+        ("image: postgres, command: psql -U postgres -f /jobs/purge.sql, volumes: ['mine:/jobs']", False),
+        ("image: postgres, entrypoint: /import.sh, volumes: ['mine:/jobs']", False),
+        ("image: acme/redis", False),
+    ],
+)
+def test_services_that_run_only_a_database_server(keys, expected):
+    assert runs_only_server(spec_of(keys)) is expected
+
+
+def test_a_version_variable_does_not_make_an_application_a_database():
+    application, database = built(["REDIS_VERSION=6.1"], ["php-fpm"]), built(["MYSQL_VERSION=9"], ["mysqld"])
+    assert not is_database(application) and not runs_only_server(application)
+    assert is_database(database) and runs_only_server(database)

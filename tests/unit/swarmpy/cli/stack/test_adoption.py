@@ -16,6 +16,7 @@ from swarmpy.manager.scheduler.data_locality import start_nodes
 from swarmpy.manager.store.tables import SERVICE_VERSIONS
 from swarmpy.model import adoption as model
 from swarmpy.model.adoption import ComposeMount, DockerObject, DockerVolume, NodeSurvey, PathContents, Survey
+from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
@@ -263,6 +264,8 @@ def test_outside_work_is_assumed_for_whatever_was_reachable_or_may_fetch_it(keys
 def test_a_database_that_only_its_stack_reaches_has_accepted_no_outside_work():
     tasks = [Task("t", "s", 1, 1, state=TaskState.RUNNING, ready=True, has_listened=True)]
     assert not may_have_served(services("{db: {image: postgres}}")[0].spec, tasks, tasks)
+    worker = replace(services("{worker: {image: php}}")[0].spec, labels={DATABASE_LABEL: "REDIS_VERSION=6.1"})
+    assert may_have_served(worker, tasks, tasks)
 
 
 def test_an_adopted_image_stays_until_its_tag_moves_again():
