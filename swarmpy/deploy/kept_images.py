@@ -11,6 +11,7 @@ from swarmpy.deploy.node_images import digests_on_nodes
 from swarmpy.deploy.state import task_nodes, vanished_warning
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model import features
+from swarmpy.model.engines import is_official
 from swarmpy.model.issues import Condition
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.spec import IMAGE_LABEL
@@ -18,7 +19,7 @@ from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.reference import is_from_tag, parse_reference
 from swarmpy.spec_diff.diff import replaces_tasks
 from swarmpy.stack.plan import DeployAction, DeployStep
-from swarmpy.stack.pull_policy import is_official, keeps_digest
+from swarmpy.stack.pull_policy import keeps_digest
 from swarmpy.stack.vanished_images import can_vanish
 from swarmpy.suppress import suppress_code
 

@@ -77,6 +77,7 @@ SQLITE_HEADER: Final = b"SQLite format 3\0"
 THUMBNAIL_CACHE: Final = "Thumbs.db"
 
 _SERVERS: Final = frozenset(engine.server for engine in ENGINES if engine.server)
+_REDIS_TOOLS: Final = re.compile(r"(redis|valkey)-(cli|sentinel|benchmark|check-aof|check-rdb)|sleep|tail|true|echo")
 _LAUNCHERS: Final = ("exec", "docker-entrypoint.sh")
 _SHELL_OPERATORS: Final = re.compile(r"[;&|\n]")
 _SCRATCH_PATHS: Final = ("/tmp/", "/var/tmp/", "/run/", "/var/run/", "/var/cache/", "/var/log/")
@@ -166,21 +167,26 @@ def server_engine(spec: ServiceSpec) -> Engine | None:
 
 def runs_only_server(spec: ServiceSpec) -> bool:
     """Return whether a service is known to run a database server and nothing else. A script may do anything."""
-    container = spec.task.container
-    script = _shell_script([*container.command, *container.args])
-    if (engine := find_engine(spec)) is None or _SHELL_OPERATORS.search(script):
+    program = _only_program(spec.task.container)
+    if find_engine(spec) is None or program is None:
         return False
-    programs = (word if word.startswith("-") else posixpath.basename(word) for word in _command_words(container))
-    program = next((program for program in programs if program not in _LAUNCHERS), "")
-    if program and not program.startswith("-") and not program.endswith(".conf"):
+    if program:
         return program in _SERVERS
     if DATABASE_LABEL in spec.labels or (spec.omitted is not None and spec.omitted.is_image_built):
         return _is_built_to_serve(spec)
-    return _is_official(spec, engine)
+    return is_official(_repository(spec))
 
 
 def _is_built_to_serve(spec: ServiceSpec) -> bool:
     return any(entry.startswith("CMD=") for entry in spec.labels.get(DATABASE_LABEL, "").split())
+
+
+def _only_program(container: ContainerSpec) -> str | None:
+    """Return the name of the program that a container runs: empty for its image's default, and None for several."""
+    if _SHELL_OPERATORS.search(_shell_script([*container.command, *container.args])):
+        return None
+    word = next((word for word in _command_words(container) if posixpath.basename(word) not in _LAUNCHERS), "")
+    return "" if word.startswith("-") or word.endswith(".conf") else posixpath.basename(word)
 
 
 def _shell_script(words: Sequence[str]) -> str:
@@ -217,18 +223,17 @@ def undeclared_data_paths(spec: ServiceSpec) -> list[str]:
     """Return where a service's server saves data although its image may have no `VOLUME` there, as with Redis 8."""
     base = spec.labels.get(DATABASE_LABEL, "").split()
     engines = (row for row in ENGINES if row.data_path and (_is_official(spec, row) or f"CMD={row.server}" in base))
-    return [engine.data_path for engine in engines if _may_save(spec.task.container, engine)]
+    return [engine.data_path for engine in engines if _may_save(spec.task.container)]
 
 
-def _may_save(container: ContainerSpec, engine: Engine) -> bool:
-    """Return whether a command may run a Redis server that saves to disk. Assume so for a script or a config file."""
+def _may_save(container: ContainerSpec) -> bool:
+    """Return whether a command may run a Redis server that saves to disk. Assume so unless it is known not to."""
     words = _command_words(container)
     programs = [posixpath.basename(word) for word in words]
-    if engine.server in programs:
-        words = words[programs.index(engine.server) + 1 :]
+    if server := next((program for program in programs if program in _SERVERS), None):
+        words = words[programs.index(server) + 1 :]
     elif words and not words[0].startswith("-") and not words[0].endswith(".conf"):
-        is_tool = any(program.startswith(f"{engine.images[0]}-") and "." not in program for program in programs)
-        return not is_tool and any(program.endswith(".sh") for program in programs)
+        return not _REDIS_TOOLS.fullmatch(_only_program(container) or "")
     # The last value of an option counts. A `--save` without a value turns the snapshots off, as an empty value does.
     options = {word: value for word, value in zip(words, [*words[1:], ""], strict=False) if word.startswith("--")}
     has_snapshots = options.get("--save", "1")[:1].isdecimal() or options["--save"].startswith("$")
@@ -254,8 +259,20 @@ def _split_tag(image: str) -> tuple[str, str]:
     return f"{owner}{slash}{name}", tag
 
 
-def _is_official(spec: ServiceSpec, engine: Engine) -> bool:
-    """Return whether an image is named like `redis`, `HOST/redis`, `MIRROR/library/redis` or `valkey/valkey`."""
-    owner, _, name = _repository(spec).rpartition("/")
+def is_official(image: str) -> bool:
+    """Return whether an image is one of Docker Hub's official images, or a database's own image in any registry.
+
+    A database's image is named like `HOST/redis`, `MIRROR/library/redis` or `valkey/valkey`. For other images,
+    `HOST/library/` proves nothing, since that is also where Harbor puts a user's images by default.
+    """
+    owner, _, name = _split_tag(image)[0].rpartition("/")
+    if not any(name in engine.images for engine in ENGINES):
+        return bool(name) and re.fullmatch(r"((index\.)?docker\.io/?)?(library)?", owner) is not None
     is_registry = "/" not in owner and (owner == "localhost" or "." in owner or ":" in owner)
-    return name == engine.images[0] and (is_registry or owner.rpartition("/")[2] in ("", "library", name))
+    return is_registry or owner.rpartition("/")[2] in ("", "library", "timescale", name)
+
+
+def _is_official(spec: ServiceSpec, engine: Engine) -> bool:
+    """Return whether a service has an engine's main official image, rather than a variant such as PostGIS."""
+    repository = _repository(spec)
+    return is_official(repository) and repository.rpartition("/")[2] == engine.images[0]

@@ -11,9 +11,9 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Final
 
-from swarmpy.errors import SwarmError, invalid
+from swarmpy.errors import invalid
+from swarmpy.model.engines import is_official
 from swarmpy.registry.platforms import Platform, compatible_platforms, normalize_platform
-from swarmpy.registry.reference import DEFAULT_DOMAIN, OFFICIAL, parse_reference
 
 _PERIODIC: Final = re.compile(r"daily|weekly|refresh|every_(\d+[wdhms])+")
 
@@ -44,14 +44,6 @@ def keeps_digest(image: str, policy: PullPolicy, *, has_data: bool, has_safe_def
     if policy is PullPolicy.DEFAULT:
         return has_safe_defaults and has_data and is_official(image)
     return policy is PullPolicy.MISSING
-
-
-def is_official(image: str) -> bool:
-    try:
-        name = parse_reference(image)
-    except SwarmError:
-        return False
-    return name.domain == DEFAULT_DOMAIN and name.path.startswith(f"{OFFICIAL}/")
 
 
 def have_same_manifests(old: Mapping[str, str], new: Mapping[str, str], platforms: Collection[Platform]) -> bool:

@@ -59,6 +59,10 @@ def test_images_that_keep_their_data(image, is_kept):
         ("command: [/etc/redis.conf, --save, '']", True),
         ("command: [sh, -c, 'exec redis-server --save $$SAVE']", True),
         ("command: [sh, -c, 'redis-server # it''s fine']", True),
+        ("command: [sh, -eu, -c, 'exec redis-server --appendonly yes']", True),
+        ("command: [sh, -c, 'sleep 1; /start']", True),
+        ("command: python3 /start.py", True),
+        ("command: [bash, -o, pipefail, -c, 'redis-cli ping']", False),
         ("entrypoint: /scripts/redis-start.sh", True),
         ("volumes: ['mine:/backups']", True),
         ("command: [redis-server, --save, '']", False),
@@ -77,6 +81,10 @@ def test_images_that_keep_their_data(image, is_kept):
 )
 def test_settings_with_which_redis_keeps_its_data(keys, is_kept):
     assert engine_volumes(spec_of(f"image: redis, {keys}")) == (["/data"] if is_kept else [])
+
+
+def test_valkey_keeps_its_data_under_the_name_of_redis():
+    assert engine_volumes(spec_of("image: valkey/valkey, command: redis-server")) == ["/data"]
 
 
 def test_a_build_keeps_the_data_only_if_it_runs_the_server():
