@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import errno
 from pathlib import Path
 from typing import Final
 
+from swarmpy.aio.http_probe import abort_connection, http_get
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, TargetPort, Transport
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
@@ -17,7 +17,6 @@ from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.transient_errors import SHORTAGE_ERRNOS
 
 _MAX_CONNECTS: Final = 16
-_MAX_HEAD_BYTES: Final = 8192
 _MAX_QUOTED_LENGTH: Final = 120
 _LOCAL_ERRNOS: Final = SHORTAGE_ERRNOS | {errno.EADDRNOTAVAIL}
 """Errors caused by this node rather than the task: it is out of file descriptors, memory or local ports."""
@@ -75,47 +74,27 @@ async def _connect(address: str, port: int, timeout_s: float) -> OSError | None:
             _, writer = await asyncio.open_connection(address, port)
     except OSError as error:
         return error
-    await _close(writer)
+    await abort_connection(writer)
     return None
 
 
 async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
     """Pass if a GET request for the check's path returns a status from 200 to 399 within the timeout."""
     (port,) = check.ports
-    try:
-        async with asyncio.timeout(check.timeout_s):
-            return await _http_get(check.path, dict(check.headers), port.reached_at(address), port)
-    except TimeoutError:
-        return ProbeResult(False, f"no response to GET {check.path} within {check.timeout_s:g} s", is_unanswered=True)
-
-
-async def _http_get(path: str, headers: dict[str, str], address: str, port: HostPort) -> ProbeResult:
-    try:
-        reader, writer = await asyncio.open_connection(address, port.port, limit=_MAX_HEAD_BYTES)
-    except OSError as error:
+    outcome = await http_get(port.reached_at(address), port.port, check.path, dict(check.headers), check.timeout_s)
+    request, status, error = f"GET {check.path}", outcome.status, outcome.error
+    if status:
+        return ProbeResult(200 <= status < 400, f"{request}: status {status}", http_status=status)
+    if isinstance(error, TimeoutError):
+        return ProbeResult(False, f"no response to {request} within {check.timeout_s:g} s", is_unanswered=True)
+    if isinstance(error, OSError) and not outcome.is_connected:
         return ProbeResult(False, _describe_connect_error(port, error), is_unanswered=True)
-    try:
-        headers = {"Host": f"{address}:{port.port}", "User-Agent": "swarmpy-health", "Accept": "*/*"} | headers
-        lines = "".join(f"{name}: {value}\r\n" for name, value in headers.items())
-        writer.write(f"GET {path} HTTP/1.1\r\n{lines}Connection: close\r\n\r\n".encode("latin-1", "replace"))
-        await writer.drain()
-        line = await reader.readline()
-    except (OSError, ValueError) as error:
-        return ProbeResult(False, f"GET {path}: {error}", is_unanswered=isinstance(error, OSError))
-    finally:
-        await _close(writer)
-    return _evaluate_status_line(path, line)
-
-
-def _evaluate_status_line(path: str, line: bytes) -> ProbeResult:
-    if not line:
-        return ProbeResult(False, f"GET {path}: the connection was closed without a response", is_unanswered=True)
-    fields = line.split(maxsplit=2)
-    if len(fields) < 2 or not fields[0].startswith(b"HTTP/") or not fields[1].isdigit():
-        shown = line[:_MAX_QUOTED_LENGTH].decode("latin-1").strip()
-        return ProbeResult(False, f"GET {path}: the response is not HTTP: {shown!r}")
-    status = int(fields[1])
-    return ProbeResult(200 <= status < 400, f"GET {path}: status {status}", http_status=status)
+    if error is not None:
+        return ProbeResult(False, f"{request}: {error}", is_unanswered=isinstance(error, OSError))
+    if not outcome.line:
+        return ProbeResult(False, f"{request}: the connection was closed without a response", is_unanswered=True)
+    shown = outcome.line[:_MAX_QUOTED_LENGTH].decode("latin-1").strip()
+    return ProbeResult(False, f"{request}: the response is not HTTP: {shown!r}")
 
 
 def _describe_connect_error(port: HostPort, error: OSError) -> str:
@@ -134,10 +113,3 @@ def _not_listening_message(port: HostPort) -> str:
 def _format_port(port: HostPort) -> str:
     kind = "/udp" if port.transport is Transport.UDP else ""
     return f"{port.target}{kind}" if port.port == port.target else f"{port.target}{kind} (PORT={port.port})"
-
-
-async def _close(writer: asyncio.StreamWriter) -> None:
-    # Abort rather than close, to avoid waiting for the rest of the response.
-    writer.transport.abort()
-    with contextlib.suppress(OSError):
-        await writer.wait_closed()

@@ -22,9 +22,10 @@ def request_to(port):
         (b"HTTP/1.0 200\n", 200),
         (b"-ERR unknown command\r\n", NO_RESPONSE),
         (b"", NO_RESPONSE),
-        (b"x" * 20_000, NO_RESPONSE),
+        (b"x" * 70_000, NO_RESPONSE),
+        (b"HTTP/1.1 103 Early Hints\r\nLink: </a.css>\r\n\r\nHTTP/1.1 500 Oops\r\n\r\n", 500),
     ],
-    ids=["error", "terse", "not HTTP", "closed", "endless line"],
+    ids=["error", "terse", "not HTTP", "closed", "endless line", "early hints"],
 )
 async def test_a_request_is_like_one_on_the_route_and_only_a_status_line_counts(response, status):
     received = []

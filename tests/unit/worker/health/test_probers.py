@@ -52,6 +52,9 @@ def http(port: HostPort, timeout_s: float = 5.0) -> HealthCheckConfig:
         (b"HTTP/1.1 302 Found\r\n\r\n", True, "GET /x: status 302"),
         (b"HTTP/1.1 404 Not Found\r\n\r\n", False, "GET /x: status 404"),
         (b"HTTP/1.1 503 Busy\r\n\r\n", False, "GET /x: status 503"),
+        (b"HTTP/1.1 103 Hints\r\nLink: </a>\r\n\r\n" * 2 + b"HTTP/1.1 200 OK\r\n", True, "GET /x: status 200"),
+        (b"HTTP/1.1 100 Continue\n\nHTTP/1.1 500 Oops\n\n", False, "GET /x: status 500"),
+        (b"HTTP/1.1 101 Switching Protocols\r\n\r\n", False, "GET /x: status 101"),
         (b"SSH-2.0-x\r\n", False, "GET /x: the response is not HTTP: 'SSH-2.0-x'"),
         (b"", False, "GET /x: the connection was closed without a response"),
     ],
@@ -64,7 +67,7 @@ async def test_http_passes_from_200_to_399(answer: bytes, passed: bool, output: 
 
 
 async def test_response_without_a_newline_fails() -> None:
-    async with server(b"x" * 20_000) as port:
+    async with server(b"x" * 70_000) as port:
         result = await probe_http(http(port), "127.0.0.1")
     assert not result.passed
 
