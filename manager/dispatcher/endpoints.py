@@ -49,6 +49,7 @@ these addresses and the node's private ports.
 def service_endpoint(service: Service) -> ServiceEndpoint:
     """Return the service's endpoint, as used by DNS and port listeners."""
     vips = {vip.network_id: vip.address for vip in service.endpoint.vips}
+    readiness = service.spec.task.container.readiness
     return ServiceEndpoint(
         service_id=service.id,
         name=service.name,
@@ -69,6 +70,8 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
         first_hostname=first_hostname(service),
         # Set for start-first updates too, because they can fall back to stop-first.
         is_updating=is_rolling_out(service),
+        # A readiness check may choose a primary, for which a replica must not mistake itself.
+        reaches_itself=readiness is None or readiness.test[:1] in ((), ("NONE",)),
     )
 
 

@@ -196,6 +196,8 @@ class ServiceEndpoint(Model, frozen=True):
     `is_updating` is set while an update or a rollback is under way. Clients then also wait for a backend.
 
     Services with the same `first_hostname` give their tasks the same hostnames; see `swarmpy.model.hostnames`.
+
+    With `reaches_itself`, each of its tasks reaches itself by the service's names while no task serves them.
     """
 
     service_id: str
@@ -210,6 +212,7 @@ class ServiceEndpoint(Model, frozen=True):
     volumes: tuple[str, ...] = ()
     first_hostname: str = ""
     is_updating: bool = False
+    reaches_itself: bool = False
 
     @property
     def expects_task(self) -> bool:

@@ -85,6 +85,15 @@ class EndpointTable:
         """Return the backends that a service would have if this node could reach every other node."""
         return _serving(self._by_service.get(service_id, ()))
 
+    def loops_back(self, service_id: str) -> bool:
+        """Return whether the service's own tasks now reach themselves by its names, because no task serves them.
+
+        Otherwise a health check such as `pg_isready -h db` could never pass. A last resort does not count as serving.
+        """
+        return self._services[service_id].reaches_itself and all(
+            backend.node_is_down for backend in self.members(service_id)
+        )
+
     def avoided(self, service_id: str) -> Sequence[Backend]:
         """Return a service's backends that get no traffic from this node, because it cannot reach their nodes."""
         if not self.unreachable_nodes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
 
 import structlog
@@ -32,6 +32,8 @@ class _TaskVipTableState:
     table: VipTable
     waits: VipWaitTable
     conntrack: Conntrack
+    service_id: str
+    interfaces: tuple[IPv4Interface, ...]
 
 
 class TaskVipTableManager:
@@ -83,7 +85,10 @@ class TaskVipTableManager:
             raise
         if wiring.links:
             waits = VipWaitTable(sock, wiring.service_id)
-            self._tasks[wiring.task_id] = _TaskVipTableState(sock, table, waits, Conntrack(sock))
+            own = tuple(IPv4Interface((link.address, IPv4Network(link.row.subnet).prefixlen)) for link in wiring.links)
+            self._tasks[wiring.task_id] = _TaskVipTableState(
+                sock, table, waits, Conntrack(sock), wiring.service_id, own
+            )
         else:
             sock.close()
 
@@ -151,4 +156,4 @@ def _apply_update(task: _TaskVipTableState, update: VipUpdate) -> WithdrawnBacke
         task.waits.change(update.vips, remove, lambda address: task.table.vips.get(address, ()))
     except SwarmError as error:  # continue, because the VIPs' backends must be updated regardless
         _log.warning("vip_wait_update_failed", task=update.task_id, error=error.message)
-    return task.table.change(update.vips, remove=remove)
+    return task.table.change((vip.seen_by(task.service_id, task.interfaces) for vip in update.vips), remove=remove)

@@ -305,7 +305,8 @@ class NetworkView:
                 ports.append(VipPort(port, tuple(weighted_cycle((at, reachable[at].canary_weight) for at in chosen))))
         cycle = weighted_cycle((at, backend.canary_weight) for at, backend in default.items())
         is_updating = self._table.services[service_id].is_updating
-        return Vip(address, tuple(cycle), tuple(ports), service_id if is_updating else "")
+        loopback_service = service_id if self._table.loops_back(service_id) else ""
+        return Vip(address, tuple(cycle), tuple(ports), service_id if is_updating else "", loopback_service)
 
     def _addresses(self, backends: Iterable[Backend], network_id: str) -> dict[IPv4Address, Backend]:
         """Return backends by their address on a network. On a node-local network, include only this node's."""

@@ -17,7 +17,8 @@ own stack, and gets no answer while that stack's `pg-1` is missing. Otherwise, a
 write to another stack's database.
 
 A task sees all tasks of its own service, also those that its node cannot reach. Such a query is peer discovery, and a
-member of a database that found only its side of a partition might start a second cluster.
+member of a database that found only its side of a partition might start a second cluster. While no task serves
+a service without a VIP, its own tasks resolve its name to themselves first, and then to their peers.
 
 On node-local networks a container resolves by its name and aliases, optionally followed by the network name.
 """
@@ -52,9 +53,9 @@ Scope = frozenset[str]
 _REVERSE: Final = ("in-addr", "arpa")
 
 
-def make_view(zone: Zone, scope: Scope, stack: str = "", service_id: str = "") -> DnsView:
+def make_view(zone: Zone, scope: Scope, stack: str = "", service_id: str = "", task_id: str = "") -> DnsView:
     """Return the DNS view for a task of this stack and service that is attached to the networks in `scope`."""
-    return NetworkScopedDnsView(zone, scope, stack, service_id) if scope else NoNetworkDnsView(zone, stack)
+    return NetworkScopedDnsView(zone, scope, stack, service_id, task_id) if scope else NoNetworkDnsView(zone, stack)
 
 
 class NoNetworkDnsView(HostDnsView):
@@ -82,11 +83,12 @@ class NoNetworkDnsView(HostDnsView):
 class NetworkScopedDnsView(DnsView):
     """The DNS names that a task of this stack and service sees when it is attached to the networks in `scope`."""
 
-    def __init__(self, zone: Zone, scope: Scope, stack: str, service_id: str) -> None:
+    def __init__(self, zone: Zone, scope: Scope, stack: str, service_id: str, task_id: str) -> None:
         super().__init__(zone)
         self._scope = scope
         self._stack = stack.lower()
         self._service_id = service_id
+        self._task_id = task_id
 
     def candidates(self, part: str, endpoint: ServiceEndpoint) -> tuple[Backend, ...]:
         if part not in ("", "tasks"):
@@ -175,6 +177,15 @@ class NetworkScopedDnsView(DnsView):
                 a for service, network_ids, ready in found for a in self._service_addresses(service, network_ids, ready)
             )
         )
+        for service, network_ids, _ in found:
+            if (
+                service.dnsrr
+                and service.service_id == self._service_id
+                and self.zone.table.loops_back(self._service_id)
+            ):
+                members = sorted(self._members(service, network_ids), key=lambda task: task.task_id != self._task_id)
+                # Without tokens the response is not cached, and so not rotated.
+                addresses, tokens = tuple(dict.fromkeys((*addresses_of(members), *addresses))), ()
         return ResolvedName(addresses, tokens, service=first.name.lower(), peers=peers, backends=peers)
 
     def select_tasks(self, part: str, name: str, tokens: tuple[str, ...]) -> ResolvedName | None:
@@ -299,7 +310,7 @@ class NetworkScopedDnsView(DnsView):
         networks = self._networks_named(labels[-1])
         if not networks or len(labels) < 2:
             return None
-        view = NetworkScopedDnsView(self.zone, frozenset(networks), self._stack, self._service_id)
+        view = NetworkScopedDnsView(self.zone, frozenset(networks), self._stack, self._service_id, self._task_id)
         return view.service(".".join(labels[:-1]), tokens)
 
     def _networks_named(self, name: str) -> list[str]:

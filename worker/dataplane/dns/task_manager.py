@@ -49,11 +49,12 @@ class NetworkNamespaceAccess(Protocol):
 
 
 class _TaskScope(NamedTuple):
-    """Everything that determines which names a task resolves."""
+    """Everything that determines which names a task resolves. Tasks share a scope unless `task_id` is set."""
 
     networks: Scope
     stack: str
-    service_id: str
+    service_id: str = ""
+    task_id: str = ""
 
 
 @dataclass(slots=True)
@@ -292,8 +293,11 @@ class TaskDnsManager:
         own = (namespace.task_id,) if namespace.nicknames else ()
         networks = frozenset((*namespace.networks, *known, *own))
         # A standalone container is listed as a service of its own, whose ID is the task ID.
-        is_in_service = row is not None and row.service_id != row.task_id
-        return _TaskScope(networks, namespace.stack, row.service_id if row and is_in_service else "")
+        if row is None or row.service_id == row.task_id:
+            return _TaskScope(networks, namespace.stack)
+        # Without a VIP, it is DNS that lets a task reach itself by its service's name.
+        is_dnsrr = (service := self._zone.service(row.service_id)) is not None and service.dnsrr
+        return _TaskScope(networks, namespace.stack, row.service_id, row.task_id if is_dnsrr else "")
 
     def _rescope(self, running: _RunningTaskServer) -> None:
         scope = self._scope(running.namespace)
@@ -305,7 +309,7 @@ class TaskDnsManager:
     def _responders(self, scope: _TaskScope) -> DnsResponderPair:
         found = self._scopes.get(scope)
         if found is None:
-            view = make_view(self._zone, scope.networks, scope.stack, scope.service_id)
+            view = make_view(self._zone, scope.networks, scope.stack, scope.service_id, scope.task_id)
             found = DnsResponderPair(
                 Responder(view, max_bytes=MAX_UDP_BYTES, cache_bytes=0, recursive=True),
                 Responder(view, max_bytes=MAX_TCP_BYTES, cache_bytes=0, recursive=True),

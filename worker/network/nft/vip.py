@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
 from functools import cached_property
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Interface
 
 from swarmpy.model.endpoints import TargetPort
 
@@ -26,13 +27,21 @@ class Vip:
 
     Without backends, connections are refused. During a weighted canary, tasks repeat in `backends` according to their
     weights. `updating_service` is the service's ID during an update. Connections then wait for a backend instead of
-    being refused (see `vip_waits`).
+    being refused (see `vip_waits`). `loopback_service` is the service's ID while its own tasks reach themselves here.
     """
 
     address: IPv4Address
     backends: tuple[IPv4Address, ...]
     ports: tuple[VipPort, ...] = ()
     updating_service: str = ""
+    loopback_service: str = ""
+
+    def seen_by(self, service_id: str, interfaces: Iterable[IPv4Interface]) -> Vip:
+        """Return the VIP for the table of a task of this service, which has these addresses on its networks."""
+        if not service_id or service_id != self.loopback_service:
+            return self
+        own = tuple(interface.ip for interface in interfaces if self.address in interface.network)
+        return replace(self, backends=own, ports=())
 
     @cached_property
     def members(self) -> frozenset[IPv4Address]:

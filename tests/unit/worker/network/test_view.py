@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pickle
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, IPv4Interface
 
 import msgspec
 
@@ -225,3 +225,15 @@ def test_a_vip_names_its_service_during_an_update() -> None:
     view.apply(EndpointsUpdate(revision=6, services=(msgspec.structs.replace(web(), is_updating=True),)))
     assert [vip.updating_service for vip in view.vips(["front"])] == ["web"]
     assert dict(view.pop_changes().vips) == {"front": {VIP}}
+
+
+def test_a_task_reaches_itself_at_its_vip_only_while_no_task_serves() -> None:
+    def reached(service_id: str, *serving: Backend, reaches_itself: bool = True) -> list[str]:
+        service = msgspec.structs.replace(web(), reaches_itself=reaches_itself)
+        (vip,) = seen(msgspec.structs.replace(first(), services=(service,), backends=serving)).vips(["front"])
+        return list(map(str, vip.seen_by(service_id, map(IPv4Interface, ("10.0.2.9/24", "10.0.1.11/24"))).backends))
+
+    peer = backend(2, THERE)
+    assert reached("web") == reached("web", msgspec.structs.replace(peer, node_is_down=True)) == ["10.0.1.11"]
+    assert reached("web", peer) == reached("web", msgspec.structs.replace(peer, starting=True)) == ["10.0.1.12"]
+    assert reached("client") == reached("") == reached("web", reaches_itself=False) == []

@@ -297,3 +297,20 @@ def test_standalone_container_has_forward_and_reverse_names(name: str, leads_bac
     for called in (leads_back, leads_back.upper(), f"{leads_back}.front", "db", "db.front", own[:12]):
         assert _asked_twice(world, called, "A", "net1") == ["10.1.0.5"]
     assert _asked_twice(world, "5.0.1.10.in-addr.arpa", "PTR", "net1") == [f"{leads_back}.front."]
+
+
+def test_without_a_vip_a_task_finds_itself_and_then_its_peers_while_none_is_ready() -> None:
+    replace = msgspec.structs.replace
+    named = tuple(replace(row, is_named=True) for row in UPDATE.neighbours)
+    db = replace(UPDATE.services[1], reaches_itself=True)
+    world = DnsHarness(replace(UPDATE, services=(db,), backends=(), neighbours=named))
+
+    def resolve(name: str, service_id: str = "id-shop_db") -> tuple[str, ...]:
+        found = make_view(world.zone, frozenset({"net1"}), "shop", service_id, D2).find(name.split("."))
+        assert isinstance(found, ResolvedName)
+        return found.addresses
+
+    assert resolve("db") == resolve("shop_db") == ("10.1.0.22", "10.1.0.21")
+    assert resolve("tasks.db") == resolve("db", "id-web") == ()
+    world.apply(EndpointsUpdate(revision=2, backends=(task(D1, "id-shop_db", slot=1),)))
+    assert resolve("db") == ("10.1.0.21",)
