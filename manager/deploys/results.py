@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from swarmpy.manager.orchestrator.judge import unstored_verdict
-from swarmpy.manager.orchestrator.service_context import stored_context
+from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.policy.history import current_entry, earlier_versions
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, SERVICES
@@ -180,7 +180,9 @@ def _replaced(view: StoreView, deploy: StackDeploy, service: Service, successor:
 def _judge_current(
     view: StoreView, deploy: StackDeploy, service: Service, current: HistoryEntry, now_s: float
 ) -> ServiceResult:
-    verdict = service.current_verdict or unstored_verdict(stored_context(lambda: view, service, now_s))
+    verdict = service.current_verdict or unstored_verdict(
+        ServiceContext(lambda: view, service, now_s, Observations.none(service))
+    )
     if verdict.state is VerdictState.GOOD:
         return _SUCCEEDED
     is_earlier = verdict.may_recover and verdict.decided_at < deploy.created_at

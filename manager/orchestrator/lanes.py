@@ -12,7 +12,8 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
-from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
+from swarmpy.manager.orchestrator.outlook import read_slot
+from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_progress import is_canary, is_retired
@@ -80,7 +81,7 @@ def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotP
     newest = canaries[-1]
     if newest.is_wanted and context.is_leaving(newest):
         return SlotPlan([StopTask(newest.id, context.eviction_reason(newest))])
-    plan = plan_slot(context, canaries)
+    plan = plan_slot(read_slot(context, canaries))
     if newest.is_endpoint and context.now < (trusted_at := context.trusted_at(newest)):
         plan.wake(trusted_at)
     return plan
@@ -100,7 +101,7 @@ def stop_retired(context: ServiceContext, retired: Sequence[Task]) -> list[StopT
             continue
         if task.spec_version in rollout_status.unpromoted_versions:
             stops.append(StopTask(task.id, f"the release of version {task.spec_version} was abandoned"))
-        elif context.disposition(task) is not NodeEffectOnTask.STAYS:
+        elif context.is_lost(task) or context.is_leaving(task):
             stops.append(StopTask(task.id, context.eviction_reason(task)))
         elif context.stage is not RolloutStage.STANDBY:
             stops.append(StopTask(task.id, f"replaced by version {rollout_status.min_serving_version}"))

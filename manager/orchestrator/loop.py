@@ -22,7 +22,7 @@ from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import desired_state
 from swarmpy.manager.orchestrator.planner import SlotReconcileResult, reconcile_slot, reconcile_slots, vacate_slot
 from swarmpy.manager.orchestrator.progress import NO_STEP, ServiceProgressTracker, ServiceReconcileStep, tracker_for
-from swarmpy.manager.orchestrator.service_context import ServiceContext, stored_context
+from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.orchestrator.symptoms import SymptomLog
 from swarmpy.manager.orchestrator.work_queue import VERDICT, WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
 from swarmpy.manager.policy.update_policy import is_rollback
@@ -170,11 +170,15 @@ class Orchestrator:
         async for result in _iter_yielding(results):
             groups += result.groups
             self._queue.set_waiting((service_id, result.slot_id), result.waits, result.wake_at)
+            if result.awaits_data:
+                self._queue.awaiting_data.add((service_id, result.slot_id))
         step = NO_STEP if progress is None else self._next_step(context, progress, members)
         await self._record_member_wait(service, members, step.wake_at)
         groups += [group async for group in _iter_yielding(step.groups)]
-        self._queue.awaiting_data.update((service_id, slot) for slot in context.slots_awaiting_data)
+        is_suspect = service_id in self._queue.suspects
         verdict = await self._judge(service, step)
+        if is_suspect or context.symptoms.has_any:
+            context.symptoms.excused_until = context.excused_until
         decision = ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.rollout_status, verdict)
         if groups or decision.changes_service:
             await self._write(decision, watch)
@@ -307,8 +311,8 @@ class Orchestrator:
         if symptoms is None or symptoms.updated_at != service.updated_at:
             stored = () if (verdict := service.current_verdict) is None else verdict.symptoms
             symptoms = self._symptoms[service.id] = SymptomLog(service.updated_at, stored)
-        view, now = self._store.view, self._clock.now()
-        return stored_context(view, service, now, self._since, symptoms, self._is_silent, self._is_failing_requests)
+        observations = Observations(self._since, symptoms, self._is_silent, self._is_failing_requests)
+        return ServiceContext(self._store.view, service, self._clock.now(), observations)
 
     def _tasks(self, service_id: str, slot: SlotId) -> list[Task]:
         return tasks_in_slot(self._store.view(), service_id, slot)

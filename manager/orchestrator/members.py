@@ -13,7 +13,7 @@ from functools import cached_property
 from swarmpy.manager.operations.members import Members, StopRequest
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
-from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan
 from swarmpy.manager.policy.update_policy import active_policy
 from swarmpy.manager.store.view import StoreView
@@ -64,7 +64,7 @@ class MemberGuard:
         serving = [task for task in tasks if self._members.is_up(task)]
         if not serving or any(map(self._members.is_up, plan.preview(tasks))):
             return plan
-        if self._context.disposition(serving[-1]) is NodeEffectOnTask.LEAVING:
+        if self._context.is_leaving(serving[-1]):
             must_wait = bool(self._members.awaited((slot.slot,), self._drain_request(serving[-1])))
         else:  # an update may have as many members missing as its parallelism allows
             others = self._missing - {slot.slot}

@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import count, islice
 from typing import Final
 
-from swarmpy.manager.orchestrator.service_context import NodeEffectOnTask, ServiceContext
+from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.model.constraints import get_node_value, spread_key
 from swarmpy.model.desired_slots import HELD, LEFT, DesiredSlot, DesiredSlotState, desired_state_for_node
@@ -76,7 +76,7 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
         is_working = any(map(context.proof.is_working, runs))
         if node is None:
             idle.append(slot)
-        elif context.disposition(runs[-1]) is not NodeEffectOnTask.STAYS:
+        elif context.is_leaving(runs[-1]):
             (leaving if is_working else idle).append(slot)
         else:
             groups = silent if context.is_on_silent_node(runs[-1]) else staying if is_working else unready

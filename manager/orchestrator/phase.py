@@ -9,8 +9,9 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from swarmpy.manager.orchestrator.judge import Finding, failure_hint, judge_updated_slot, prepare_grace_s
+from swarmpy.manager.orchestrator.outlook import needs_space
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import is_free, needs_space
+from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.model.absence import TaskFate
 from swarmpy.model.retries import is_retried
 from swarmpy.model.states import TaskState
@@ -93,7 +94,7 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
 
 def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) -> SlotUpdateStatus:
     """Return the status of a slot in which no failure has been found."""
-    wanted_tasks = [task for task in tasks if task.is_wanted and not context.is_lost(task)]
+    wanted_tasks = context.live_tasks(tasks)
     head = wanted_tasks[-1] if wanted_tasks else tasks[-1]
     newest = tasks[-1]
     if newest.awaits_program and not newest.is_wanted and not context.is_outdated(newest):

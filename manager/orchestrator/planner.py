@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from swarmpy.manager.orchestrator.actions import SlotActions, StopTask
+from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
+from swarmpy.manager.orchestrator.departures import Urgency, find_departure
 from swarmpy.manager.orchestrator.lanes import SlotLanes, plan_canary_lane, split_slot, stop_retired
 from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import Slots, desired_states
+from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
+from swarmpy.manager.orchestrator.runs import plan_job_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_first_task, plan_slot
+from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_slot
 from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.slot_id import SlotId
@@ -24,13 +28,14 @@ class SlotReconcileResult:
     """The result of reconciling one slot.
 
     `groups` holds the actions. With `waits`, the slot is reconciled again whenever its tasks change. It is also
-    reconciled at the wall-clock time `wake_at`.
+    reconciled at the wall-clock time `wake_at` and, with `awaits_data`, when a node or a volume claim changes.
     """
 
     slot_id: SlotId
     groups: tuple[SlotActions, ...] = ()
     waits: bool = False
-    wake_at: float | None = None
+    wake_at: float = math.inf
+    awaits_data: bool = False
 
 
 def reconcile_slots(
@@ -67,33 +72,48 @@ def reconcile_slot(
         if desired.state is DesiredSlotState.LEFT:
             groups = _leave_slot(context, slot, lanes)
         stops = desired.state is DesiredSlotState.EMPTY and (bool(groups) or any(map(context.is_stopping, tasks)))
-        return SlotReconcileResult(slot, groups, stops, context.next_ruling_at(tasks))
+        return SlotReconcileResult(slot, groups, stops, *context.next_ruling(tasks))
     is_new = is_free(lanes.main)
     if not is_new:
-        plan = plan_slot(context, lanes.main)
+        plan = _plan_used_slot(context, lanes.main)
         if members is not None:
             plan = members.guard(slot, lanes.main, plan)
     elif context.desired_version(slot.iteration):
-        plan = plan_first_task(context, slot, lanes.main)
+        plan = _plan_first_task(context, slot, lanes.main)
     else:
         plan = SlotPlan()
     if lanes.canaries or lanes.retired:
         plan = _with_rollout_lanes(context, lanes, plan)
     if progress is not None and (not is_new or context.stage is not RolloutStage.NONE or context.monitors_new_slots):
         progress.record(context, slot, tasks, plan)
-    if (ruling_at := context.next_ruling_at(tasks)) is not None:
-        plan.wake(ruling_at)
-    return SlotReconcileResult(slot, (lanes.to_actions(slot, plan),) if plan.actions else (), plan.waits, plan.wake_at)
+    ruling_at, awaits_data = context.next_ruling(tasks)
+    groups = (lanes.to_actions(slot, plan),) if plan.actions else ()
+    return SlotReconcileResult(slot, groups, plan.waits, min(plan.wake_at, ruling_at), awaits_data)
+
+
+def _plan_used_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
+    if context.is_job:
+        return plan_job_slot(context, tasks)
+    newest = tasks[-1]
+    is_alone = newest.desired_state is TaskState.RUNNING and [task for task in tasks if task.is_wanted] == [newest]
+    if is_alone and find_departure(context, newest).urgency <= Urgency.IN_TURN:
+        return SlotPlan()  # most slots are at rest, and need no records
+    return plan_slot(read_slot(context, tasks))
+
+
+def _plan_first_task(context: ServiceContext, slot: SlotId, tasks: Sequence[Task]) -> SlotPlan:
+    """Plan the first task of a free slot. It waits for any recently removed task in that slot to stop."""
+    waits = any(context.is_stopping(task) for task in tasks)
+    desired = TaskState.READY if waits else TaskState.RUNNING
+    after = tasks[-1].created_at if tasks else 0.0
+    return SlotPlan([StartTask(slot, context.desired_version(slot.iteration), desired, after=after)], waits)
 
 
 def _with_rollout_lanes(context: ServiceContext, lanes: SlotLanes, main: SlotPlan) -> SlotPlan:
     """Return the plan for a slot's own tasks, combined with those for its canaries and retired tasks."""
     canary = plan_canary_lane(context, lanes.canaries)
     actions = [*main.actions, *canary.actions, *stop_retired(context, lanes.retired)]
-    plan = SlotPlan(actions, main.waits or canary.waits, main.wake_at)
-    if canary.wake_at is not None:
-        plan.wake(canary.wake_at)
-    return plan
+    return SlotPlan(actions, main.waits or canary.waits, min(main.wake_at, canary.wake_at))
 
 
 def _leave_slot(context: ServiceContext, slot: SlotId, lanes: SlotLanes) -> tuple[SlotActions, ...]:

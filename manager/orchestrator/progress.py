@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain
@@ -17,8 +16,9 @@ from swarmpy.manager.orchestrator.phase import SlotUpdatePhase, SlotUpdateStatus
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.runs import JobSlotCounts, JobSlotStage, job_stage
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, has_result, is_free, plan_first_task
+from swarmpy.manager.orchestrator.slot import SlotPlan, is_free
 from swarmpy.manager.orchestrator.stages import plan_stage, plan_start
+from swarmpy.manager.orchestrator.successors import has_result
 from swarmpy.manager.orchestrator.updater import UpdatePlan, switch_slot
 from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.job import Run
@@ -92,12 +92,12 @@ class UpdateProgressTracker:
         self._held.add(slot_id)
         lanes = split_slot(context.service, tasks)
         if context.stage.is_gated:
-            _wake(plan, self._canaries.put(context, slot_id, plan.preview(lanes.canaries)))
+            plan.wake(self._canaries.put(context, slot_id, plan.preview(lanes.canaries)))
             return
         status = slot_update_status(context, plan.preview(lanes.main))
         if status is not None:
             context.symptoms.record(status.symptoms)
-            _wake(plan, status.due_at)
+            plan.wake(status.due_at)
         if plan.starts_task and (context.monitors_new_slots if status is None else _is_unproven(status, lanes.main)):
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(slot_id, status, context.now)
@@ -162,11 +162,6 @@ class UpdateProgressTracker:
             yield lanes.to_actions(slot, SlotPlan(list(stops)))
 
 
-def _wake(plan: SlotPlan, at: float) -> None:
-    if at < math.inf:
-        plan.wake(at)
-
-
 def _is_unproven(status: SlotUpdateStatus, tasks: Sequence[Task]) -> bool:
     """Return whether the slot's next task will count as a test of the update's new version."""
     if status.phase is SlotUpdatePhase.DONE:
@@ -213,7 +208,7 @@ class JobProgressTracker:
     def _start(self, context: ServiceContext, slots: Sequence[SlotId]) -> Iterator[SlotActions]:
         for slot in slots:
             self.counts.put(slot, JobSlotStage.ACTIVE)
-            yield plan_first_task(context, slot, ()).to_actions(slot, ())
+            yield SlotPlan([StartTask(slot, context.desired_version(slot.iteration))]).to_actions(slot, ())
 
 
 def _closed_slot_stage(context: ServiceContext, run: Run | None, tasks: Sequence[Task]) -> JobSlotStage | None:

@@ -7,17 +7,22 @@ stored rows.
 from __future__ import annotations
 
 import enum
+import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import takewhile
 
 import msgspec
 
+from swarmpy.manager.orchestrator.actions import StopTask
 from swarmpy.manager.orchestrator.lanes import split_slot
+from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, has_result
+from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
+from swarmpy.manager.orchestrator.successors import has_result
 from swarmpy.model.job import Run
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import RunState
+from swarmpy.model.states import RunState, TaskState
 from swarmpy.model.task import Task
 
 
@@ -103,6 +108,22 @@ class JobSlotCounts:
         return msgspec.structs.replace(run, state=RunState.FAILED, ended_at=now, message=message)
 
 
+def plan_job_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
+    """Plan a job's slot. If a task's result has arrived after all, its retries that have not started are withdrawn."""
+    retries = list(takewhile(_cannot_have_started, reversed(tasks[1:])))
+    earlier = tasks[: len(tasks) - len(retries)]
+    if not has_result(earlier[-1]) or earlier[-1].is_settled:
+        return plan_slot(read_slot(context, tasks))
+    plan = plan_slot(read_slot(context, earlier))
+    plan.actions[:0] = [StopTask(task.id, f"task {earlier[-1].id} has completed", TaskState.REMOVE) for task in retries]
+    return plan
+
+
+def _cannot_have_started(task: Task) -> bool:
+    is_held = task.is_wanted and (task.desired_state is TaskState.READY or not task.node_id)
+    return is_held or task.state is TaskState.REJECTED
+
+
 def job_stage(context: ServiceContext, tasks: Sequence[Task], plan: SlotPlan) -> tuple[JobSlotStage, str]:
     """Return the stage of a run's slot after `plan` is applied, and the failure reason if it failed.
 
@@ -110,7 +131,7 @@ def job_stage(context: ServiceContext, tasks: Sequence[Task], plan: SlotPlan) ->
     """
     after = split_slot(context.service, plan.preview(tasks)).main
     is_running = any(task.is_wanted and not context.is_lost(task) for task in after)
-    if plan.starts_task or plan.wake_at is not None or is_running:
+    if plan.starts_task or plan.wake_at < math.inf or is_running:
         return JobSlotStage.ACTIVE, ""
     last = after[-1]
     if has_result(last):

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import enum
 import math
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Set
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
-from typing import Final
+from typing import Final, NamedTuple
 
 from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.orchestrator.history import tasks_in_slot
@@ -18,19 +17,19 @@ from swarmpy.manager.policy.task_template import find_rollback_version, template
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy, prefers_start_first, trusted_at
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, has_affinity
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.model.absence import UNAFFECTED, FateDecision, SlotData, TaskFate, rule_on_task
 from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.required_capabilities import blocking_faults
 from swarmpy.model.rollout_progress import is_canary, is_retired, is_update_open, requested_action, rollout_stage
 from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Placement, TaskSpec
-from swarmpy.model.states import Availability, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
+from swarmpy.model.states import Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
@@ -39,77 +38,65 @@ _POLLED_TASKS_PER_S: Final = 500
 """Limits the polling of a large service to this many tasks per second, since each poll plans all its waiting slots."""
 
 
-class NodeEffectOnTask(enum.Enum):
-    """The effect of a node's state on a task.
+class Observations(NamedTuple):
+    """What a leader has seen that is not in the store.
 
-    LEAVING: the node is being drained. LOST: the node is down or removed, and the swarm has given up the task.
+    Attributes:
+        since: the wall-clock time since which it has led, and its clock has not jumped.
+        symptoms: the problems of the service's slots.
+        is_silent: returns whether a node's heartbeat is overdue.
+        is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
     """
 
-    STAYS = 0
-    LEAVING = 1
-    LOST = 2
+    since: float
+    symptoms: SymptomLog
+    is_silent: Callable[[str], bool]
+    is_failing_requests: Callable[[str], bool]
+
+    @classmethod
+    def none(cls, service: Service) -> Observations:
+        """Return the observations of a reader that has not been watching the service."""
+        return cls(0.0, SymptomLog(service.updated_at, is_backdated=True), lambda _: False, lambda _: False)
 
 
 class ServiceContext:
-    """A service and the related cluster state at one moment. Nodes and versions are looked up lazily.
+    """A read-only view of a service and the related cluster state at the wall-clock time `now`.
 
-    Attributes:
-        slots_awaiting_data: the slots that have so far been found to need the data on a node that is down.
+    Each lookup calls `view` again, because a view of the store is not valid across an await.
     """
 
-    def __init__(
-        self,
-        service: Service,
-        *,
-        node: Callable[[str], Node | None],
-        version: Callable[[int], ServiceVersion | None],
-        now: float,
-        since: float = 0.0,
-        nodes: Callable[[], Iterable[Node]] = tuple,
-        affinity: Callable[[Task, ServiceVersion], VolumeNodeAffinity] = lambda *_: VolumeNodeAffinity(),
-        stays: Callable[[ServiceVersion], bool] = has_affinity,
-        tasks: Callable[[], Iterable[Task]] = tuple,
-        served_ports: Callable[[], Set[TargetPort]] = frozenset,
-        slot_tasks: Callable[[SlotId], Sequence[Task]] = lambda slot_id: (),
-        peers: Callable[[], Iterable[tuple[Service, Collection[Task]]]] = tuple,
-        symptoms: SymptomLog | None = None,
-        is_silent: Callable[[str], bool] = lambda node_id: False,
-        is_failing_requests: Callable[[str], bool] = lambda service_id: False,
-    ) -> None:
-        """
-        Args:
-            version: returns a version of this service by number.
-            now: wall-clock seconds.
-            since: wall-clock time since which this leader's clock has not jumped.
-            nodes: returns all nodes.
-            affinity: returns the volume affinity that a task's slot has with a version.
-            stays: returns whether the tasks of a version stay with their volumes while their node reboots.
-            tasks: returns all tasks of the service.
-            served_ports: returns the ports that the version before the current update listened on.
-            slot_tasks: returns the tasks of a slot, oldest first.
-            peers: returns the other services of its stack, each with its tasks.
-            symptoms: what this leader has seen of the service; by default, nothing.
-            is_silent: returns whether a node's heartbeat is overdue.
-            is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
-        """
-        self.service = service
+    def __init__(self, view: Callable[[], StoreView], service: Service, now: float, observations: Observations) -> None:
+        self._view, self.service, self.now = view, service, now
+        self.since, self.symptoms, self._is_silent, self._is_failing_requests = observations
         self.stage = rollout_stage(service)
+        self.is_job = service.spec.mode.kind.is_job
         self._is_gated = self.stage.is_gated
-        self.now = now
-        self.since = since
-        self.node, self.nodes = node, nodes
-        self.tasks, self._peers = tasks, peers
-        self.symptoms = symptoms or SymptomLog(service.updated_at, is_backdated=True)
-        self._version = version
-        self._slot_tasks, self._served_ports, self._is_silent = slot_tasks, served_ports, is_silent
-        self._affinity, self._stays = affinity, stays
-        self._is_failing_requests = is_failing_requests
-        self.slots_awaiting_data: set[SlotId] = set()
         self._data: dict[str, SlotData] = {}
         self._rulings: dict[tuple[str, TaskState, TaskState], FateDecision] = {}
         self._differs: dict[int, bool] = {}
         self._is_previous: dict[int, bool] = {}
         self._fits: dict[str, bool] = {}
+
+    def node(self, node_id: str) -> Node | None:
+        return self._view().get(NODES, node_id)
+
+    def nodes(self) -> Collection[Node]:
+        return self._view().all(NODES)
+
+    def tasks(self) -> Collection[Task]:
+        return self._view().find(TASKS, "service_id", self.service.id)
+
+    def _slot_tasks(self, slot_id: SlotId) -> Sequence[Task]:
+        return tasks_in_slot(self._view(), self.service.id, slot_id)
+
+    def _version(self, number: int) -> ServiceVersion | None:
+        return self._view().get(SERVICE_VERSIONS, version_id(self.service.id, number))
+
+    def _peers(self) -> list[tuple[Service, Collection[Task]]]:
+        """Return the other services of the stack, each with its tasks."""
+        view, service = self._view(), self.service
+        others = view.find(SERVICES, "stack", service.stack) if service.stack else ()
+        return [(other, view.find(TASKS, "service_id", other.id)) for other in others if other.id != service.id]
 
     @cached_property
     def proof(self) -> VersionProof:
@@ -127,15 +114,14 @@ class ServiceContext:
             is_previous=lambda task: self._has_previous_template(task.spec_version),
             is_leaving=self.is_leaving,
             is_silent=self._is_silent,
-            served_ports=self._served_ports,
+            served_ports=lambda: previously_served_ports(self._view(), self.service),
         )
 
     @cached_property
     def excused_until(self) -> float:
         """The latest wall-clock time at which a dependency is known to have been restarting; 0 if none was."""
         times = (restarting_until(peer, tasks, self.now) for peer, tasks in self._peers())
-        self.symptoms.excused_until = max([self.symptoms.excused_until, *times])
-        return self.symptoms.excused_until
+        return max([self.symptoms.excused_until, *times])
 
     @cached_property
     def dependency_awaits_repair(self) -> bool:
@@ -201,20 +187,18 @@ class ServiceContext:
         since = self.service.release.since
         return (since if since <= self.now + JUMP_THRESHOLD_S else self.since) + duration_s
 
-    def disposition(self, task: Task) -> NodeEffectOnTask:
-        if not task.node_id:
-            return NodeEffectOnTask.STAYS
-        node = self.node(task.node_id)
-        if node is None or (node.state is NodeState.DOWN and self.ruling(task).is_given_up):
-            return NodeEffectOnTask.LOST
-        is_leaving = node.spec.availability is Availability.DRAIN or self.moves_for_reboot(task)
-        return NodeEffectOnTask.LEAVING if is_leaving else NodeEffectOnTask.STAYS
+    def is_lost(self, task: Task) -> bool:
+        """Return whether the task's node is down or removed, and the swarm has given up the task."""
+        return self.ruling(task).is_given_up
+
+    def live_tasks(self, tasks: Iterable[Task]) -> list[Task]:
+        """Return the tasks that are meant to run and are not lost."""
+        return [task for task in tasks if task.is_wanted and not self.is_lost(task)]
 
     def is_leaving(self, task: Task) -> bool:
-        return self.disposition(task) is NodeEffectOnTask.LEAVING
-
-    def is_lost(self, task: Task) -> bool:
-        return self.disposition(task) is NodeEffectOnTask.LOST
+        """Return whether a task that is not lost must leave its node, which is drained or cordoned."""
+        node = self.node(task.node_id)
+        return node is not None and (node.is_drained or self.moves_for_reboot(task)) and not self.is_lost(task)
 
     def moves_for_reboot(self, task: Task) -> bool:
         """Return whether a task must move only because its node is cordoned, as for a reboot.
@@ -222,15 +206,15 @@ class ServiceContext:
         A task that is tied to volumes on that node does not move.
         """
         node = self.node(task.node_id)
-        if node is None or not node.is_cordoned or node.spec.availability is Availability.DRAIN or not task.slot:
+        if node is None or not node.is_cordoned or node.is_drained or not task.slot:
             return False
         version = self._version(task.spec_version)
-        return version is None or not self._stays(version)
+        return version is None or not stays_with_volumes(self._view(), version)
 
     def ruling(self, task: Task) -> FateDecision:
         """Return what happens to a task, such as waiting or being replaced, if its node is down or removed."""
-        node = self.node(task.node_id) if task.node_id else None
-        if not task.node_id or (node is not None and node.state is not NodeState.DOWN):
+        node = self.node(task.node_id)
+        if not task.node_id or is_reachable(node):
             return UNAFFECTED
         # The key includes the states, because a plan also asks about a task as it would be after the plan's actions.
         key = task.id, task.state, task.desired_state
@@ -245,28 +229,28 @@ class ServiceContext:
             return rule_on_task(spec, task, node, self.now, data=data, is_needed=True)
         return ruling
 
-    def next_ruling_at(self, tasks: Iterable[Task]) -> float | None:
-        """Return the wall-clock time at which to decide again about those tasks whose node is down; None if never."""
-        at = math.inf
+    def next_ruling(self, tasks: Iterable[Task]) -> tuple[float, bool]:
+        """Return when to decide again about the tasks whose node is down, and whether one waits for its data there."""
+        at, awaits_data = math.inf, False
         for ruling in (self.ruling(task) for task in tasks if task.occupies_node):
             is_polled = ruling.fate is TaskFate.AWAITS_NETWORK
             at = min(at, ruling.until, self.now + self._need_poll_interval_s if is_polled else math.inf)
-        return at if at < math.inf else None
+            awaits_data |= ruling.fate is TaskFate.AWAITS_DATA
+        return at, awaits_data
 
     @cached_property
     def _need_poll_interval_s(self) -> float:
-        return max(_NEED_POLL_INTERVAL_S, sum(1 for _ in self.tasks()) / _POLLED_TASKS_PER_S)
+        return max(_NEED_POLL_INTERVAL_S, len(self.tasks()) / _POLLED_TASKS_PER_S)
 
     def _slot_data(self, task: Task) -> SlotData:
         """Return whether the successor of a task would need the data on the task's node."""
         if task.id not in self._data:
             version = self._version(self.replacement_version(task))
-            affinity = VolumeNodeAffinity() if version is None else self._affinity(task, version)
+            affinity = VolumeNodeAffinity() if version is None else placement_affinity(self._view(), task, version)
             if any(claim.is_released and claim.task_id == task.id for claim in affinity.claims):
                 self._data[task.id] = SlotData.ABANDONED
             elif affinity.binding and affinity.binding[0].node_id == task.node_id:
                 self._data[task.id] = SlotData.REQUIRED
-                self.slots_awaiting_data.add(task.slot_id)
             else:
                 self._data[task.id] = SlotData.NONE
         return self._data[task.id]
@@ -317,14 +301,14 @@ class ServiceContext:
         node = self.node(task.node_id)
         if node is None:
             return f"node {task.node_id} was removed"
-        if node.state is NodeState.DOWN:
+        if node.is_down:
             return f"node {node.name} is down"
         return f"node {node.name} is {node.cordon_reason if self.moves_for_reboot(task) else 'drained'}"
 
     @cached_property
     def _moves(self) -> Mapping[str, str]:
         """The target node of each task being rebalanced, by task id; empty while the rebalance is paused."""
-        return {} if self.is_paused else {move.task_id: move.node_id for move in self.service.moves}
+        return {} if self.is_paused or self._is_gated else {move.task_id: move.node_id for move in self.service.moves}
 
     @cached_property
     def _moving_slots(self) -> frozenset[int]:
@@ -333,7 +317,7 @@ class ServiceContext:
     def is_moving(self, task: Task) -> bool:
         """Return whether the task is being rebalanced to a node that still accepts tasks."""
         node = self.node(self._moves.get(task.id, "")) if self._moves else None
-        return node is not None and _accepts_tasks(node)
+        return node is not None and node.takes_tasks
 
     @property
     def monitors_new_slots(self) -> bool:
@@ -384,7 +368,7 @@ class ServiceContext:
     def fits_placement(self, node_id: str) -> bool:
         fits = self._fits.get(node_id)
         if fits is None:
-            node = self.node(node_id) if node_id else None
+            node = self.node(node_id)
             fits = node is not None and explain_placement_mismatch(self.service.spec.task.placement, node) is None
             self._fits[node_id] = fits
         return fits
@@ -420,11 +404,6 @@ class ServiceContext:
         version = self._version(self.desired_version(iteration)) if iteration or self._is_gated else None
         return self.service.spec.task if version is None else version.task
 
-    @property
-    def allows_overlap(self) -> bool:
-        """Whether a task may overlap with its replacement. Job tasks must not, since their work should be done once."""
-        return not self.service.spec.mode.kind.is_job
-
     def is_stop_first(self, task: Task) -> bool:
         """Return whether an outdated task must stop before its replacement starts."""
         if not prefers_start_first(self.service):
@@ -442,16 +421,16 @@ class ServiceContext:
 
     def is_on_available_node(self, task: Task) -> bool:
         """Return whether the task, running or not, is assigned to a node that accepts new tasks."""
-        node = self.node(task.node_id) if task.node_id else None
-        return node is not None and _accepts_tasks(node) and not is_shutting_down(node)
+        node = self.node(task.node_id)
+        return node is not None and node.takes_tasks and not is_shutting_down(node)
 
     def is_on_down_node(self, task: Task) -> bool:
         """Return whether the task's node is down, so that the task's status may be stale.
 
         A task stays on such a node if no other node can take it.
         """
-        node = self.node(task.node_id) if task.node_id else None
-        return node is not None and node.state is NodeState.DOWN
+        node = self.node(task.node_id)
+        return node is not None and node.is_down
 
     def is_on_silent_node(self, task: Task) -> bool:
         """Return whether the task's node is down, or its heartbeat is overdue."""
@@ -459,8 +438,8 @@ class ServiceContext:
 
     def needs_repair(self, node_id: str) -> bool:
         """Return whether a node cannot start this service's new tasks, because a program is missing or broken."""
-        node = self.node(node_id) if node_id else None
-        faults = () if node is None or node.state is NodeState.DOWN else node.description.program_faults
+        node = self.node(node_id)
+        faults = () if node is None or node.is_down else node.description.program_faults
         return bool(faults and blocking_faults(faults, self._template_for_new_tasks(0)))
 
     def awaits_repair(self, task: Task) -> bool:
@@ -496,44 +475,6 @@ class ServiceContext:
         versions = (self._version(task.spec_version) for task in tasks)
         containers = (version.task.container for version in versions if version is not None)
         return max((container.drain_timeout_s + container.stop_grace_period_s for container in containers), default=0.0)
-
-
-def stored_context(
-    view: Callable[[], StoreView],
-    service: Service,
-    now: float,
-    since: float = 0.0,
-    symptoms: SymptomLog | None = None,
-    is_silent: Callable[[str], bool] = lambda node_id: False,
-    is_failing_requests: Callable[[str], bool] = lambda service_id: False,
-) -> ServiceContext:
-    """Return a service's context in the store. Each lookup takes a fresh view, which is not valid across an await."""
-
-    def peers() -> Iterable[tuple[Service, Collection[Task]]]:
-        others = view().find(SERVICES, "stack", service.stack) if service.stack else ()
-        return [(other, view().find(TASKS, "service_id", other.id)) for other in others if other.id != service.id]
-
-    return ServiceContext(
-        service,
-        node=lambda node_id: view().get(NODES, node_id),
-        version=lambda number: view().get(SERVICE_VERSIONS, version_id(service.id, number)),
-        now=now,
-        since=since,
-        nodes=lambda: view().all(NODES),
-        affinity=lambda task, version: placement_affinity(view(), task, version),
-        stays=lambda version: stays_with_volumes(view(), version),
-        tasks=lambda: view().find(TASKS, "service_id", service.id),
-        served_ports=lambda: previously_served_ports(view(), service),
-        slot_tasks=lambda slot_id: tasks_in_slot(view(), service.id, slot_id),
-        peers=peers,
-        symptoms=symptoms,
-        is_silent=is_silent,
-        is_failing_requests=is_failing_requests,
-    )
-
-
-def _accepts_tasks(node: Node) -> bool:
-    return node.state is not NodeState.DOWN and node.spec.availability is Availability.ACTIVE and not node.is_cordoned
 
 
 def _templates_differ(old: ServiceVersion | None, new: ServiceVersion | None) -> bool:

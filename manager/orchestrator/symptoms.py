@@ -35,7 +35,7 @@ class SymptomLog:
         is_backdated: count a problem from the start of its task, for a reader that has not been watching.
 
     Attributes:
-        excused_until: the latest time at which a dependency was restarting.
+        excused_until: the latest time at which a dependency was restarting while this service had a problem.
     """
 
     def __init__(self, updated_at: float, stored: Iterable[Symptom] = (), *, is_backdated: bool = False) -> None:
@@ -43,6 +43,10 @@ class SymptomLog:
         self.excused_until = 0.0
         self._seen: defaultdict[str, dict[SlotId, Symptom]] = defaultdict(dict)
         self.record(stored)
+
+    @property
+    def has_any(self) -> bool:
+        return any(self._seen.values())
 
     def find(self, task: Task, reason: Reason, now: float) -> Symptom:
         """Return a symptom of a task or of its slot, with the time at which it was first seen; `now` if it is new."""

@@ -36,10 +36,12 @@ from heapq import nsmallest
 
 import msgspec
 
+from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, plan_replacement
+from swarmpy.manager.orchestrator.slot import SlotPlan
+from swarmpy.manager.orchestrator.successors import plan_replacement
 from swarmpy.manager.policy.update_policy import (
     IN_PROGRESS,
     PAUSED,
@@ -217,8 +219,8 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     stop-first: the new task is prepared while the old one serves, and starts once the old one has stopped.
     start-first: the old task serves until the new one has proved healthy.
     """
-    plan = SlotPlan(waits=True)
-    holders = [task for task in tasks if task.is_wanted and not context.is_lost(task)]
+    plan = SlotPlan()
+    holders = context.live_tasks(tasks)
     # If two tasks are serving, keep the older task. The newer task is not trusted yet, or the older task would already
     # have been stopped. But do not prefer an older task that is leaving its node, since this pass may be stopping it.
     running = [task for task in holders if task.state is TaskState.RUNNING]
@@ -227,5 +229,6 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     for task in reversed(holders):
         if task is not kept:
             plan.stop(task, context.replacement_reason(task, context.service.spec_version))
-    plan.actions.append(plan_replacement(context, tasks, waits=kept is None or context.is_stop_first(kept)))
+    is_held = read_slot(context, tasks).is_occupied if kept is None else context.is_stop_first(kept)
+    plan.start(plan_replacement(context, tasks[-1]), is_held=is_held)
     return plan

@@ -6,6 +6,7 @@ changes.
 
 from __future__ import annotations
 
+import math
 from collections import Counter, defaultdict
 from collections.abc import Collection
 from typing import Any, cast
@@ -19,12 +20,11 @@ from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
 from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.planner import reconcile_slots
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker, tracker_for
-from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.orchestrator.symptoms import SymptomLog
-from swarmpy.manager.policy.served_ports import previously_served_ports
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.rows import TableRows
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TABLES, TASKS, T, Table
+from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TABLES, TASKS, T, Table
 from swarmpy.model import features
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.cluster import Cluster
@@ -186,26 +186,15 @@ class PlannerHarness:
         service = self.service(service_id)
         if self._symptoms.updated_at != service.updated_at:
             self._symptoms = SymptomLog(service.updated_at)
-        context = ServiceContext(
-            service,
-            node=lambda name: self.tables.get(NODES, name),
-            version=lambda number: self.tables.get(SERVICE_VERSIONS, version_id(service.id, number)),
-            now=self.now,
-            nodes=lambda: self.tables.all(NODES),
-            tasks=lambda: self.tasks(service_id),
-            served_ports=lambda: previously_served_ports(self.tables, service),
-            slot_tasks=lambda place: slots.get(place, ()),
-            symptoms=self._symptoms,
-            is_silent=lambda name: name in self.silent_nodes,
-            is_failing_requests=lambda _: self.is_failing_requests,
-        )
+        seen = Observations(0.0, self._symptoms, self.silent_nodes.__contains__, lambda _: self.is_failing_requests)
+        context = ServiceContext(lambda: self.tables, service, self.now, seen)
         slots = self.slots(service_id)
         progress = tracker_for(service, self.progress)
         looks = list(reconcile_slots(context, slots, progress))
         step = progress.next_step(context, lambda place: slots.get(place, ()))
         self.progress = None if step.is_over else progress
         groups = [*(group for look in looks for group in look.groups), *step.groups]
-        wakes = [at for at in (*(look.wake_at for look in looks), step.wake_at) if at is not None]
+        wakes = [at for at in (*(look.wake_at for look in looks), step.wake_at) if at not in (None, math.inf)]
         return ServiceChangePlan(service, tuple(groups), step.status, step.ended, step.rollout_status), min(
             wakes, default=None
         )

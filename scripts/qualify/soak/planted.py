@@ -39,9 +39,9 @@ BUGS: Final = {
         "manager/transfers/sources.py", "await self._complete(transfer, volume)", "pass", ("move",), Check.LOST_WRITE
     ),
     "database-starts-first": Bug(
-        "manager/orchestrator/slot.py",
-        "_leaves_stop_first(context, task) for task in older):\n        return True",
-        "_leaves_stop_first(context, task) for task in older):\n        return False",
+        "manager/orchestrator/outlook.py",
+        "stops_first = stops_first or _was_made_to_wait(context, task, departure, head)",
+        "stops_first = False",
         ("restart-database",),
         Check.TWO_WRITERS,
     ),

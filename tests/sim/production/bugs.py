@@ -17,7 +17,7 @@ from swarmpy.manager.deploys import loop as deploy_loop
 from swarmpy.manager.dispatcher import assignments, dispatcher
 from swarmpy.manager.operations import arbiter, holds
 from swarmpy.manager.operations.waits import Operations
-from swarmpy.manager.orchestrator import judge, slot
+from swarmpy.manager.orchestrator import judge, outlook
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.reboots import plan as reboot_plan
@@ -285,7 +285,7 @@ BUGS = {
         seed=10_007,
     ),
     "a silent node's task is stopped without a replacement": Bug(
-        (Patch(slot, "_takes_over_from_lost", always(True)),),
+        (Patch(outlook, "_takes_over_from_lost", always(True)),),
         needed={"cut_worker"},
         symptom="rule 22: .* was stopped without a replacement",
         seed=10_000,

@@ -6,13 +6,15 @@ from typing import Any
 
 import pytest
 
-from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
+from swarmpy.manager.store.tables import SERVICE_VERSIONS
 from swarmpy.model.endpoints import ServicePort, Transport
-from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.spec import ContainerSpec, Healthcheck, TaskSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from tests.support.cluster import service_spec
+from tests.support.planning import FakeTransaction
 
 NOW = 10_000.0
 TCP, UDP = (ServicePort(target=53, transport=transport) for transport in (Transport.TCP, Transport.UDP))
@@ -21,10 +23,10 @@ ASKED, OFF = Healthcheck(test=("CMD", "true")), Healthcheck(test=("NONE",))
 
 def context(*ports: ServicePort, **container: Any) -> ServiceContext:
     task = TaskSpec(container=ContainerSpec(**container))
-    version = ServiceVersion(id="web/1", service_id="web", number=1, name="web", task=task, ports=ports)
-    return ServiceContext(
-        Service(id="web", spec=service_spec()), node=lambda _: None, version=lambda _: version, now=NOW
-    )
+    version = ServiceVersion(id=version_id("web", 1), service_id="web", number=1, name="web", task=task, ports=ports)
+    service, tables = Service(id="web", spec=service_spec()), FakeTransaction()
+    tables.create(SERVICE_VERSIONS, version)
+    return ServiceContext(lambda: tables, service, NOW, Observations.none(service))
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy.client.convergence import Convergence
 from swarmpy.manager.orchestrator.judge import unstored_verdict
 from swarmpy.manager.orchestrator.loop import Orchestrator
-from swarmpy.manager.orchestrator.service_context import stored_context
+from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.policy.history import current_entry, earlier_versions
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model import features
@@ -300,7 +300,9 @@ async def test_below_the_feature_level_a_verdict_is_derived_and_not_stored():
         for seconds, state in ((5, PENDING), (10, GOOD)):
             await world.run(seconds)
             service = world.cluster.service("web")
-            derived = unstored_verdict(stored_context(world.store.view, service, world.clock.now()))
+            derived = unstored_verdict(
+                ServiceContext(world.store.view, service, world.clock.now(), Observations.none(service))
+            )
             assert (service.verdict, derived.state) == (None, state)
 
 

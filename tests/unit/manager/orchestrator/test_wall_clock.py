@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from swarmpy.clock import WALL_POLL_INTERVAL_S
+from swarmpy.manager.orchestrator.departures import HANDOVER_TIMEOUT_S
 from swarmpy.manager.orchestrator.loop import Orchestrator
-from swarmpy.manager.orchestrator.slot import HANDOVER_TIMEOUT_S
 from swarmpy.model.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.spec import RestartPolicy, UpdateConfig
 from swarmpy.model.states import Availability, UpdateState

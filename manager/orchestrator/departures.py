@@ -1,0 +1,127 @@
+"""The reasons for a task to leave its slot, as one table. Pure.
+
+A new reason is a row of `DEPARTURES`, and a scenario in `tests/testdata/orchestrator/`.
+"""
+
+from __future__ import annotations
+
+import enum
+import math
+from collections.abc import Callable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.orchestrator.successors import must_not_rerun
+from swarmpy.model.absence import TaskFate
+from swarmpy.model.node import is_reachable
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+
+HANDOVER_TIMEOUT_S: Final = 60.0
+"""How long a task on a drained node waits for its successor, and a successor waits beyond a stop grace period."""
+
+MAX_SUCCESSOR_RESTARTS: Final = 5
+"""After this many restarts of its successor, a task on a drained node is stopped anyway."""
+
+
+class Urgency(enum.IntEnum):
+    """When a task gets a successor."""
+
+    NEVER = 0
+    IN_TURN = 1  # when the update reaches its slot
+    NOW = 2
+    LOST = 3  # now, and the task no longer counts as running
+
+
+@dataclass(frozen=True, slots=True)
+class Departure:
+    """A reason to leave a slot. The functions take the task and, if they have a third argument, its successor.
+
+    Attributes:
+        stops_first: whether the task must stop before its successor starts.
+        reason: the stop reason; empty to name the successor instead.
+        keeps_serving: whether the task waits for a successor at all.
+        is_cured_by: whether the successor is still of use. If it is not, the task keeps the slot.
+        deadline: the wall-clock time at which the task stops waiting for a successor that does not work.
+    """
+
+    urgency: Urgency
+    applies: Callable[[ServiceContext, Task], bool]
+    stops_first: Callable[[ServiceContext, Task], bool]
+    reason: Callable[[ServiceContext, Task], str] = lambda *_: ""
+    keeps_serving: Callable[[ServiceContext, Task], bool] = lambda *_: True
+    is_cured_by: Callable[[ServiceContext, Task, Task], bool] = lambda *_: True
+    deadline: Callable[[ServiceContext, Task, Task], float] = lambda *_: math.inf
+
+
+def _must_stop_when_lost(context: ServiceContext, task: Task) -> bool:
+    is_stop_first_update = context.is_outdated(task) and context.is_stop_first(task)
+    return is_stop_first_update or context.is_job or context.must_not_overlap(task)
+
+
+def _could_continue(context: ServiceContext, task: Task) -> bool:
+    """Return whether a lost task may have started, and would be of use if its node returned."""
+    is_useful = task.desired_state is TaskState.RUNNING or must_not_rerun(context, task)
+    return is_useful and context.ruling(task).fate is TaskFate.REPLACEABLE
+
+
+def _can_hand_over(context: ServiceContext, task: Task) -> bool:
+    return task.state is TaskState.RUNNING and not context.is_job and not must_not_rerun(context, task)
+
+
+def _drain_deadline(context: ServiceContext, _task: Task, successor: Task) -> float:
+    is_stuck = (successor.pending_reason and not successor.node_id) or successor.restarts >= MAX_SUCCESSOR_RESTARTS
+    return 0.0 if is_stuck else context.deadline(successor.created_at, HANDOVER_TIMEOUT_S)
+
+
+def _is_in_turn(context: ServiceContext, task: Task, successor: Task) -> bool:
+    """Return False for an unprepared successor that may date from when the task's node was down.
+
+    All tasks on that node got their successors at the same time. Now that the node is back, an update must replace
+    them one by one, or it would stop them all together.
+    """
+    node = context.node(task.node_id)
+    if not is_reachable(node) or successor.state >= TaskState.READY or successor.restarts:
+        return True
+    return not successor.created_at < node.updated_at <= context.now
+
+
+def _is_updated_by(context: ServiceContext, task: Task, successor: Task) -> bool:
+    """While an update is paused, a successor has the task's own version. That only helps it to an eligible node."""
+    is_better = successor.spec_version != task.spec_version or not context.fits_placement(task.node_id)
+    return is_better and _is_in_turn(context, task, successor)
+
+
+_NODE_LOST: Final = Departure(
+    Urgency.LOST,
+    applies=ServiceContext.is_lost,
+    stops_first=_must_stop_when_lost,
+    reason=ServiceContext.eviction_reason,
+    keeps_serving=_could_continue,
+)
+_NODE_CORDONED: Final = Departure(  # it has no deadline, because a reboot can wait
+    Urgency.NOW,
+    applies=ServiceContext.moves_for_reboot,
+    stops_first=ServiceContext.must_not_overlap,
+    reason=ServiceContext.eviction_reason,
+    keeps_serving=_can_hand_over,
+)
+_NODE_DRAINED: Final = replace(_NODE_CORDONED, applies=ServiceContext.is_leaving, deadline=_drain_deadline)
+_OUTDATED: Final = Departure(
+    Urgency.IN_TURN,
+    applies=ServiceContext.is_outdated,
+    stops_first=lambda context, task: context.is_exclusive(task) or context.is_stop_first(task),
+    is_cured_by=_is_updated_by,
+)
+_REBALANCED: Final = replace(_OUTDATED, applies=ServiceContext.is_moving, is_cured_by=_is_in_turn)
+_STAYS: Final = Departure(
+    Urgency.NEVER, applies=lambda *_: True, stops_first=ServiceContext.is_exclusive, is_cured_by=lambda *_: False
+)
+
+DEPARTURES: Final = (_NODE_LOST, _NODE_CORDONED, _NODE_DRAINED, _REBALANCED, _OUTDATED, _STAYS)
+
+
+def find_departure(context: ServiceContext, task: Task) -> Departure:
+    """Return the first row that applies to a task."""
+    return next(departure for departure in DEPARTURES if departure.applies(context, task))

@@ -1,0 +1,77 @@
+"""The task that follows a slot's newest task: its version, its restart delay and its restart counters. Pure."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from swarmpy.manager.orchestrator.actions import StartTask
+from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.model.hook import is_hook_job
+from swarmpy.model.restart import RestartDecision, exited_on_its_own, plan_restart, restart_delay_end
+from swarmpy.model.retries import is_retried
+from swarmpy.model.run_once import restart_policy
+from swarmpy.model.states import RestartCondition, TaskState
+from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
+
+
+class Succession(NamedTuple):
+    """What may follow a slot's newest task, if the slot needs another.
+
+    Attributes:
+        successor: its restart if it has exited on its own, and otherwise its replacement; None if it gets neither.
+        not_before: the end of the restart delay of a task that failed while it was held; 0 for any other.
+        is_retry: the restart policy had given up, and a deploy has asked for new attempts.
+        has_completed: it has the current version, and has done its work.
+    """
+
+    successor: StartTask | None
+    not_before: float = 0.0
+    is_retry: bool = False
+    has_completed: bool = False
+
+
+def find_succession(context: ServiceContext, newest: Task) -> Succession:
+    """Apply the restart policy to a slot's newest task."""
+    replacement, is_current = plan_replacement(context, newest), not context.is_outdated(newest)
+    has_completed = is_current and newest.state is TaskState.COMPLETE
+    if is_current and is_retried(newest, context.service):
+        retry = _follow(context, newest, RestartDecision(replacement.hold_until, 0, 0, 0.0))
+        return Succession(retry, is_retry=True, has_completed=has_completed)
+    if not exited_on_its_own(newest):
+        is_last = newest.desired_state is TaskState.REMOVE or must_not_rerun(context, newest)
+        return Succession(None if is_last else replacement)
+    restart = plan_restart(newest, restart_policy(context.service, newest), context.now)
+    successor = None if restart is None else _follow(context, newest, restart)
+    return Succession(successor, replacement.hold_until, has_completed=has_completed)
+
+
+def plan_replacement(context: ServiceContext, newest: Task) -> StartTask:
+    """Return a replacement for a slot's newest task. Unlike a restart, it keeps the restart delay and counters."""
+    is_same = context.replacement_version(newest) == newest.spec_version
+    hold_until = restart_delay_end(newest, context.service.spec.restart, context.now) if is_same else 0.0
+    return _follow(
+        context, newest, RestartDecision(hold_until, newest.restarts, newest.attempts, newest.attempts_since)
+    )
+
+
+def _follow(context: ServiceContext, newest: Task, restart: RestartDecision) -> StartTask:
+    number = context.replacement_version(newest)
+    desired = TaskState.READY if restart.hold_until else TaskState.RUNNING
+    counters = (
+        (restart.restarts, restart.attempts, restart.attempts_since) if number == newest.spec_version else (0, 0, 0.0)
+    )
+    return StartTask(newest.slot_id, number, desired, restart.hold_until, *counters, after=newest.created_at)
+
+
+def has_result(task: Task) -> bool:
+    """Return whether a job's task completed its work, even if the swarm had already asked the task to stop."""
+    return task.state is TaskState.COMPLETE and (exited_on_its_own(task) or task.status_reason != Reason.SIGNALLED)
+
+
+def must_not_rerun(context: ServiceContext, task: Task) -> bool:
+    """Return whether a task may already have run, and must not run again."""
+    if is_hook_job(context.service.name):
+        return bool(task.node_id)  # a node that is cut off may have started it without reporting that
+    never_restarts = context.service.spec.restart.condition is RestartCondition.NONE
+    return (context.is_job and has_result(task)) or (never_restarts and task.state >= TaskState.STARTING)
