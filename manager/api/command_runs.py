@@ -97,11 +97,11 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     if not node_ids:
         return None
     node = view.get(NODES, node_ids[0])
-    if node is None or not node.is_in_service:
-        name = node_ids[0] if node is None else node.name
+    if node is None or not node.takes_tasks:
+        name, reason = (node_ids[0], "removed") if node is None else (node.name, node.no_tasks_reason)
         raise precondition(
-            f"node {name}, which has the data of {service.name}, takes no tasks because it is down, paused, drained or "
-            "removed: see `swarmpy node ls`"
+            f"node {name}, which has the data of {service.name}, takes no tasks because it is {reason}: "
+            "see `swarmpy node ls`"
         )
     volumes = mounted_volumes(version, replica, node)
     require_stopped(view, volumes, node.id)

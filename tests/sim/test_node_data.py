@@ -134,3 +134,11 @@ async def test_a_command_is_refused_while_its_data_is_moving_or_out_of_reach(wor
     await world.set_availability(world.other, Availability.PAUSE)
     with pytest.raises(SwarmError, match=f"node {world.other}, which has the data of shop_db, takes no tasks"):
         await run(world, DATABASE)
+
+
+@scenario
+async def test_a_command_is_refused_while_the_node_with_its_data_is_being_rebooted(world: World) -> None:
+    await world.reboot(world.home)
+    await world.until(lambda: world.cluster.node(world.home).is_cordoned)
+    with pytest.raises(SwarmError, match="takes no tasks because it is being rebooted"):
+        await run(world, DATABASE)
