@@ -380,6 +380,14 @@ async def _until(events: AsyncIterator[Event], kind: type[TaskOOM]) -> AsyncIter
             return
 
 
+async def test_a_blob_of_another_namespace_can_be_stored(client: ContainerdConnection, node: ContainerNode) -> None:
+    async with ContainerdConnection.connect(node.socket, "earlier-state-directory") as other:
+        digest = await other.content.put(b"shared", labels=KEEP)
+        assert await client.content.put(b"shared", labels=KEEP) == digest
+        await other.content.delete(digest)
+    assert await client.content.read_all(digest) == b"shared"
+
+
 async def test_events_of_other_namespaces_are_filtered(client: ContainerdConnection, node: ContainerNode) -> None:
     other = ContainerdConnection.connect(node.socket, "somebody-else")
     ours = Descriptor("application/json", await client.content.put(b"ours"), 4)  # an event too, in containerd 2

@@ -121,7 +121,7 @@ class ContentStoreClient:
         digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
         try:
             async with self.write(f"put-{uuid.uuid4().hex}", total=len(data), expected=digest) as writer:
-                await writer.write(data)
+                await writer.write(data[writer.offset :])  # if another namespace has the blob, nothing is left
                 await writer.commit(labels=labels)
         except SwarmError as error:
             if error.code is not Code.ALREADY_EXISTS:
