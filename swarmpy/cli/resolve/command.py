@@ -129,7 +129,13 @@ async def _resolve_from_task(client: Client, name: str, ref: str) -> DnsLookupRe
         name,
         answer,
         DnsQueryOrigin(
-            f"{service.name}.{task.slot_id}", task.node_id, networks, uses_node_dns, service.stack, has_ipv6
+            f"{service.name}.{task.slot_id}",
+            task.node_id,
+            networks,
+            uses_node_dns,
+            service.stack,
+            has_ipv6,
+            service.spec.task.container.dns,
         ),
     )
 

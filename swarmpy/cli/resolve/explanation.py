@@ -97,7 +97,8 @@ def explain_response(
     """Explain what a name resolves to and which tasks back it, or why the querying task or node cannot see it."""
     found = match_name(name, swarm.subjects, origin.networks, swarm.networks, origin.stack)
     if found is None:
-        return DnsExplanation(tuple(_explain_no_match(name, response, origin, swarm)))
+        sentences = (*_explain_upstream_failure(response, origin), *_explain_no_match(name, response, origin, swarm))
+        return DnsExplanation(sentences)
     if not origin.sees(subject := found.subjects[0][0]):
         return DnsExplanation((f"The {subject.title} is not in the stack of {origin.title}, which is on no network.",))
     possible = expected_addresses(found, origin, swarm.local)
@@ -142,6 +143,17 @@ def _backends(found: DnsNameMatch, origin: DnsQueryOrigin, swarm: DnsClusterView
         address = reachable_address(member, network_ids, origin, swarm.local) if network_ids else member.node_address
         reason = member.flaw or ("" if address else "not on these networks, or on another node's local network")
         yield DnsBackend(member.name, member.node_name, address, reason)
+
+
+def _explain_upstream_failure(response: DnsLookupResponse, origin: DnsQueryOrigin) -> Iterator[str]:
+    """Name the upstream servers if they failed. Only a task's embedded DNS server forwards queries."""
+    if origin.is_near or response.code in (NOERROR, NXDOMAIN):
+        return
+    if origin.dns_servers:
+        servers, fix = ", ".join(origin.dns_servers), "change the service's `dns` (`--dns`)"
+    else:
+        servers, fix = "the DNS servers in its node's /etc/resolv.conf", "give the service others with `dns` (`--dns`)"
+    yield f"{origin.title} looks up outside names at {servers}, which failed or did not respond: fix that, or {fix}."
 
 
 def _explain_no_match(

@@ -18,7 +18,7 @@ class DnsQueryOrigin(NamedTuple):
     """The task or node that makes a DNS query.
 
     `networks` holds the IDs of the networks that it is attached to. `is_near` is true if the query goes to the node's
-    own DNS server, not to the one embedded in a task's network namespace.
+    own DNS server, not to the one embedded in a task's network namespace. `dns_servers` is its service's `dns`.
     """
 
     title: str
@@ -27,6 +27,7 @@ class DnsQueryOrigin(NamedTuple):
     is_near: bool = True
     stack: str = ""
     has_ipv6: bool = False
+    dns_servers: tuple[str, ...] = ()
 
     def sees(self, subject: DnsTarget) -> bool:
         """Return whether this origin may resolve `subject`. A container on no network resolves only its own stack."""

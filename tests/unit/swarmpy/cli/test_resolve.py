@@ -211,3 +211,11 @@ def test_a_host_with_only_ipv6_addresses_is_named_as_the_cause(manager, cluster,
     cluster.put(msgspec.structs.replace(task, networks=(NetworkAddress(network, "10.0.1.2"),)))
     outcome = manager(f"swarmpy resolve db.test --from {task.id}")
     assert (outcome.status, outcome.out.splitlines()[1]) == (0, "web.1 connects to this host through its node's IPv6.")
+
+
+@pytest.mark.parametrize(("servers", "named"), [(("192.0.2.53",), "at 192.0.2.53,"), ((), "/etc/resolv.conf")])
+@pytest.mark.parametrize("code", ["SERVFAIL", "REFUSED", "NXDOMAIN"])
+def test_a_failing_upstream_server_is_named(servers: tuple[str, ...], named: str, code: str) -> None:
+    origin = DnsQueryOrigin("web.1", "a", frozenset("f"), is_near=False, dns_servers=servers)
+    explanation = explain_response("example.org", DnsLookupResponse(code), origin, DnsClusterView(SUBJECTS, NETWORKS))
+    assert (named in explanation.sentences[0]) == (code != "NXDOMAIN")
