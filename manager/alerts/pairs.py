@@ -15,6 +15,7 @@ from swarmpy.manager.policy.pair_advice import (
     NodePair,
     explain_black_hole,
     explain_blocked_overlays,
+    explain_loss,
     explain_unreachable,
 )
 from swarmpy.manager.store.tables import NODES
@@ -22,7 +23,7 @@ from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.ping import OverlayKind, PathMtu, PeerFault
+from swarmpy.model.ping import PeerFault
 
 BROKEN_AFTER_S: Final = 30.0
 """How long a fault must last while both nodes are up. By then, the managers have marked a lost node as down."""
@@ -41,10 +42,15 @@ class _BrokenPath:
     """A path from one node to another that is reported as broken. `is_certain` is set after `BROKEN_AFTER_S`."""
 
     pair: NodePair
-    mtu: PathMtu | None
-    blocked_overlays: tuple[OverlayKind, ...]
+    fault: PeerFault
     since: float
     is_certain: bool
+
+    @property
+    def condition(self) -> Condition:
+        if self.fault.loss:
+            return Condition.PACKET_LOSS
+        return Condition.PEERS_UNREACHABLE if self.fault.mtu is None else Condition.MTU_BLACK_HOLE
 
     @property
     def node_ids(self) -> tuple[str, str]:
@@ -68,10 +74,9 @@ def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float)
         node.id in reports for node in present.values() if Capability.PING in node.description.capabilities
     )
     issues, undecided = [], set()
-    for condition in (Condition.PEERS_UNREACHABLE, Condition.MTU_BLACK_HOLE):
+    for condition in (Condition.PEERS_UNREACHABLE, Condition.MTU_BLACK_HOLE, Condition.PACKET_LOSS):
         undecided |= {issue_key(condition, node) for node in nodes if not is_complete or node not in present}
-        is_about_mtu = condition is Condition.MTU_BLACK_HOLE
-        for group in _connected([path for path in paths if (path.mtu is not None) == is_about_mtu]):
+        for group in _connected([path for path in paths if path.condition is condition]):
             node = nodes[_most_affected(group)]
             if certain := [path for path in group if path.is_certain]:
                 issues.append(_issue(condition, node, certain, spec))
@@ -98,7 +103,7 @@ def _broken_paths(
             while_up_s = min(fault.duration_s, reported_at - max(source.updated_at, target.updated_at))
             is_certain = while_up_s >= BROKEN_AFTER_S and not (source.is_restarting or target.is_restarting)
             pair = NodePair.between_data_addresses(source, target, spec)
-            yield _BrokenPath(pair, fault.mtu, fault.blocked_overlays, reported_at - fault.duration_s, is_certain)
+            yield _BrokenPath(pair, fault, reported_at - fault.duration_s, is_certain)
 
 
 def _connected(paths: Sequence[_BrokenPath]) -> Iterator[list[_BrokenPath]]:
@@ -131,18 +136,21 @@ def _most_affected(group: Sequence[_BrokenPath]) -> str:
 def _issue(condition: Condition, node: Node, paths: Sequence[_BrokenPath], spec: ClusterSpec) -> ClusterIssue:
     name = node.name or node.id
     own = [path for path in paths if node.id in path.node_ids] or paths
-    example = min(own, key=lambda path: (path.blocked_overlays, path.pair.target is not node, path.pair.names))
+    example = min(own, key=lambda path: (path.fault.blocked_overlays, path.pair.target is not node, path.pair.names))
     peers = sorted({other for path in own for other in path.pair.names} - {name}) or [name]
     listed = ", ".join(peers[:_MAX_NAMES]) + (f" and {len(peers) - _MAX_NAMES} more" if peers[_MAX_NAMES:] else "")
-    if example.blocked_overlays:
+    if example.fault.blocked_overlays:
         severity, summary = Severity.CRITICAL, f"node {name} cannot exchange overlay traffic with {listed}"
-        cause, fix = explain_blocked_overlays(example.pair, example.blocked_overlays, spec)
-    elif example.mtu is None:
+        cause, fix = explain_blocked_overlays(example.pair, example.fault.blocked_overlays, spec)
+    elif example.fault.loss:
+        severity, summary = Severity.WARNING, f"node {name} has a lossy link to {listed}"
+        cause, fix = explain_loss(example.pair, example.fault.loss)
+    elif example.fault.mtu is None:
         severity, summary = Severity.CRITICAL, f"node {name} is cut off from {listed}"
         cause, fix = explain_unreachable(example.pair, spec)
     else:
         severity, summary = Severity.WARNING, f"node {name} cannot exchange full-size packets with {listed}"
-        cause, fix = explain_black_hole(example.pair, example.mtu)
+        cause, fix = explain_black_hole(example.pair, example.fault.mtu)
     if len(own) < len(paths):
         cause += "; pairs of other nodes are broken too"
     return ClusterIssue(

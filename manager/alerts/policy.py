@@ -40,6 +40,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.PROGRAM_UNUSABLE: 30.0,  # longer than a package upgrade takes
     Condition.PEERS_UNREACHABLE: 30.0,
     Condition.MTU_BLACK_HOLE: 30.0,
+    Condition.PACKET_LOSS: 120.0,
     Condition.CONTROL_LOOP_FAILED: 0.0,
     Condition.UPGRADE_PAUSED: 0.0,
     Condition.REBOOT_STUCK: 0.0,

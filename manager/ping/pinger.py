@@ -15,7 +15,7 @@ from swarmpy.manager.ping.results import can_measure, failed_node, judge, tested
 from swarmpy.manager.policy.pair_advice import NodePair
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Node
-from swarmpy.model.ping import MAX_PING_NODES, PathMeasurement, PingResult
+from swarmpy.model.ping import MAX_PING_NODES, PathMeasurement, PingResult, PingStatus
 
 NODES_AT_ONCE: Final = 32
 """How many nodes may measure their network paths at once, summed over all pings. Each such node needs a tunnel."""
@@ -72,10 +72,11 @@ class NodePinger:
             await asyncio.gather(*running, return_exceptions=True)
 
     async def find_failures(self, nodes: Collection[Node], spec: ClusterSpec, *, on_mesh: bool) -> list[PingResult]:
-        """Test all pairs, and return the results that are failures, ordered by the nodes' names."""
+        """Test all pairs, and return the failures, ordered by the nodes' names. Lossy paths are left out."""
         async with aclosing(self.ping(nodes, spec, on_mesh=on_mesh)) as batches:
             failed = [result async for batch in batches for result in batch if result.is_failure]
-        return sorted(failed, key=lambda result: (result.source, result.target))
+        broken = (result for result in failed if result.status != PingStatus.LOSSY)
+        return sorted(broken, key=lambda result: (result.source, result.target))
 
     async def _ping_from(
         self, source: Node, others: Collection[Node], spec: ClusterSpec, *, on_mesh: bool

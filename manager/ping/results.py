@@ -7,11 +7,12 @@ from swarmpy.manager.policy.pair_advice import (
     explain_black_hole,
     explain_blocked_overlays,
     explain_blocked_udp,
+    explain_loss,
     explain_unreachable,
 )
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.ping import PathMeasurement, PingResult, PingStatus
+from swarmpy.model.ping import LOSSY_FROM, PathMeasurement, PingResult, PingStatus
 
 
 def tested_address(node: Node, *, on_mesh: bool) -> str:
@@ -50,7 +51,7 @@ def failed_node(node: Node, reason: str, fix: str = "try again") -> PingResult:
 
 
 def judge(pair: NodePair, address: str, path: PathMeasurement, spec: ClusterSpec) -> PingResult:
-    """Return the ping result for one direction between two nodes. Partial packet loss alone is not a failure."""
+    """Return the ping result for one direction between two nodes."""
     status, (cause, fix) = PingStatus.OK, ("", "")
     if not path.received:
         status, (cause, fix) = PingStatus.UNREACHABLE, explain_unreachable(pair, spec)
@@ -58,6 +59,8 @@ def judge(pair: NodePair, address: str, path: PathMeasurement, spec: ClusterSpec
         status, (cause, fix) = PingStatus.OVERLAY_BLOCKED, explain_blocked_overlays(pair, path.blocked_overlays, spec)
     elif path.mtu is not None and path.mtu.is_black_hole:
         status, (cause, fix) = PingStatus.MTU_BLACK_HOLE, explain_black_hole(pair, path.mtu)
+    elif path.received < path.sent and (loss := (path.sent - path.received) / path.sent) >= LOSSY_FROM:
+        status, (cause, fix) = PingStatus.LOSSY, explain_loss(pair, loss)
     elif path.mtu is None and can_measure(pair.target):
         status, (cause, fix) = PingStatus.UDP_BLOCKED, explain_blocked_udp(pair)
     source, target = pair.names

@@ -96,6 +96,16 @@ def explain_black_hole(pair: NodePair, mtu: PathMtu) -> tuple[str, str]:
     )
 
 
+def explain_loss(pair: NodePair, loss: float) -> tuple[str, str]:
+    """Return the cause and the fix for a path on which the share `loss` of the probes is not answered."""
+    source, target = pair.names
+    return (
+        f"{loss:.0%} of the probes from {source} to {target} get no answer, so connections between them can stall",
+        f"look for a saturated link, and for errors in `ip -s link` on {source} and {target}, or report the loss to "
+        "their provider",
+    )
+
+
 def explain_blocked_udp(pair: NodePair) -> tuple[str, str]:
     """Return the cause and the fix for a target that answers TCP probes, but not the MTU test."""
     source, target = pair.names

@@ -112,7 +112,7 @@ class ClusterStats:
         """
         now_s = self._clock.monotonic()
         return {
-            node_id: FaultReport(sample.report.peer_faults, now_s - sample.received_s)
+            node_id: FaultReport(sample.report.peer_faults + sample.report.lossy_peers, now_s - sample.received_s)
             for node_id, sample in self.samples().items()
             if sample.report.peer_faults is not None
         }

@@ -57,6 +57,7 @@ class Condition(enum.StrEnum):
     PROGRAM_NEEDS_ATTENTION = "program_needs_attention"
     PEERS_UNREACHABLE = "peers_unreachable"
     MTU_BLACK_HOLE = "mtu_black_hole"
+    PACKET_LOSS = "packet_loss"
     CONTROL_LOOP_FAILED = "control_loop_failed"
     CONTROL_LOOP_AWAITED = "control_loop_awaited"
     UPGRADE_PAUSED = "upgrade_paused"

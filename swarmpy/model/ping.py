@@ -12,6 +12,8 @@ MAX_PING_NODES: Final = 1000
 """The maximum number of nodes in one test."""
 MAX_PEER_FAULTS: Final = 32
 """The maximum number of faulty paths that a node reports. The nodes at the other ends report the rest."""
+LOSSY_FROM: Final = 0.1
+"""The share of unanswered probes from which a path counts as lossy."""
 
 _NOTICE_PREFIX: Final = b"swarmpy>"
 _HOST_AND_PORT: Final = re.compile(r"[\w.:\[\]-]{3,260}", re.ASCII)
@@ -55,13 +57,14 @@ class PeerFault(Model, frozen=True):
     """A peer that has not answered for `duration_s`.
 
     If `mtu` is set, only full-size packets were lost. If `blocked_overlays` is set, only the packets of those kinds of
-    overlay network were lost.
+    overlay network were lost. If `loss` is set, only that share of the probes was lost.
     """
 
     node_id: Annotated[str, msgspec.Meta(max_length=64)]
     duration_s: _Seconds
     mtu: PathMtu | None = None
     blocked_overlays: _OverlayKinds = ()
+    loss: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
 
 
 class PingStatus(enum.StrEnum):
@@ -72,6 +75,7 @@ class PingStatus(enum.StrEnum):
     OVERLAY_BLOCKED = "overlay-blocked"
     UDP_BLOCKED = "udp-blocked"
     MTU_BLACK_HOLE = "mtu-black-hole"
+    LOSSY = "lossy"
     NODE_DOWN = "node-down"
     OLDER_RELEASE = "older-release"
     NOT_TESTED = "not-tested"

@@ -117,6 +117,7 @@ class StatsReport(Model, frozen=True):
         sent_at: the node's Unix time; None if it is unknown.
         evicted_task: the last task that was evicted for lack of memory within `RECENT_EVICTION_S`, or empty.
         unsaved_files: the data that tasks have written outside their volumes; None if that is not known yet.
+        lossy_peers: the lossy paths. A leader before 0.8 would take them for broken if they were in `peer_faults`.
     """
 
     period_s: Annotated[float, msgspec.Meta(ge=MIN_PERIOD_S, le=MAX_PERIOD_S)] = MIN_PERIOD_S
@@ -132,6 +133,7 @@ class StatsReport(Model, frozen=True):
     sent_at: Annotated[float, msgspec.Meta(ge=0, le=1e12)] | None = None
     evicted_task: Name = ""
     unsaved_files: Annotated[tuple[UnsavedFiles, ...], msgspec.Meta(max_length=MAX_REPORTED)] | None = ()
+    lossy_peers: Annotated[tuple[PeerFault, ...], msgspec.Meta(max_length=MAX_PEER_FAULTS)] = ()
 
 
 def round_period_s(period_s: float) -> float:

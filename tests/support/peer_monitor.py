@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import random
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -33,6 +34,8 @@ class Rig:
         )
         self.targets: dict[str, str] = {}
         self.lost: set[str] = set()
+        self.loss: dict[str, float] = {}  # the share of lost probes, by node ID
+        self._rng = random.Random(0)
         self.is_exhausted = False
         self.probes_sent = 0
         self._answers: dict[str, int] = {}
@@ -48,7 +51,7 @@ class Rig:
         if self.is_exhausted:
             raise OSError(errno.EMFILE, "Too many open files")
         self.probes_sent += 1
-        if self.targets[node_id] not in self.lost:
+        if self.targets[node_id] not in self.lost and self._rng.random() >= self.loss.get(node_id, 0):
             self._answers.setdefault(node_id, attempt)
 
     def collect(self) -> dict[str, int]:

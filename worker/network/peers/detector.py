@@ -30,6 +30,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
+from swarmpy.model.ping import LOSSY_FROM, PeerFault
+
 STEP_S: Final = 0.025
 """How often responses are collected while probes are outstanding. This is also the resolution of round-trip times."""
 ROUND_S: Final = 0.3
@@ -50,6 +52,10 @@ STABLE_AFTER_S: Final = 120.0
 """Once a recovered peer has stayed reachable this long, the delay before it is trusted again resets to the minimum."""
 STALL_S: Final = 0.25
 """The detector assumes that its own node was stalled if a step runs more than this many seconds late."""
+LOSS_ROUNDS: Final = 50
+"""About how many recent rounds the estimate of a path's packet loss covers."""
+MAX_LOSSY_SILENCE_S: Final = 10.0
+"""Heavy packet loss causes short silences. After a longer one, the path is broken rather than lossy."""
 
 Probe = tuple[str, int]
 """A node ID and an attempt number.
@@ -73,6 +79,8 @@ class _Peer:
         report_due_s: until when a peer that may have rebooted stays marked unreachable, awaiting the managers' report.
         tolerance_s: the time over which retries are spread, as of `tolerance_at_s`. It decays.
         returns_at_s: when a peer that answers again may count as reachable; None while the peer is silent.
+        loss: the moving average of the rounds in which only a retry was answered.
+        lossy_since_s: when `loss` reached `LOSSY_FROM`; None again once it is below half of that.
     """
 
     must_answer: bool
@@ -87,6 +95,8 @@ class _Peer:
     tolerance_at_s: float = 0.0
     hold_down_s: float = MIN_HOLD_DOWN_S
     returns_at_s: float | None = None
+    loss: float = 0.0
+    lossy_since_s: float | None = None
 
     @property
     def retries(self) -> int:
@@ -102,6 +112,13 @@ class _Peer:
         if self.silent_since_s is None or self.is_reported or not self.has_answered:
             return False
         return now_s - self.silent_since_s >= MIN_REBOOT_S
+
+    def learn_loss(self, now_s: float, *, is_lost: bool) -> None:
+        self.loss += (is_lost - self.loss) / LOSS_ROUNDS
+        if self.loss < LOSSY_FROM / 2:
+            self.lossy_since_s = None
+        elif self.loss >= LOSSY_FROM and self.lossy_since_s is None:
+            self.lossy_since_s = now_s
 
     def learn_interruption(self, length_s: float, now_s: float) -> None:
         """Spread the peer's future retries widely enough to outlast an interruption of `length_s`.
@@ -147,6 +164,12 @@ class FailureDetector:
             if peer.silent_since_s is not None:
                 yield node_id, peer.silent_since_s
 
+    def lossy_peers(self, now_s: float) -> Iterator[PeerFault]:
+        for node_id, peer in self._peers.items():
+            is_broken = peer.silent_since_s is not None and now_s - peer.silent_since_s > MAX_LOSSY_SILENCE_S
+            if peer.lossy_since_s is not None and not is_broken:
+                yield PeerFault(node_id, now_s - peer.lossy_since_s, loss=peer.loss)
+
     @property
     def is_pausing(self) -> bool:
         """Whether the next round of probes is postponed, because the swarm has no services and all peers answer.
@@ -155,7 +178,10 @@ class FailureDetector:
         """
         if not self.is_on_standby or self._awaited or self.unreachable:
             return False
-        return all(peer.has_answered and peer.silent_since_s is None for peer in self._peers.values())
+        return all(
+            peer.has_answered and peer.silent_since_s is None and peer.loss < LOSSY_FROM / 2
+            for peer in self._peers.values()
+        )
 
     def step(self, now_s: float, answers: Mapping[str, int]) -> list[Probe]:
         """Take in the answers since the last step, and return the probes to send now.
@@ -184,6 +210,7 @@ class FailureDetector:
         if peer.may_have_rebooted_unnoticed(now_s):
             peer.report_due_s = now_s + REBOOT_HOLD_DOWN_S
         peer.is_reported = False
+        peer.learn_loss(now_s, is_lost=attempt > 0)
         if peer.silent_since_s is not None:
             peer.learn_interruption(now_s - peer.silent_since_s, now_s)
             peer.silent_since_s = None

@@ -1,4 +1,4 @@
-"""The faults that a node reports to the leader: silent peers, blocked overlays, and MTU black holes."""
+"""The faults that a node reports to the leader: silent peers, blocked overlays, packet loss, and MTU black holes."""
 
 from __future__ import annotations
 
@@ -65,8 +65,9 @@ class PeerFaultFinder:
         found = {fault.node_id: fault for _, fault in self._black_holes.values()}
         found |= self._overlay_faults()
         found |= {node_id: PeerFault(node_id, silent_s) for node_id, silent_s in monitor.silent_for_s().items()}
-        live = (fault for node_id, fault in found.items() if (row := monitor.nodes.get(node_id)) and not row.is_down)
-        return tuple(sorted(live, key=lambda fault: -fault.duration_s)[:MAX_PEER_FAULTS])
+        faults = (*found.values(), *monitor.lossy_peers())
+        live = (fault for fault in faults if (row := monitor.nodes.get(fault.node_id)) and not row.is_down)
+        return tuple(sorted(live, key=lambda fault: (bool(fault.loss), -fault.duration_s))[:MAX_PEER_FAULTS])
 
     def _overlay_faults(self) -> dict[str, PeerFault]:
         faults: dict[str, PeerFault] = {}

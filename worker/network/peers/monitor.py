@@ -14,6 +14,7 @@ import structlog
 from swarmpy.addresses import ECHO_PORT, is_ip_address
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, Transport
+from swarmpy.model.ping import PeerFault
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.detector import FailureDetector
 
@@ -131,6 +132,9 @@ class PeerMonitor:
         """Return for how long each peer that does not answer has been silent, by node ID."""
         now_s = self._clock.monotonic()
         return {node_id: now_s - since_s for node_id, since_s in self._detector.silent_peers()}
+
+    def lossy_peers(self) -> list[PeerFault]:
+        return list(self._detector.lossy_peers(self._clock.monotonic()))
 
     async def run(self) -> None:
         """Probe until cancelled. No timer runs while there is no peer."""

@@ -139,7 +139,7 @@ class StatsSampler:
         read: returns the current counters.
         take_traffic: returns the load balancer's counts since the previous call, or None if they are unavailable.
         take_routes: like `take_traffic`, for the response counts of each route.
-        peer_faults: returns the broken paths to other nodes, or None if they are unknown.
+        peer_faults: returns the broken and the lossy paths to other nodes, or None if they are unknown.
         add_causes: adds the causes of a disk or memory shortage to a report, and also the tasks' unsaved files.
     """
 
@@ -186,6 +186,10 @@ class StatsSampler:
                 elapsed_s = self._clock.monotonic() - traffic_since_s
                 traffic_since_s += elapsed_s
                 report = msgspec.structs.replace(report, traffic=limit_traffic(traffic), traffic_s=elapsed_s)
-            report = msgspec.structs.replace(report, routes=await self._take_routes(), peer_faults=self._peer_faults())
+            report = msgspec.structs.replace(report, routes=await self._take_routes())
+            if (faults := self._peer_faults()) is not None:
+                broken = tuple(fault for fault in faults if not fault.loss)
+                lossy = tuple(fault for fault in faults if fault.loss)
+                report = msgspec.structs.replace(report, peer_faults=broken, lossy_peers=lossy)
             report = self._add_causes(report)
             await send(msgspec.msgpack.encode(msgspec.structs.replace(report, sent_at=self._clock.now())))

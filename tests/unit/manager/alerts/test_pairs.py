@@ -36,7 +36,9 @@ async def find(nodes: list[Node], reports: dict[str, FaultReport], *, fill: bool
         await put(store, NODES, *nodes)
         others = {one.id: HEALTHY for one in nodes if fill}
         found = find_issues(store.view(), {}, NOW, peer_faults=others | reports)
-    found.issues = [issue for issue in found.issues if issue.condition in ("peers_unreachable", "mtu_black_hole")]
+    found.issues = [
+        issue for issue in found.issues if issue.condition in ("peers_unreachable", "mtu_black_hole", "packet_loss")
+    ]
     return found
 
 
@@ -131,3 +133,10 @@ async def test_blocked_overlay_names_its_port(kinds: list[str], on_mesh: bool, f
     [issue] = (await find(nodes, {"n1": FaultReport([fault])})).issues
     assert (issue.key, issue.summary) == (KEY, "node node2 cannot exchange overlay traffic with node1")
     assert issue.fix.startswith(fix)
+
+
+async def test_a_node_with_lossy_links_is_one_warning() -> None:
+    lossy = FaultReport([PeerFault("n2", 40, loss=0.36)])
+    [issue] = (await find([NODE1, NODE2, NODE3], {"n1": lossy, "n3": lossy})).issues
+    assert (issue.key, issue.severity) == ("packet_loss/n2", "warning")
+    assert issue.cause.startswith("36% of the probes from node1 to node2")

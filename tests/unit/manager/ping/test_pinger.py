@@ -104,3 +104,13 @@ async def test_concurrent_pings_share_a_limit_and_stop_when_cancelled() -> None:
 async def test_too_many_nodes_are_refused() -> None:
     with pytest.raises(SwarmError, match="name the nodes to test"):
         await FakeNodes().statuses([node(1)] * (MAX_PING_NODES + 1))
+
+
+@pytest.mark.parametrize(("received", "status"), [(19, "ok"), (18, "lossy"), (1, "lossy")])
+async def test_packet_loss_is_reported_but_does_not_block_a_conversion(received: int, status: str) -> None:
+    async def measure(*_args: object) -> list[PathMeasurement]:
+        return [PathMeasurement(20, received, 0.001, PathMtu(1500, 1500))]
+
+    pinger, nodes = NodePinger(measure), [node(1), node(2)]
+    assert {result.status async for batch in pinger.ping(nodes, SPEC, on_mesh=False) for result in batch} == {status}
+    assert await pinger.find_failures(nodes, SPEC, on_mesh=False) == []

@@ -90,3 +90,21 @@ async def test_blocked_overlays_are_one_fault_of_a_peer_unless_it_is_silent(tmp_
         rig.lost.add(B.address)
         await rig.clock.advance(5)
         assert [(fault.node_id, fault.blocked_overlays) for fault in finder.faults() or ()] == [("b", ())]
+
+
+async def test_lasting_packet_loss_is_a_fault_until_it_ends(tmp_path: Path) -> None:
+    async def measure_mtu(source: str, address: str) -> PathMtu | None:
+        return WORKS
+
+    async with running(tmp_path) as rig:
+        finder = PeerFaultFinder(rig.monitor, measure_mtu, {}, rig.clock)
+        rig.loss = {"b": 0.36, "c": 0.02}
+        await rig.clock.advance(60)
+        [fault] = finder.faults() or ()
+        assert fault.node_id == "b" and fault.duration_s > 30 and 0.2 < fault.loss < 0.5
+        rig.loss, rig.lost = {}, {B.address}
+        await rig.clock.advance(15)
+        assert [(fault.node_id, fault.loss) for fault in finder.faults() or ()] == [("b", 0)]
+        rig.lost.clear()
+        await rig.clock.advance(45)
+        assert finder.faults() == ()
