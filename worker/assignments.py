@@ -11,6 +11,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig, PortBinding
 from swarmpy.model.endpoints import PortHistory, SmokeTest
+from swarmpy.model.health_policy import HealthPolicy
 from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.local_restart import LocalRestartPolicy
 from swarmpy.model.network import NetworkAddress, NetworkRow
@@ -55,7 +56,7 @@ class Assignment(Model, frozen=True):
     accepted the task's half initialized volumes.
 
     `restart` is None unless the node may restart the task in place while it has no managers; a leader of an earlier
-    release never allows that.
+    release never allows that. `health` is None if a failed health check kills the task, as in Docker.
     """
 
     id: str
@@ -83,6 +84,7 @@ class Assignment(Model, frozen=True):
     first_start_s: float = 0.0
     accepts_data: bool = False
     restart: LocalRestartPolicy | None = None
+    health: HealthPolicy | None = None
 
     @property
     def task_slot(self) -> SlotId:
@@ -145,6 +147,7 @@ class UnresolvedAssignment:
     first_start_s: float = 0.0
     accepts_data: bool = False
     restart: LocalRestartPolicy | None = None
+    health: HealthPolicy | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,6 +233,7 @@ def _resolve_task(row: UnresolvedAssignment, known: AssignmentReferences) -> Ass
         first_start_s=row.first_start_s,
         accepts_data=row.accepts_data,
         restart=row.restart,
+        health=row.health,
     )
 
 
@@ -270,6 +274,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         version=new.version if _count_image_volumes(new) > _count_image_volumes(old) else old.version,
         accepts_data=old.accepts_data or new.accepts_data,
         restart=new.restart,
+        health=new.health,
     )
     return None if merged == old else merged
 

@@ -18,6 +18,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.dispatcher.returns import may_keep_serving
 from swarmpy.manager.policy.deployers import has_deployer
+from swarmpy.manager.policy.health import health_policy
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.probation import with_probation
 from swarmpy.manager.policy.served_ports import served_by_task
@@ -252,6 +253,8 @@ class AssignmentTracker:
         service = view.get(SERVICES, task.service_id)
         if service is not None and (restart := local_restart_policy(service, task)) is not None:
             assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, to_proto(restart)))
+        if service is not None and task.occupies_node and (health := health_policy(view, service, task)) is not None:
+            assigned.health.CopyFrom(cast(pb.HealthPolicy, to_proto(health)))
         if version is not None and version.ports:
             slot_tasks = view.find(TASKS, "slot", task.slot_key)
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}

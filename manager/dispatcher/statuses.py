@@ -21,7 +21,7 @@ from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.volumes.image_volumes import record_image_volumes
 from swarmpy.model import features
 from swarmpy.model.failures import record_status
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import HealthAction, TaskState
 from swarmpy.model.task import Task, TaskStatus
 
 log = structlog.get_logger()
@@ -134,6 +134,11 @@ def _write_status(quotes: QuoteMasker, now: float, tx: Transaction, item: tuple[
         status = msgspec.structs.replace(status, local_restarts=None)
     if status.listening_ports and cluster_level(tx) < features.BASELINES:
         status = msgspec.structs.replace(status, listening_ports=())
+    has_health_policy = status.health_action or status.is_last_resort or status.missed_deadlines
+    if has_health_policy and cluster_level(tx) < features.HEALTH_POLICIES:
+        status = msgspec.structs.replace(
+            status, health_action=HealthAction.FAIL, is_last_resort=False, missed_deadlines=0
+        )
     has_failed = status.oom_kills or status.local_restarts or status.state is TaskState.FAILED
     has_history = has_failed and cluster_level(tx) >= features.TASK_FAILURES
     if status.oom_kills and not has_history:

@@ -108,7 +108,7 @@ def apply(
 
 def _changed_service(tx: Transaction, service: Service, decision: ServiceChangePlan, now: float) -> Service:
     if decision.verdict is not None:
-        service = msgspec.structs.replace(service, verdict=decision.verdict)
+        service = _with_verdict(tx, service, decision.verdict)
     if decision.rollout_status is not None:
         service = msgspec.structs.replace(service, release=decision.rollout_status)
     if decision.status is not None:
@@ -268,6 +268,13 @@ class _TaskCreator:
         self._tx.create(TASKS, _with_history(self._tx, task) if action.after else task)
 
 
+def _with_verdict(tx: Transaction, service: Service, verdict: VersionVerdict) -> Service:
+    is_taken_back = service.spec_version == 1 and service.was_proven and not verdict.is_proven
+    if is_taken_back and cluster_level(tx) >= features.HEALTH_POLICIES:
+        service = msgspec.structs.replace(service, had_good_verdict=True)
+    return msgspec.structs.replace(service, verdict=verdict)
+
+
 def _with_history(tx: Transaction, task: Task) -> Task:
     """Return `task` with the restart count and failure times of the previous task of its slot and version."""
     earlier = (
@@ -281,7 +288,11 @@ def _with_history(tx: Transaction, task: Task) -> Task:
         return task
     restarts = last.total_restarts + exited_on_its_own(last)
     return msgspec.structs.replace(
-        task, total_restarts=restarts, crash_times=last.crash_times, oom_times=last.oom_times
+        task,
+        total_restarts=restarts,
+        crash_times=last.crash_times,
+        oom_times=last.oom_times,
+        missed_deadlines=last.missed_deadlines,
     )
 
 

@@ -152,6 +152,7 @@ def spec_document(spec: ServiceSpec) -> Document:
         **({"Routes": [route_document(route) for route in spec.routes]} if spec.routes else {}),
         **policy_documents(spec),
         **({"AtMostOne": True} if spec.at_most_one else {}),
+        **({"KillUnhealthy": True} if spec.kill_unhealthy else {}),
     }
 
 

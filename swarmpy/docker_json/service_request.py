@@ -91,6 +91,7 @@ def _parse_unadjusted(body: JsonObject) -> ServiceSpec:
         autoscaling=parse_autoscaling_document(body.get_object("Autoscaling")),
         backup=parse_backup_document(body.get_object("Backup")),
         at_most_one=body.get_bool("AtMostOne"),
+        kill_unhealthy=body.get_bool("KillUnhealthy"),
     )
 
 

@@ -316,6 +316,9 @@ IPV6: Final = 11
 PROJECT_VOLUMES: Final = 12
 """Minimum feature level for volumes in place of a project's directories, and for guarding data in any kind of mount."""
 
+HEALTH_POLICIES: Final = 12
+"""Minimum feature level at which a failed health check stops a task only where that can help."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from swarmpy.backoff import exponential_s
 from swarmpy.model.spec import RestartPolicy
-from swarmpy.model.states import RestartCondition, TaskState
+from swarmpy.model.states import HealthAction, RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -72,7 +72,8 @@ def should_restart(state: TaskState, condition: RestartCondition) -> bool:
 def plan_restart(task: Task, policy: RestartPolicy, now: float) -> RestartDecision | None:
     """Return the restart of a task that exited on its own, or None if it is not to be restarted.
 
-    A task that its node was temporarily unable to prepare does not count as an attempt and is always retried.
+    A task that its node was temporarily unable to prepare does not count as an attempt and is always retried. Nor
+    does a task count that its node has stopped in order to restart it as unhealthy.
 
     Args:
         task: the stopped task.
@@ -84,14 +85,15 @@ def plan_restart(task: Task, policy: RestartPolicy, now: float) -> RestartDecisi
     # Also treat the window as expired if it starts far in the future, which means that the clock was set back.
     expired = 0 < policy.window_s < abs(now - task.attempts_since)
     attempts = 0 if expired else task.attempts
-    if policy.max_attempts and attempts >= policy.max_attempts and not task.was_rejected_transiently:
+    is_attempt = not task.was_rejected_transiently and task.health_action is not HealthAction.RESTART
+    if policy.max_attempts and attempts >= policy.max_attempts and is_attempt:
         return None
     consecutive = 0 if uptime_s(task, now) >= BACKOFF_RESET_S else task.restarts
     delay_s = backoff_s(consecutive, task.id) if policy.delay_s is None else policy.delay_s
     return RestartDecision(
         hold_until=now + delay_s if delay_s > 0 else 0.0,
         restarts=consecutive + 1,
-        attempts=attempts + (not task.was_rejected_transiently),
+        attempts=attempts + is_attempt,
         attempts_since=task.attempts_since if attempts else now,
     )
 

@@ -141,6 +141,7 @@ class Service(Model, frozen=True):
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `image_volumes` (paths; see `swarmpy.model.image_volumes`): `manager/volumes/image_volumes.py`.
         `release`, `member_wait`, `verdict` (feature level 10): the orchestrator.
+        `had_good_verdict` (feature level 12): the orchestrator, when it takes back a first version's good verdict.
         `baseline` (feature level 11): whoever writes `spec_version`. A rollback clears it.
         `is_out_of_traffic` (feature level 11): the deploy loop, while it tests a stack without its pruned services.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
@@ -178,6 +179,7 @@ class Service(Model, frozen=True):
     verdict: VersionVerdict | None = None
     baseline: Baseline | None = None
     is_out_of_traffic: bool = False
+    had_good_verdict: bool = False
 
     @property
     def effective_spec(self) -> ServiceSpec:

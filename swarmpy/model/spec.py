@@ -348,7 +348,7 @@ class ServiceSpec(Model, frozen=True):
 
     `omitted` names the settings that the user left out. If it is None, every update setting counts as explicit. With
     `at_most_one`, two tasks of the service never run at the same time, even if the service then has no task while a
-    node is unreachable.
+    node is unreachable. With `kill_unhealthy`, a failed health check always stops its task, as in Docker Swarm.
     """
 
     name: str = ""
@@ -364,6 +364,7 @@ class ServiceSpec(Model, frozen=True):
     backup: BackupPolicy | None = None
     omitted: OmittedSettings | None = None
     at_most_one: bool = False
+    kill_unhealthy: bool = False
 
     @property
     def follows_load(self) -> bool:

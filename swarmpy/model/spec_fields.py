@@ -116,6 +116,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("release", "", "x-swarmpy.update", "Release", FREE, PRIVATE, level=7, extension=True),
         Field("backup", "--backup-*", "x-swarmpy.backup", "Backup", FREE, PRIVATE, LIVE, level=8, extension=True),
         Field("at_most_one", "--at-most-one", "x-swarmpy.at_most_one", "AtMostOne", FREE, PUBLIC, LIVE, level=11, extension=True),
+        Field("kill_unhealthy", "--kill-unhealthy", "x-swarmpy.kill_unhealthy", "KillUnhealthy", FREE, PUBLIC, LIVE, level=12, extension=True),
         # Below its feature level, the managers drop this field instead of refusing the spec.
         Field("omitted", "", "", "", FREE, PUBLIC, LIVE),
         Field("task", "", ".", "TaskTemplate", FREE, PUBLIC, VERSION),

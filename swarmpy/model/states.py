@@ -97,6 +97,15 @@ class ConcurrencyPolicy(enum.IntEnum):
     REPLACE = 2
 
 
+class HealthAction(enum.IntEnum):
+    """The consequence of a failed health check. See `swarmpy.model.health_policy`."""
+
+    FAIL = 0  # stopped, and counted as a crash; also the value of every task that is not unhealthy
+    RESTART = 1  # stopped, and restarted without using up an attempt
+    REPLACE = 2  # runs until its successor is healthy
+    KEEP = 3
+
+
 class RestartCondition(enum.IntEnum):
     ANY = 0
     ON_FAILURE = 1

@@ -11,7 +11,7 @@ from swarmpy.model.network import NetworkAddress
 from swarmpy.model.service import version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses, describe_previous
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import HealthAction, TaskState
 from swarmpy.reasons import Reason
 
 MAX_STATUS_TEXT_LENGTH: Final = 2000
@@ -78,6 +78,11 @@ class TaskStatus(Model, frozen=True):
 
     `listening_ports` are the TCP ports on which a container was first seen to listen on a non-loopback address. Until
     `has_listened` is set, the field holds the container's loopback ports instead (feature level 11).
+
+    `health_action` is the node's decision about an unhealthy task. With `is_last_resort`, the task gets traffic only
+    while no replica is healthy: either it is unhealthy, or it is ready but its node cannot run its check.
+    `missed_deadlines` counts the replica's consecutive starts that were stopped because they had not recovered their
+    data in time; a new task inherits it. These three need feature level 12. See `swarmpy.model.health_policy`.
     """
 
     state: TaskState
@@ -102,6 +107,9 @@ class TaskStatus(Model, frozen=True):
     previous_http_status: int = 0
     local_restarts: LocalRestarts | None = None
     listening_ports: tuple[int, ...] = ()
+    health_action: HealthAction = HealthAction.FAIL
+    is_last_resort: bool = False
+    missed_deadlines: int = 0
 
     def in_short(self) -> Self:
         """Return the status with each text reduced to one printable line and truncated.
@@ -210,6 +218,9 @@ class Task(Model, frozen=True):
     local_restarts: LocalRestarts | None = None
     at_most_one: bool = False
     listening_ports: tuple[int, ...] = ()
+    health_action: HealthAction = HealthAction.FAIL
+    is_last_resort: bool = False
+    missed_deadlines: int = 0
 
     @property
     def status(self) -> TaskStatus:
@@ -236,6 +247,9 @@ class Task(Model, frozen=True):
             previous_http_status=self.previous_http_status,
             local_restarts=self.local_restarts,
             listening_ports=self.listening_ports,
+            health_action=self.health_action,
+            is_last_resort=self.is_last_resort,
+            missed_deadlines=self.missed_deadlines,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -263,6 +277,9 @@ class Task(Model, frozen=True):
             previous_http_status=status.previous_http_status,
             local_restarts=status.local_restarts,
             listening_ports=status.listening_ports,
+            health_action=status.health_action,
+            is_last_resort=status.is_last_resort,
+            missed_deadlines=status.missed_deadlines,
         )
 
     @property
@@ -347,6 +364,16 @@ class Task(Model, frozen=True):
     def is_endpoint(self) -> bool:
         """Whether the task may receive connections."""
         return self.ready and self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
+
+    @property
+    def is_unhealthy(self) -> bool:
+        """Whether the task keeps running although it fails its health check."""
+        return self.health_action in (HealthAction.REPLACE, HealthAction.KEEP) and self.is_wanted
+
+    @property
+    def awaits_healthy_successor(self) -> bool:
+        """Whether the task is unhealthy, and must stop once a successor is healthy."""
+        return self.health_action is HealthAction.REPLACE and self.is_wanted
 
     @property
     def is_discoverable(self) -> bool:

@@ -294,6 +294,7 @@ def _convert_service(
         backup=parse_backup(keys, path, diagnostics),
         omitted=omitted_settings(keys),
         at_most_one=bool(diagnostics.read(extension, "at_most_one", f"{path}.x-swarmpy", values.boolean)),
+        kill_unhealthy=bool(diagnostics.read(extension, "kill_unhealthy", f"{path}.x-swarmpy", values.boolean)),
     )
     spec = force_stop_first(spec, deploy, f"{path}.deploy", diagnostics)
     _check_spec(spec, node, path, source_keys, diagnostics)

@@ -10,6 +10,7 @@ import msgspec
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.model.endpoints import PortHistory
+from swarmpy.model.health_policy import HealthPolicy
 from swarmpy.model.local_restart import LocalRestartPolicy
 from swarmpy.model.logs.search import LogContext
 from swarmpy.model.network import NetworkAddress, NetworkRow
@@ -86,6 +87,7 @@ def _row_from_proto(task: pb.AssignedTask) -> UnresolvedAssignment:
         first_start_s=task.first_start_s,
         accepts_data=task.accepts_data,
         restart=from_proto(task.restart, LocalRestartPolicy) if task.HasField("restart") else None,
+        health=from_proto(task.health, HealthPolicy) if task.HasField("health") else None,
     )
 
 

@@ -898,6 +898,7 @@ class AssignedTask(_message.Message):
     FIRST_START_S_FIELD_NUMBER: _builtins.int
     ACCEPTS_DATA_FIELD_NUMBER: _builtins.int
     RESTART_FIELD_NUMBER: _builtins.int
+    HEALTH_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -938,6 +939,10 @@ class AssignedTask(_message.Message):
     def restart(self) -> Global___LocalRestartPolicy:
         """unset if the node must not restart the task in place"""
 
+    @_builtins.property
+    def health(self) -> Global___HealthPolicy:
+        """unset if a failed health check kills the task, as in Docker"""
+
     def __init__(
         self,
         *,
@@ -959,14 +964,54 @@ class AssignedTask(_message.Message):
         first_start_s: _builtins.float = ...,
         accepts_data: _builtins.bool = ...,
         restart: Global___LocalRestartPolicy | None = ...,
+        health: Global___HealthPolicy | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["port_history", b"port_history", "restart", b"restart"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["health", b"health", "port_history", b"port_history", "restart", b"restart"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "hostname", b"hostname", "id", b"id", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___AssignedTask: _TypeAlias = AssignedTask  # noqa: Y015
+
+@_typing.final
+class HealthPolicy(_message.Message):
+    """The facts from which a node decides what a failed health check leads to."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    IS_JUDGED_FIELD_NUMBER: _builtins.int
+    IS_MEMBER_FIELD_NUMBER: _builtins.int
+    IS_ONLY_DATABASE_FIELD_NUMBER: _builtins.int
+    MAY_OVERLAP_FIELD_NUMBER: _builtins.int
+    IS_RESTARTED_FIELD_NUMBER: _builtins.int
+    RECOVERY_S_FIELD_NUMBER: _builtins.int
+    MISSED_DEADLINES_FIELD_NUMBER: _builtins.int
+    is_judged: _builtins.bool
+    is_member: _builtins.bool
+    is_only_database: _builtins.bool
+    may_overlap: _builtins.bool
+    is_restarted: _builtins.bool
+    recovery_s: _builtins.float
+    missed_deadlines: _builtins.int
+    def __init__(
+        self,
+        *,
+        is_judged: _builtins.bool = ...,
+        is_member: _builtins.bool = ...,
+        is_only_database: _builtins.bool = ...,
+        may_overlap: _builtins.bool = ...,
+        is_restarted: _builtins.bool = ...,
+        recovery_s: _builtins.float = ...,
+        missed_deadlines: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_judged", b"is_judged", "is_member", b"is_member", "is_only_database", b"is_only_database", "is_restarted", b"is_restarted", "may_overlap", b"may_overlap", "missed_deadlines", b"missed_deadlines", "recovery_s", b"recovery_s"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___HealthPolicy: _TypeAlias = HealthPolicy  # noqa: Y015
 
 @_typing.final
 class LocalRestartPolicy(_message.Message):

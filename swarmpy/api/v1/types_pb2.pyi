@@ -524,6 +524,25 @@ ROLLOUT_ACTION_PROMOTE: RolloutAction.ValueType  # 3
 ROLLOUT_ACTION_ABORT: RolloutAction.ValueType  # 4
 Global___RolloutAction: _TypeAlias = RolloutAction  # noqa: Y015
 
+class _HealthAction:
+    ValueType = _typing.NewType("ValueType", _builtins.int)
+    V: _TypeAlias = ValueType  # noqa: Y015
+
+class _HealthActionEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_HealthAction.ValueType], _builtins.type):
+    DESCRIPTOR: _descriptor.EnumDescriptor
+    HEALTH_ACTION_FAIL: _HealthAction.ValueType  # 0
+    HEALTH_ACTION_RESTART: _HealthAction.ValueType  # 1
+    HEALTH_ACTION_REPLACE: _HealthAction.ValueType  # 2
+    HEALTH_ACTION_KEEP: _HealthAction.ValueType  # 3
+
+class HealthAction(_HealthAction, metaclass=_HealthActionEnumTypeWrapper): ...
+
+HEALTH_ACTION_FAIL: HealthAction.ValueType  # 0
+HEALTH_ACTION_RESTART: HealthAction.ValueType  # 1
+HEALTH_ACTION_REPLACE: HealthAction.ValueType  # 2
+HEALTH_ACTION_KEEP: HealthAction.ValueType  # 3
+Global___HealthAction: _TypeAlias = HealthAction  # noqa: Y015
+
 class _VerdictState:
     ValueType = _typing.NewType("ValueType", _builtins.int)
     V: _TypeAlias = ValueType  # noqa: Y015
@@ -2027,8 +2046,10 @@ class ServiceSpec(_message.Message):
     BACKUP_FIELD_NUMBER: _builtins.int
     OMITTED_FIELD_NUMBER: _builtins.int
     AT_MOST_ONE_FIELD_NUMBER: _builtins.int
+    KILL_UNHEALTHY_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     at_most_one: _builtins.bool
+    kill_unhealthy: _builtins.bool
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
@@ -2069,10 +2090,11 @@ class ServiceSpec(_message.Message):
         backup: Global___BackupPolicy | None = ...,
         omitted: Global___OmittedSettings | None = ...,
         at_most_one: _builtins.bool = ...,
+        kill_unhealthy: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "mode", b"mode", "omitted", b"omitted", "release", b"release", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_most_one", b"at_most_one", "autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "labels", b"labels", "mode", b"mode", "name", b"name", "omitted", b"omitted", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at_most_one", b"at_most_one", "autoscaling", b"autoscaling", "backup", b"backup", "endpoint", b"endpoint", "kill_unhealthy", b"kill_unhealthy", "labels", b"labels", "mode", b"mode", "name", b"name", "omitted", b"omitted", "release", b"release", "rollback", b"rollback", "routes", b"routes", "task", b"task", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2535,6 +2557,7 @@ class Service(_message.Message):
     VERDICT_FIELD_NUMBER: _builtins.int
     BASELINE_FIELD_NUMBER: _builtins.int
     IS_OUT_OF_TRAFFIC_FIELD_NUMBER: _builtins.int
+    HAD_GOOD_VERDICT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2547,6 +2570,7 @@ class Service(_message.Message):
     has_safe_defaults: _builtins.bool
     is_out_of_traffic: _builtins.bool
     """while a deploy tests its stack without it"""
+    had_good_verdict: _builtins.bool
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
@@ -2629,10 +2653,11 @@ class Service(_message.Message):
         verdict: Global___VersionVerdict | None = ...,
         baseline: Global___Baseline | None = ...,
         is_out_of_traffic: _builtins.bool = ...,
+        had_good_verdict: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
@@ -3375,6 +3400,9 @@ class TaskStatus(_message.Message):
     PREVIOUS_HTTP_STATUS_FIELD_NUMBER: _builtins.int
     LOCAL_RESTARTS_FIELD_NUMBER: _builtins.int
     LISTENING_PORTS_FIELD_NUMBER: _builtins.int
+    HEALTH_ACTION_FIELD_NUMBER: _builtins.int
+    IS_LAST_RESORT_FIELD_NUMBER: _builtins.int
+    MISSED_DEADLINES_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     at: _builtins.float
     message: _builtins.str
@@ -3392,6 +3420,9 @@ class TaskStatus(_message.Message):
     is_initializing: _builtins.bool
     http_status: _builtins.int
     previous_http_status: _builtins.int
+    health_action: Global___HealthAction.ValueType
+    is_last_resort: _builtins.bool
+    missed_deadlines: _builtins.int
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -3429,10 +3460,13 @@ class TaskStatus(_message.Message):
         previous_http_status: _builtins.int = ...,
         local_restarts: Global___LocalRestarts | None = ...,
         listening_ports: _abc.Iterable[_builtins.int] | None = ...,
+        health_action: Global___HealthAction.ValueType = ...,
+        is_last_resort: _builtins.bool = ...,
+        missed_deadlines: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -3490,6 +3524,9 @@ class Task(_message.Message):
     PREVIOUS_HTTP_STATUS_FIELD_NUMBER: _builtins.int
     LOCAL_RESTARTS_FIELD_NUMBER: _builtins.int
     LISTENING_PORTS_FIELD_NUMBER: _builtins.int
+    HEALTH_ACTION_FIELD_NUMBER: _builtins.int
+    IS_LAST_RESORT_FIELD_NUMBER: _builtins.int
+    MISSED_DEADLINES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -3528,6 +3565,9 @@ class Task(_message.Message):
     """its removed service allowed at most one copy"""
     http_status: _builtins.int
     previous_http_status: _builtins.int
+    health_action: Global___HealthAction.ValueType
+    is_last_resort: _builtins.bool
+    missed_deadlines: _builtins.int
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -3595,10 +3635,13 @@ class Task(_message.Message):
         previous_http_status: _builtins.int = ...,
         local_restarts: Global___LocalRestarts | None = ...,
         listening_ports: _abc.Iterable[_builtins.int] | None = ...,
+        health_action: Global___HealthAction.ValueType = ...,
+        is_last_resort: _builtins.bool = ...,
+        missed_deadlines: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "iteration", b"iteration", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "iteration", b"iteration", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

@@ -61,6 +61,8 @@ def _lines(listed: ListedService, now: float, networks: Mapping[str, str]) -> It
     yield _line("Replicas", format_replicas(service, listed.status), 1)
     if spec.at_most_one:
         yield _line("At most one", "yes", 1)
+    if spec.kill_unhealthy:
+        yield _line("Kill unhealthy", "yes", 1)
     yield from _autoscaling_lines(service, now)
     yield from _backup_lines(service)
     yield from _job_lines(service, now)

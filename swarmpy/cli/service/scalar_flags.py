@@ -50,6 +50,7 @@ def _probe_flags() -> tuple[Flag, ...]:
             "health-tcp", "PORT", "TCP health check: a target port that accepts connections while the task is healthy"
         ),
         *health.TIMING_FLAGS,
+        Flag("kill-unhealthy", "", "Stop every task whose health check fails, as Docker Swarm does"),
         Flag("no-healthcheck", "", "Disable the image's health check"),
         Flag(
             "ready-cmd", "COMMAND", "Shell command to run as the readiness check; only ready tasks receive connections"
@@ -155,6 +156,7 @@ def apply_scalar_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
         omitted=spec.omitted and _without_given(spec.omitted, flags),
         endpoint=_replace_given(spec.endpoint, mode=flags.choice("endpoint-mode", EndpointMode)),
         at_most_one=flags.optional_bool("at-most-one"),
+        kill_unhealthy=flags.optional_bool("kill-unhealthy"),
     )
 
 

@@ -1,0 +1,96 @@
+"""The consequence of a failed health check. Pure.
+
+Health checks are often written for Compose, where a failure only changes a label. So a check stops a task only where
+that can help. The leader sends a `HealthPolicy` with each task, and the task's node calls `decide_unhealthy` after each
+failed check, and reports the result in the task's status. The first row that applies decides:
+
+    the unhealthy task                                      action     traffic while no replica is healthy
+    has no policy, or its version is still being judged     FAIL       no
+    would not be restarted                                  KEEP       yes
+    is a member, which its stop fences                      RESTART    no
+    is the single replica of a known database with data     KEEP       yes
+    has never passed its check, or must not run twice       RESTART    no
+    has waited for managers for `MAX_UNATTENDED_S`          RESTART    no
+    any other                                               REPLACE    yes
+
+A member, a task with a readiness check and a task that has never passed its check get no traffic in any row.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from swarmpy.model.base import Model
+from swarmpy.model.states import HealthAction
+
+MAX_UNATTENDED_S: Final = 300.0
+"""How long an unhealthy task waits for a successor while its node has no managers."""
+_MAX_DOUBLINGS: Final = 10
+
+
+class HealthPolicy(Model, frozen=True):
+    """The facts about a task that only the leader has. See `manager/policy/health.py`.
+
+    Attributes:
+        is_judged: the task's version has yet to prove itself.
+        is_member: the task is one of several replicas that each have their own data.
+        is_only_database: the task is the single replica of a known database with data.
+        may_overlap: a successor may start while the task runs.
+        is_restarted: the restart policy replaces a task that fails.
+        recovery_s: how long a first attempt to start may take before failed checks count; 0 without data.
+        missed_deadlines: the initial value of `TaskStatus.missed_deadlines`.
+    """
+
+    is_judged: bool = False
+    is_member: bool = False
+    is_only_database: bool = False
+    may_overlap: bool = False
+    is_restarted: bool = False
+    recovery_s: float = 0.0
+    missed_deadlines: int = 0
+
+
+class HealthDecision(NamedTuple):
+    """The action for an unhealthy task. With `is_last_resort`, the task gets traffic while no replica is healthy."""
+
+    action: HealthAction = HealthAction.FAIL
+    is_last_resort: bool = False
+
+    @property
+    def stops_task(self) -> bool:
+        return self.action in (HealthAction.FAIL, HealthAction.RESTART)
+
+
+def decide_unhealthy(
+    policy: HealthPolicy | None,
+    *,
+    has_passed: bool,
+    has_readiness_check: bool = False,
+    unattended_s: float = 0.0,
+    is_stranded: bool = False,
+) -> HealthDecision:
+    """Return what happens to a task whose health check has used up its retries.
+
+    Args:
+        has_passed: the check has passed since the task's process started.
+        unattended_s: for how long the task has been unhealthy while its node has had no managers.
+        is_stranded: the node has no managers, and cannot restart the task by itself.
+    """
+    if policy is None or policy.is_judged:
+        return HealthDecision(HealthAction.FAIL)
+    if policy.is_member:
+        return HealthDecision(HealthAction.RESTART if policy.is_restarted else HealthAction.KEEP)
+    is_last_resort = has_passed and not has_readiness_check
+    if not policy.is_restarted or is_stranded or policy.is_only_database:
+        return HealthDecision(HealthAction.KEEP, is_last_resort)
+    if not has_passed or not policy.may_overlap or unattended_s >= MAX_UNATTENDED_S:
+        return HealthDecision(HealthAction.RESTART)
+    return HealthDecision(HealthAction.REPLACE, is_last_resort)
+
+
+def recovery_time_s(policy: HealthPolicy | None, missed_deadlines: int) -> float:
+    """Return for how long after a start failed checks do not count, unless one passes.
+
+    A crash recovery that is killed starts over, so it can only finish if the next attempt gets more time.
+    """
+    return 0.0 if policy is None else policy.recovery_s * 2.0 ** min(missed_deadlines, _MAX_DOUBLINGS)
