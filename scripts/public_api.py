@@ -1,9 +1,9 @@
 """The public interface of this tree: Python names with their parameters, and commands with their flags.
 
-    python -m scripts.public_api > tests/testdata/public_api/0.2.0.json
+    python -m scripts.public_api
 
-`tests/test_public_api.py` checks that everything in the list of each release still works. The table under "API
-stability" in docs/reference/client.md is `PUBLIC`, in words.
+The command writes this version's record into `RECORDS`, and `tests/test_public_api.py` checks that everything in each
+record still works. A name is public if one of `PACKAGES` exports it, or if a release has recorded it.
 """
 
 from __future__ import annotations
@@ -18,32 +18,20 @@ import io
 import json
 import pkgutil
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from pathlib import Path
 from types import ModuleType
 from typing import Any, Final, TypeAlias
 
 import click
-import msgspec
 
+from swarmpy import __version__
 from swarmpy.cli import lazy
 from swarmpy.cli.main import cli
 from swarmpy.daemon.main import parse
 
-
-class Scope(enum.StrEnum):
-    """Which names of a package are public. The values are the manual's words."""
-
-    ALL = "all that it or one of its modules defines or exports"
-    DATA_TYPES = "the structs and enums in its modules"
-    EXPORTS = "those that it exports, but none in its modules"
-
-
-PUBLIC: Final = {
-    "swarmpy.client": Scope.ALL,
-    "swarmpy.deploy": Scope.EXPORTS,
-    "swarmpy.errors": Scope.ALL,
-    "swarmpy.model": Scope.DATA_TYPES,
-}
+PACKAGES: Final = ("swarmpy.client", "swarmpy.deploy", "swarmpy.errors", "swarmpy.model")
+RECORDS: Final = Path(__file__).parents[1] / "tests" / "testdata" / "public_api"
 PROTOCOL_METHODS: Final = ("__call__", "__enter__", "__aenter__", "__iter__", "__aiter__")
 MAX_ARGUMENTS: Final = 4
 """Commands are compared for up to this many positional arguments."""
@@ -52,30 +40,34 @@ Interface: TypeAlias = Mapping[str, Sequence[str]]
 Entries: TypeAlias = Iterable[tuple[str, Sequence[str]]]
 
 
-def python_names(*, with_imports: bool = False) -> Interface:
+def released_names() -> set[str]:
+    """Return the Python names in the records of all releases."""
+    records = (json.loads(path.read_text())["python"] for path in RECORDS.glob("*.json"))
+    return {name.removesuffix(" (async)") for record in records for name in record}
+
+
+def python_names(released: Container[str]) -> Interface:
     """Return the parameters of each public name, as written in a `def`; a computed default is `...`.
 
-    Args:
-        with_imports: also list what a module imports, so that a name may move if its old module re-exports it.
+    A released name may move to another module, as long as its old module still imports it.
     """
     found: dict[str, Sequence[str]] = {}
-    for module, scope in _modules():
-        names = {*getattr(module, "__all__", ()), *(vars(module) if with_imports else _defined_in(module))}
-        for name in filter(_is_public, names):
-            value = getattr(module, name, None)
-            is_data_type = isinstance(value, type) and issubclass(value, msgspec.Struct | enum.Enum)
-            if is_data_type or scope is not Scope.DATA_TYPES:
-                found.update((f"{module.__name__}.{name}{suffix}", shape) for suffix, shape in _describe(value))
+    for module in _modules():
+        declared = getattr(module, "__all__", ())
+        exported = {*declared, *_defined_in(module)} if module.__name__ in PACKAGES else set()
+        for name in filter(_is_public, {*declared, *vars(module)}):
+            path = f"{module.__name__}.{name}"
+            if name in exported or path in released:
+                found.update((f"{path}{suffix}", shape) for suffix, shape in _describe(getattr(module, name)))
     return found
 
 
-def _modules() -> Iterator[tuple[ModuleType, Scope]]:
-    for name, scope in PUBLIC.items():
+def _modules() -> Iterator[ModuleType]:
+    for name in PACKAGES:
         package = importlib.import_module(name)
-        yield package, scope
-        path = () if scope is Scope.EXPORTS else getattr(package, "__path__", ())
-        for info in pkgutil.walk_packages(path, f"{name}."):
-            yield importlib.import_module(info.name), scope
+        yield package
+        for info in pkgutil.walk_packages(getattr(package, "__path__", ()), f"{name}."):
+            yield importlib.import_module(info.name)
 
 
 def _is_public(name: str) -> bool:
@@ -242,4 +234,5 @@ def _section(title: str, interface: Interface) -> str:
 
 
 if __name__ == "__main__":
-    print("{" + _section("python", python_names()) + ",\n" + _section("commands", commands()) + "}")
+    sections = _section("python", python_names(released_names())), _section("commands", commands())
+    (RECORDS / f"{__version__}.json").write_text("{" + ",\n".join(sections) + "}\n")

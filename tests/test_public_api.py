@@ -8,17 +8,23 @@ from pathlib import Path
 
 import pytest
 
-from scripts.public_api import PUBLIC, broken_commands, broken_names, commands, python_names
+from scripts.public_api import PACKAGES, RECORDS, broken_commands, broken_names, commands, python_names, released_names
 from swarmpy import __version__
 from swarmpy.client import Consensus, ConsensusMember, TaskState
 from swarmpy.client.progress import SlotProgress
 
-RELEASES = sorted((Path(__file__).parent / "testdata" / "public_api").glob("*.json"))
+RELEASES = sorted(RECORDS.glob("*.json"))
 
 AT_ONCE = ("PatientClock", "PatientClock.monotonic", "PatientClock.now", "PatientClock.sleep (async)", "run_at_once")
+PRIVATE_CONSTRUCTOR = "swarmpy.model.pattern.Pattern"  # the name of its only parameter began with an underscore
 ACCEPTED = {
-    # Only the default timeout changed: it became longer.
-    "0.1.0": {"swarmpy.client.local.LocalNode.init (async)", "swarmpy.client.local.LocalNode.join (async)"},
+    "0.1.0": {
+        # Only the default timeout changed: it became longer.
+        "swarmpy.client.local.LocalNode.init (async)",
+        "swarmpy.client.local.LocalNode.join (async)",
+        # Its constructor has taken an operator instead of `equal` since 0.2.0.
+        "swarmpy.model.constraints.Constraint",
+    },
     # 0.2.0 inserted a field into these. Its order of arguments is still understood: see the tests below.
     "0.2.0": {
         "swarmpy.client.Consensus",
@@ -27,13 +33,15 @@ ACCEPTED = {
         "swarmpy.client.progress.SlotProgress",
         # These ran the command line's calls without an event loop, and were never exported by `swarmpy.client`.
         *(f"swarmpy.client.at_once.{name}" for name in AT_ONCE),
+        PRIVATE_CONSTRUCTOR,
     },
+    "0.3.0": {PRIVATE_CONSTRUCTOR},
 }
 
 
 @pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.stem)
 def test_python_names_of_a_release_still_work(release):
-    broken = broken_names(json.loads(release.read_text())["python"], python_names(with_imports=True))
+    broken = broken_names(json.loads(release.read_text())["python"], python_names(released_names()))
     assert {name: reason for name, reason in broken.items() if name not in ACCEPTED.get(release.stem, ())} == {}
 
 
@@ -45,13 +53,19 @@ def test_commands_and_flags_of_a_release_still_work(release):
 def test_the_manual_calls_public_what_these_tests_guard():
     page = (Path(__file__).parents[1] / "docs/reference/client.md").read_text()
     table = re.findall(r"^\| `([\w.]+)` \| (.*) \|$", page.partition("## API stability")[2], re.MULTILINE)
-    assert dict(table) == PUBLIC
-    guarded = python_names()
+    assert tuple(dict(table)) == PACKAGES
+    guarded = python_names(released_names())
     imports = re.findall(r"^from (swarmpy\S*) import (.*)$", page, re.MULTILINE)
     used = {f"{module}.{name}" for module, names in imports for name in names.split(", ")}
     assert "swarmpy.deploy.deploy_stack" in used
     assert used <= {name.removesuffix(" (async)") for name in guarded}
     assert not [name for name in guarded if name.startswith("swarmpy.deploy.runner")]
+
+
+def test_a_name_is_public_only_if_it_is_exported_or_released():
+    names = python_names({"swarmpy.model.place.SlotId"})
+    assert {"swarmpy.client.Client", "swarmpy.errors.SwarmError", "swarmpy.model.place.SlotId.slot"} <= names.keys()
+    assert not {"swarmpy.client.client.Client", "swarmpy.model.place.Place"} & names.keys()
 
 
 def test_changelog_starts_with_this_version():

@@ -84,8 +84,8 @@ def release(level: int, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.mark.parametrize(
     ("level", "order"),
-    # From the last release, `swarm upgrade` takes the worker first: see test_swarm_upgrade.py. The test of routes
-    # below starts from level 8.
+    # From the last release, `swarm upgrade` takes the worker first: see test_swarm_upgrade.py. The tests of routes
+    # below start from levels 8 and 10.
     [(LAST_LEVEL, (0, 1)), (9, (0, 1)), (7, (1, 0)), (5, (0, 1))],
     ids=["manager-first", "from-level-9", "from-level-7-worker-first", "from-level-5"],
 )
