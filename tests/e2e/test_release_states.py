@@ -14,6 +14,7 @@ from scripts.keep_state import LOCAL, NODE, ROWS, local_objects, read_unlock_key
 from scripts.sample_state.volumes import BACKED_UP
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
+from swarmpy.model.alerts import ReceiverKind
 from swarmpy.model.config import ConfigSpec
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.hook import is_hook_job
@@ -56,6 +57,8 @@ async def test_node_resumes_from_state_of_an_earlier_release(archive: Path) -> N
                 assert "Add the site" in (await node.cli("stack", "history", "site")).out
             if level_of(archive) >= 10:
                 await _has_what_level_10_added(cluster, node)
+            if level_of(archive) >= 11:
+                await _has_what_level_11_added(node)
         finally:
             await cluster.close()
             try:
@@ -116,6 +119,12 @@ async def _has_what_level_10_added(cluster: Cluster, node: Node) -> None:
     await until(is_undone, what="the deploy that the earlier release began is undone")
     await wait_for_tasks(cluster, "blog_web", 1)
     await wait_for_tasks(cluster, "blog_old", 1)  # a successful deploy would have pruned it
+
+
+async def _has_what_level_11_added(node: Node) -> None:
+    assert (await node.client.cluster.get()).cluster.spec.edge.proxy_protocol.sources
+    assert any(receiver.kind == ReceiverKind.EMAIL for receiver in await node.client.alerts.list())
+    assert (await node.client.nodes.get("node3")).description.program_faults
 
 
 async def _keeps_hostnames_of_level_5(node: Node) -> None:
