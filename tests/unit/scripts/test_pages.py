@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 
 from tests.e2e.test_docs_commands import PAGES
@@ -43,6 +45,11 @@ def test_every_page_with_commands_is_typed() -> None:
         *(f"docs/guide/{page}.md" for page in (*GUIDE_PAGES, "from-compose", "whole-server", "ci")),
         *(f"docs/reference/{page}.md" for page in (*PAGES, "alerts", "email-alerts", "recovery", "managers")),
     }
+
+
+def test_commands_avoid_options_that_macos_lacks() -> None:
+    gnu_only = re.compile(r"\b(sed -i |date -d|grep -\w*P|stat -c|base64 -w)")
+    assert [command.place for page in pages() for command in commands(page) if gnu_only.search(command.text)] == []
 
 
 def test_few_commands_are_left_out() -> None:
