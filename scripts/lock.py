@@ -48,7 +48,7 @@ ASSEMBLY_ONLY: Final = ("pip", "py-rattler")
 
 def required_versions(architecture: str) -> dict[str, str]:
     """Return the Python packages that a server needs, directly or not, with their versions in constraints.txt."""
-    lines = (line.partition("==") for line in (ROOT / "constraints.txt").read_text().splitlines())
+    lines = (line.partition(";")[0].partition("==") for line in (ROOT / "constraints.txt").read_text().splitlines())
     pins = {canonicalize_name(name): version for name, _, version in lines}
     server = {
         "sys_platform": "linux",
