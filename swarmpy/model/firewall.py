@@ -1,6 +1,6 @@
 """Host firewalls: the rules that a swarm needs, what a node is told about its ufw, and what it reports."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from swarmpy.addresses import BOOTSTRAP_OFFSET, TASK_PORTS, VXLAN_PORT
 from swarmpy.model.base import Model
@@ -98,3 +98,10 @@ def peer_rules(address: str, data_path_port: int) -> tuple[PortRule, ...]:
         PortRule("esp", source=address),
         *(PortRule(protocol, TASK_PORTS[0], TASK_PORTS[-1], address) for protocol in ("tcp", "udp")),
     )
+
+
+SAVED_RULES_PROGRAM: Final = "netfilter-persistent"
+SAVED_RULES_PROBLEM: Final = (
+    f"{SAVED_RULES_PROGRAM} loads the host's firewall rules, and ufw conflicts with it. Keep those rules, since on "
+    "Oracle Cloud they guard the boot volume, and pass `--firewall=false` to `swarm init` or `swarm update`"
+)

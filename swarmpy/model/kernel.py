@@ -59,3 +59,8 @@ def is_namespaced(sysctl: str) -> bool:
     return (
         sysctl in SYSCTLS or sysctl == DOMAIN_NAME or (sysctl.startswith(SYSCTL_PREFIXES) and not sysctl.endswith("."))
     )
+
+
+MEMORY_CGROUP_FIX: Final = (
+    "add `cgroup_enable=memory` to the kernel's command line (on a Raspberry Pi, /boot/firmware/cmdline.txt) and reboot"
+)

@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.addresses import CONTROL_PORT, Address, is_ip_address, is_private_address
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.kernel import MEMORY_CGROUP_FIX
 from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.validate.mesh import find_overlap, with_initial_mesh_range
 from swarmpy.model.version_order import version_key
@@ -29,6 +30,7 @@ class HostFacts(msgspec.Struct, frozen=True):
     """The facts about a host, as reported by the function `facts` in `host.sh`. Lists are separated by spaces.
 
     Attributes:
+        has_saved_rules: it has netfilter-persistent, which loads iptables rules at boot.
         firewalls: the firewalls that drop packets by default, as `firewall.py` names them.
         login_address: the host's own end of the SSH connection.
         login_path: the PATH of SSH commands.
@@ -53,6 +55,8 @@ class HostFacts(msgspec.Struct, frozen=True):
     has_systemd: bool = False
     has_apt: bool = False
     has_ufw: bool = False
+    has_saved_rules: bool = False
+    has_memory_cgroup: bool = True
     firewalls: str = ""
     missing_packages: str = ""
     hostname: str = ""
@@ -138,6 +142,14 @@ def nat_address(facts: HostFacts, address: str, login_addresses: Sequence[str]) 
     )
 
 
+def nat_note(public_address: str) -> str:
+    """Return what a user must know about a manager that advertises an address which is on none of its interfaces."""
+    return (
+        f"behind NAT; advertising {public_address}. That address must be static, and your provider's firewall must "
+        "allow it as a source on the other servers"
+    )
+
+
 def address_problems(facts: HostFacts, options: FirstAddresses, login_name: str) -> Iterator[str]:
     """Check the address options of `swarm init` against the host's own addresses.
 
@@ -205,6 +217,14 @@ def system_problems(facts: HostFacts, archives: Sequence[ReleaseArchive], min_ve
             yield f"{directory} has {human_bytes(free)} free, and needs {human_bytes(needed)}: free some space"
 
 
+def kernel_warnings(facts: HostFacts) -> Iterator[str]:
+    if not facts.has_memory_cgroup:
+        yield (
+            "its kernel has the memory cgroup turned off, so it runs no task with a memory limit, and keeps no memory "
+            f"in reserve: {MEMORY_CGROUP_FIX}"
+        )
+
+
 def clock_problems(facts: HostFacts, asked_at: float, answered_at: float) -> Iterator[str]:
     """Compare a host's clock with this machine's, given the times around the request for its facts."""
     error_s = max(asked_at - facts.time_s, facts.time_s - answered_at)
@@ -229,10 +249,16 @@ def port_problems(facts: HostFacts, own_ports: Sequence[int], peer_ports: Sequen
             "--advertise-addr that every node can reach"
         )
         return
+    is_through_nat = is_public_ipv4(facts.peer_address) and not is_public_ipv4(facts.route_address)
     for address in closed:
         yield (
             f"it cannot connect to the manager at {address}: allow {address.port}/tcp in the manager's firewall, "
             "and check that this host has a route to that address"
+        )
+    if closed and is_through_nat:
+        yield (
+            "it connects from its public address, which a security group's rule for its own members does not match: "
+            "allow each server's public address as a source, or create the swarm with --advertise-addr PRIVATE_ADDRESS"
         )
 
 

@@ -11,7 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
 from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.firewall import PortRule, manager_rule, peer_rules, route_rules
+from swarmpy.model.firewall import SAVED_RULES_PROBLEM, PortRule, manager_rule, peer_rules, route_rules
 
 UFW: Final = "ufw"
 _MESH_DEVICES: Final = '"spmesh*"'
@@ -92,10 +92,12 @@ def _nft_match(rule: PortRule) -> str:
     return source + (f"{rule.protocol} dport {rule.ports('-')}" if rule.first else f"meta l4proto {rule.protocol}")
 
 
-def management_problems(firewalls: str, *, can_have_ufw: bool) -> Iterator[str]:
+def management_problems(firewalls: str, *, can_have_ufw: bool, has_saved_rules: bool = False) -> Iterator[str]:
     """Check that `--firewall` can work on a host: ufw must be available, and no other firewall may be in charge."""
     others = [name for name in firewalls.split() if name != UFW and not name.startswith("nft:forward:")]
-    if others:
+    if has_saved_rules and UFW not in firewalls.split():
+        yield SAVED_RULES_PROBLEM
+    elif others:
         kind, *chain = others[0].split(":", 4)
         name = f"the nftables chain `{' '.join(chain[1:])}`" if chain else kind
         yield (

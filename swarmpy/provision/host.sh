@@ -13,6 +13,7 @@ unfinished=$top/.unfinished-packages
 fail() { echo "$*" >&2; exit 1; }
 has() { command -v "$1" >/dev/null; }
 swarmpy() { /usr/local/bin/swarmpy --state-dir "$state" "$@"; }
+has_memory_cgroup() { grep -qsw memory "$1/cgroup.controllers" || [ -e "$1/memory/memory.stat" ]; }
 has_wireguard_module() { [ -d /sys/module/wireguard ] || modprobe --dry-run --quiet wireguard 2>/dev/null; }
 
 # Print the packages whose programs are missing. One that came from elsewhere, such as Docker's containerd, is kept.
@@ -98,8 +99,10 @@ facts() {
     if [ -d /run/systemd/system ]; then echo "has_systemd=true"; fi
     if has apt-get; then echo "has_apt=true"; fi
     if has ufw; then echo "has_ufw=true"; fi
+    if has netfilter-persistent; then echo "has_saved_rules=true"; fi
     firewalls
     echo "missing_packages=$(missing_packages)"
+    has_memory_cgroup /sys/fs/cgroup || echo "has_memory_cgroup=false"
     echo "free_program_bytes=$(free_bytes "$top")"
     echo "free_state_bytes=$(free_bytes "$state")"
     echo "login_address=$(echo "${SSH_CONNECTION:-}" | cut -d' ' -f3)"
@@ -290,6 +293,9 @@ install_ufw() {
 # download_and_join URL NAME SHA256 MANAGER_HOST MANAGER_ADDRESS TOKEN [ufw]: the whole installation, for cloud-init.
 download_and_join() {
     with_ufw=${7:-}
+    if [ -n "$with_ufw" ] && ! has ufw && has netfilter-persistent; then
+        fail "ufw conflicts with netfilter-persistent: run \`swarmpy swarm update --firewall=false\` and make a new script"
+    fi
     if [ ! -x /usr/local/bin/swarmpyd ]; then
         mkdir -p "$top/releases"
         if has curl; then

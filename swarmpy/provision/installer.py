@@ -145,9 +145,8 @@ class Installer:
             await self._install(host, spec.mesh, data_address)
             await self._install_ufw(host, spec)
             if host.nat_address:
-                self._report(
-                    host.login, f"behind NAT; advertising {host.nat_address} (change it with --advertise-addr)"
-                )
+                private = f"If all servers share a private network, use --advertise-addr {host.address} instead"
+                self._report(host.login, f"Note: {checks.nat_note(host.nat_address)}. {private}")
 
     async def add(self, cluster: Client, logins: Sequence[SshHost], role: NodeRole) -> AddResult:
         """Install nodes and join them to a swarm. A host that fails after the checks does not stop the other hosts.
@@ -276,6 +275,8 @@ class Installer:
             if found.get("probe") == "blocked":
                 lines = firewall.commands(host.facts.firewalls, [manager_rule(CONTROL_PORT)])
                 problem = f"the managers cannot reach {address}: allow {CONTROL_PORT}/tcp to it"
+                if host.nat_address:
+                    problem += " from their public addresses"
                 host.problems.append("\n    ".join((f"{problem}; as root there:", *lines)) if lines else problem)
 
     async def _find_nat_address(self, host: ExaminedHost) -> None:
@@ -351,6 +352,7 @@ class Installer:
             # If swarmpy is already installed, these problems are only warnings: the host's administrator may not want
             # routes or containers.
             *(problems if host.facts.is_installed else ()),
+            *checks.kernel_warnings(host.facts),
             *programs.version_warnings(found, needs_restic=needs_restic),
             *programs.route_port_warnings(found, *ports),
         ):
@@ -394,6 +396,8 @@ class Installer:
             await self._shell.call(host.login, "install_ufw")
 
     async def _join(self, cluster: Client, host: ExaminedHost, role: NodeRole) -> str:
+        if host.nat_address:
+            self._report(host.login, f"Note: {checks.nat_note(host.nat_address)}")
         self._report(host.login, "joining")
         token, address = await cluster.cluster.create_join_token(role, ttl_s=TOKEN_TTL_S, uses=1)
         async with self.connect(host.login) as client:
@@ -456,7 +460,10 @@ def _problems_error(lines: Sequence[str], *, has_started: bool = False) -> Swarm
 
 def _firewall_problems(facts: HostFacts, spec: ClusterSpec) -> Iterable[str]:
     can_have_ufw = facts.has_ufw or facts.has_apt
-    return firewall.management_problems(facts.firewalls, can_have_ufw=can_have_ufw) if spec.firewall else ()
+    problems = firewall.management_problems(
+        facts.firewalls, can_have_ufw=can_have_ufw, has_saved_rules=facts.has_saved_rules
+    )
+    return problems if spec.firewall else ()
 
 
 def _manager_ports(control_port: int) -> tuple[int, int]:

@@ -13,7 +13,7 @@ from typing import Final
 from swarmpy.addresses import TASK_PORTS
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
-from swarmpy.model.firewall import PortRule
+from swarmpy.model.firewall import SAVED_RULES_PROGRAM, PortRule
 from swarmpy.worker.firewall.other_programs import VPN_SERVERS
 from swarmpy.worker.firewall.plan import SSH_SERVER, HostListener
 from swarmpy.worker.machine.host import NodeEnvironment
@@ -104,6 +104,10 @@ class FirewallHost:
 
         with NetfilterSocket.open() as sock:
             return other_firewall(sock)
+
+    def has_saved_rules(self) -> bool:
+        """Return whether a package that conflicts with ufw loads iptables rules at boot."""
+        return find_program(SAVED_RULES_PROGRAM) is not None
 
     def has_ufw_loaded(self) -> bool:
         """Return whether ufw's rules are in the kernel. Only with iptables-legacy does this run a program."""

@@ -19,7 +19,7 @@ import structlog
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import write_atomic
-from swarmpy.model.firewall import FirewallReport, PortRule
+from swarmpy.model.firewall import SAVED_RULES_PROBLEM, FirewallReport, PortRule
 from swarmpy.worker.firewall import other_programs, plan
 from swarmpy.worker.firewall.host import FirewallHost
 from swarmpy.worker.firewall.plan import HostListener, NeededRules
@@ -55,7 +55,10 @@ class NodeUfwRules:
         Raises:
             SwarmError: ufw cannot enforce these rules, or the user's rules conflict with them. The message has the fix.
         """
-        if other := await asyncio.to_thread(self._host.other_firewall):
+        other = await asyncio.to_thread(self._host.other_firewall)
+        if (other or not self._ufw.is_installed()) and await asyncio.to_thread(self._host.has_saved_rules):
+            raise precondition(SAVED_RULES_PROBLEM)  # installing ufw would remove that package, and so its rules
+        if other:
             raise precondition(
                 f"{other} is in charge of this node's firewall, but swarmpy manages only ufw: turn off {other}"
             )

@@ -145,3 +145,15 @@ def test_a_host_without_the_managers_address_family_is_not_sent_to_the_firewall(
     facts = replace(DEBIAN, addresses="eth0=2001:db8::2", probes="blocked blocked")
     (problem,) = checks.port_problems(facts, (), [Address("203.0.113.1", port) for port in (2377, 2378)])
     assert problem.startswith("it has no IPv4 route to the manager at 203.0.113.1:2377")
+
+
+def test_a_kernel_without_the_memory_cgroup_gets_its_boot_option():
+    assert not list(checks.kernel_warnings(DEBIAN))
+    assert "cgroup_enable=memory" in next(checks.kernel_warnings(replace(DEBIAN, has_memory_cgroup=False)))
+
+
+@pytest.mark.parametrize(("manager", "is_explained"), [("203.0.113.1", True), ("172.31.0.1", False)])
+def test_a_blocked_connection_through_nat_names_the_source_to_allow(manager, is_explained):
+    facts = replace(DEBIAN, peer_address=manager, route_address="172.31.0.2", probes="blocked")
+    *_, last = checks.port_problems(facts, (), [Address(manager, 2377)])
+    assert ("public address as a source" in last) == is_explained

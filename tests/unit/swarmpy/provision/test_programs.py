@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from swarmpy.provision import programs
+from swarmpy.provision import checks, firewall, programs
 from swarmpy.provision.shell import script
 from tests.support.sshd import write_script
 
@@ -76,3 +76,27 @@ def test_a_live_proxy_is_to_be_adopted_and_not_stopped():
 def test_restic_is_installed_only_if_its_package_is_new_enough(run, offered, is_added):
     host = {"restic": None, "apt-cache": f"  Candidate: {offered}"}
     assert ("restic" in run(host, "select_restic; missing_packages").split()) == is_added
+
+
+@pytest.mark.parametrize(
+    ("iptables", "is_refused"),
+    [
+        ('[ "$2" = INPUT ] && echo "-A INPUT -j REJECT --reject-with icmp-host-prohibited"', True),  # Oracle's images
+        ("false", True),  # the same, after its rules were flushed
+        ("true", False),  # ufw is already active
+    ],
+)
+def test_a_host_with_saved_rules_is_to_keep_them(run, tmp_path, iptables, is_refused):
+    write_script(tmp_path / "iptables", iptables)
+    write_script(tmp_path / "firewall-cmd", "false")
+    stubs = dict.fromkeys(("netfilter-persistent", "nft", "ip6tables", "ip", "getent"), "")
+    lines = run(stubs, "swarmpy() { :; };", "facts", "127.0.0.1").splitlines()
+    facts = checks.parse_facts(dict(line.split("=", 1) for line in lines))
+    problems = firewall.management_problems(facts.firewalls, can_have_ufw=True, has_saved_rules=facts.has_saved_rules)
+    assert [("--firewall=false" in text, " off" in text) for text in problems] == [(True, False)] * is_refused
+
+
+@pytest.mark.parametrize(("controllers", "found"), [("cpuset cpu io pids", ""), ("cpuset cpu io memory pids", "yes")])
+def test_the_memory_cgroup_is_detected(run, tmp_path, controllers, found):
+    (tmp_path / "cgroup.controllers").write_text(controllers)
+    assert run({}, f"if has_memory_cgroup {tmp_path}; then printf yes; fi") == found

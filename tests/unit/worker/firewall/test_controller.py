@@ -88,6 +88,7 @@ class Host(FirewallHost):
         self.ports = {HostListener("tcp", 2222, "sshd")}
         self.removed: set[str] = set()
         self.scans = 0
+        self.saves_rules = False
         self.marker = directory / "marker"
         self.rules = NodeUfwRules(self.ufw, self, self.marker)
         self.controller = FirewallController("me", self.rules, "", lambda: 2377, self.route_rules, self.clock)
@@ -111,6 +112,9 @@ class Host(FirewallHost):
 
     def tcp_ports(self) -> set[int]:
         return {one.port for one in self.ports}
+
+    def has_saved_rules(self) -> bool:
+        return self.saves_rules
 
     def other_firewall(self) -> str:
         return self.other
@@ -333,6 +337,14 @@ async def test_ufw_is_not_enabled_if_that_is_unsafe_or_useless(tmp_path: Path, c
         change(host)
         await host.sync()
         assert (problem in host.problem, host.ufw.is_active()) == (True, False)
+
+
+@pytest.mark.parametrize(("other", "has_ufw"), [("iptables", True), ("", False)])
+async def test_saved_rules_are_never_to_be_replaced_by_ufw(tmp_path: Path, other: str, has_ufw: bool) -> None:
+    async with running(tmp_path) as host:
+        host.saves_rules, host.other, host.ufw.installed = True, other, has_ufw
+        await host.sync()
+        assert [text in host.problem for text in ("--firewall=false", "turn off", "apt-get")] == [True, False, False]
 
 
 async def test_sshd_is_followed_to_ports_for_which_the_user_has_no_rule(tmp_path: Path) -> None:
