@@ -19,7 +19,7 @@ from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
 from swarmpy.model.firewall import exposes_database
 from swarmpy.model.network import PREDEFINED
-from swarmpy.model.node import Node
+from swarmpy.model.node import Capability, Node
 from swarmpy.model.required_capabilities import missing_capability_warning, needed_capabilities, provides
 from swarmpy.model.service import Service
 from swarmpy.model.spec import NetworkAttachment, ServiceSpec
@@ -120,11 +120,14 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
     nodes = [n for n in view.all(NODES) if n.description.hostname]
     if not nodes:
         return []
-    warnings = [
-        missing_capability_warning(needed)
+    missing = [
+        needed
         for needed in needed_capabilities(spec.task, required_capabilities_by_network(view))
         if not any(provides(n.description.capabilities, needed) for n in nodes)
     ]
+    if Capability.CONTAINER in missing:
+        missing = [Capability.CONTAINER]  # networks and limits are then usually missing for the same reason
+    warnings = list(map(missing_capability_warning, missing))
     if warnings and all(":" in node.data_addr for node in nodes):
         warnings.append(
             "nodes with only IPv6 need the mesh for containers and networks: run `swarmpy swarm update --mesh`"

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.model import features
 from swarmpy.model.host_programs import ProgramFault, ProgramUse, faults_for
+from swarmpy.model.kernel import MEMORY_CGROUP_FIX
 from swarmpy.model.logs.log_options import needs_newer_release
 from swarmpy.model.network import HOST, PREDEFINED, NetworkSpec
 from swarmpy.model.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability, Node
@@ -18,6 +19,17 @@ from swarmpy.model.swarm_image import is_swarm_image
 
 _DISPLAY_NAMES: Final = {VOLUME_DRIVER_PREFIX: "volume driver", RUNTIME_PREFIX: "runtime"}
 """Display names of the capabilities that carry a name, by prefix."""
+_WARNINGS: Final[Mapping[str, str]] = {
+    Capability.CONTAINER: (
+        "no node runs containers, so the tasks will wait: run swarmpyd as root (`swarmpy info` shows what a node "
+        "lacks), or run a plain program with --process"
+    ),
+    Capability.LIMIT_MEMORY: (
+        "no node can limit memory, so the tasks will wait: remove the limit, or run swarmpyd as root with the memory "
+        f"cgroup. If that is off, {MEMORY_CGROUP_FIX}"
+    ),
+}
+"""The warnings for missing capabilities that have a known fix."""
 
 
 class Permission(NamedTuple):
@@ -153,6 +165,8 @@ def explain_missing_capabilities(needed: Iterable[str], capabilities: Collection
 
 def missing_capability_warning(needed: str) -> str:
     """Return the warning for a user whose service needs a capability that no node has."""
+    if needed in _WARNINGS:
+        return _WARNINGS[needed]
     if display_name := _display_name(needed):
         return f"no node has the {display_name}: the tasks will wait until one does"
     required = required_permission(needed)

@@ -85,7 +85,7 @@ async def test_full_state_directory_fails_startup(block: LoopbackBlock, tmp_path
 async def test_unenforceable_limit_leaves_task_pending() -> None:
     async with Swarm(1, wrap=WITHOUT_CGROUPS) as swarm:
         info = await swarm.client.node.info()
-        assert info.missing["limit-memory"] == "no cgroup hierarchy on this node has the memory controller"
+        assert "so the memory reserve is off too: add `cgroup_enable=memory`" in info.missing["limit-memory"]
         await swarm.create(process_spec("limited", "sleep", "1000", limits=Resources(memory_bytes=1 << 26)))
         await swarm.create(process_spec("free", "sleep", "1000"))
         await swarm.running("free", 1)

@@ -17,6 +17,7 @@ from swarmpy.clock import Clock
 from swarmpy.docker_json.identifiers import from_docker_id, to_docker_id
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import ID_LENGTH
+from swarmpy.model.kernel import MEMORY_CGROUP_FIX
 from swarmpy.model.node import Capability
 from swarmpy.model.spec import Resources
 from swarmpy.worker.executor.cgroups import (
@@ -92,6 +93,8 @@ class CgroupManager:
             hierarchy = self._hierarchies.get(controller)
             if hierarchy is None:
                 self.missing[capability] = f"no cgroup hierarchy on this node has the {controller} controller"
+                if capability is Capability.LIMIT_MEMORY:
+                    self.missing[capability] += f", so the memory reserve is off too: {MEMORY_CGROUP_FIX}"
                 continue
             probe = self._node_cgroup(hierarchy) / "probe"
             try:

@@ -8,6 +8,7 @@ from typing import Any, Final
 
 import msgspec
 
+from swarmpy.linux.cgroup_support import RESERVATION
 from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig
 from swarmpy.model.spec import Isolation, TaskSpec, Ulimit
 from swarmpy.worker.oci.inputs import Device, NodeContainerFeatures
@@ -43,7 +44,10 @@ def build_resources(
         host_config, **{name: getattr(DEFAULT_HOST_CONFIG, name) for name in _unsupported_fields(host_config, features)}
     )
     wanted: dict[str, Any] = {"devices": _device_rules(devices, task.container.isolation)}
-    if cpu := _cpu_limits(task, given):
+    cpu = _cpu_limits(task, given)
+    if "cpu_shares" in features.unsupported_limits:
+        cpu.pop("shares", None)
+    if cpu:
         wanted["cpu"] = cpu
     if memory := _memory_limits(task, given, features):
         wanted["memory"] = memory
@@ -86,7 +90,7 @@ def _memory_limits(task: TaskSpec, host_config: HostConfig, features: NodeContai
         memory["limit"] = task.limits.memory_bytes
         if features.swap_limit:
             memory["swap"] = host_config.swap_bytes or min(2 * task.limits.memory_bytes, _MAX_BYTES)
-    if task.reservations.memory_bytes:
+    if task.reservations.memory_bytes and RESERVATION not in features.unsupported_limits:
         memory["reservation"] = task.reservations.memory_bytes
     if host_config.swappiness is not None:
         memory["swappiness"] = host_config.swappiness

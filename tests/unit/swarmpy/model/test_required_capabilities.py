@@ -102,3 +102,8 @@ def test_missing_capabilities_are_explained() -> None:
     assert '(allow-devices = ["/dev/fuse"] in [containers] of its node.toml)' in missing_capability_warning(
         "device:/dev/fuse"
     )
+
+
+def test_warnings_name_the_fix_for_an_unprivileged_node_and_a_missing_cgroup() -> None:
+    assert all(fix in missing_capability_warning("container") for fix in ("as root", "--process"))
+    assert "cgroup_enable=memory" in missing_capability_warning("limit-memory")

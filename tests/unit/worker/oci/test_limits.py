@@ -42,3 +42,9 @@ def test_limits_unsupported_by_cgroups_are_omitted() -> None:
     assert "blockIO" not in found
     assert found["cpu"] == {"period": 100_000, "quota": 100_000, "shares": 512}
     assert "swappiness" not in found["memory"]
+
+
+def test_reservations_are_omitted_without_their_cgroups() -> None:
+    features = NodeContainerFeatures(arch="arm64", unsupported_limits=frozenset({"reservation", "cpu_shares"}))
+    task = TaskSpec(reservations=Resources(memory_bytes=32 * MB, nano_cpus=10**9))
+    assert list(build_resources(task, features)) == ["devices"]
