@@ -178,11 +178,14 @@ def render_config(
 
 
 def is_equivalent_old_config(running: str, wanted: str) -> bool:
-    """Return whether `running` was written by swarmpy 0.4.0 to 0.6.0 and can serve requests in place of `wanted`.
+    """Return whether `running` was written by swarmpy 0.4.0 to 0.7.0 and can serve requests in place of `wanted`.
 
-    The rules of those releases differ by adding a second X-Forwarded-For line after a trusted proxy's line.
-    Configurations from before 0.4.0 never match, because they set no buffer size.
+    Up to 0.6.0, the rules differ by adding a second X-Forwarded-For line after a trusted proxy's line. In 0.7.0, the
+    relay's defaults have the name of its backend, which HAProxy 3.3 refuses. Configurations from before 0.4.0 never
+    match, because they set no buffer size.
     """
+    if "\ndefaults relay\n" in running:
+        return running == wanted.replace(" relayed\n", " relay\n")
     return "option forwardfor\n" in running and _NODE_SETTING.findall(running) == _NODE_SETTING.findall(wanted)
 
 
