@@ -144,8 +144,9 @@ def for_rejected_login(service: Service) -> IssueAdvice:
     registry = parse_reference(service.spec.task.container.image).domain
     return IssueAdvice(
         f"{registry} rejects the stored login, so tasks cannot start on a node that lacks the image",
-        f"run `swarmpy login {registry}`, ideally with a token that lasts, and then "
-        f"`swarmpy service update --with-registry-auth {service.name}`",
+        f"run `swarmpy login {registry}` and then `swarmpy service update --with-registry-auth {service.name}`. If its "
+        "logins expire, as ECR's do after 12 hours, do that on a schedule, or upload the image with "
+        "`swarmpy image push --swarm`",
     )
 
 

@@ -32,6 +32,9 @@ REFUSED_RETRY_S: Final = 300.0
 _ADDRESS_TIMEOUT_S: Final = 5.0
 _QUIT_TIMEOUT_S: Final = 2.0
 _MAX_REPLY_LINES: Final = 1000
+_PASSWORDS_DISABLED: Final = "5.7.30 "
+"""The status with which Microsoft 365 rejects any login with a password."""
+_NO_OAUTH: Final = "it requires OAuth, which is not supported: use a mail service with SMTP keys, a relay or a webhook"
 _LOGIN: Final = "the login"
 
 
@@ -142,7 +145,8 @@ class _Session:
             self._expect(334, _LOGIN, self._smtp.docmd(_base64(username)))
             reply = self._smtp.docmd(_base64(password))
         else:
-            raise DeliveryError("the mail server offers neither AUTH PLAIN nor AUTH LOGIN; a relay may need no login")
+            hint = _NO_OAUTH if "XOAUTH2" in mechanisms else "a relay may need no login"
+            raise DeliveryError(f"the mail server offers neither AUTH PLAIN nor AUTH LOGIN; {hint}")
         self._expect(235, _LOGIN, reply)
 
     def _submit(self, message: MailMessage) -> None:
@@ -166,10 +170,11 @@ class _Session:
             return DeliveryError(f"the server on port {self._server.port} does not speak SMTP")
         secrets = (self._server.password, _base64(self._server.password), _base64(_plain_login(self._server)))
         reply = sanitize_text(text if isinstance(text, str) else text.decode(errors="replace"))
+        hint = f"; {_NO_OAUTH}" if reply.startswith(_PASSWORDS_DISABLED) else ""
         is_final = code >= 500
         verb = "rejected" if is_final else "deferred"
         return DeliveryError(
-            f"the mail server {verb} {what}: {code} {ValueMasker(secrets).mask(reply)}",
+            f"the mail server {verb} {what}: {code} {ValueMasker(secrets).mask(reply)}{hint}",
             is_permanent=is_final and is_about_content,
             is_about_login=what == _LOGIN,
             retry_after_s=REFUSED_RETRY_S if is_final else 0.0,
@@ -200,7 +205,8 @@ def _describe_failure(error: OSError, server: MailServer) -> str:
             hint = "; for a port with TLS from the start, add smtps://" if server.scheme == STARTTLS else ""
             return (
                 f"the mail server timed out on port {server.port}; cloud providers often block ports 25 and 465, "
-                f"and some also 587, so use whichever of 587 and 2525 is open, or a webhook{hint}"
+                "and some also 587, so use another port of your mail provider, such as 2525, or 2587 for Amazon SES, "
+                f"or a webhook{hint}"
             )
         case socket.gaierror():
             return "the DNS lookup of the mail server failed"

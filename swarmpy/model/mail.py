@@ -19,6 +19,7 @@ STARTTLS: Final = "smtp"
 IMPLICIT_TLS: Final = "smtps"
 UNENCRYPTED: Final = "smtp+plain"
 _DEFAULT_PORTS: Final = {STARTTLS: 587, IMPLICIT_TLS: 465, UNENCRYPTED: 25}
+_SES_TLS_PORT: Final = 2465
 
 _HOST: Final = r"(?=.{1,253}$)[A-Za-z0-9_-]{1,63}(?:\.[A-Za-z0-9_-]{1,63})*"
 _ATOM: Final = r"[A-Za-z0-9!#$%&'*+/=^_`{|}~-]+"  # without "?", since mail programs decode "=?...?="
@@ -64,7 +65,8 @@ def parse_mail_server(text: str, username: str = "", password: str = "") -> Mail
     username, password = username or unquote(parts.username or ""), password or unquote(parts.password or "")
     server = MailServer(parts.scheme, host, port or _DEFAULT_PORTS[parts.scheme], username, password)
     _check_login(server)
-    is_implicit = server.scheme == STARTTLS and server.port == _DEFAULT_PORTS[IMPLICIT_TLS]
+    is_ses_tls = server.port == _SES_TLS_PORT and "://" not in text  # a stored URL keeps its scheme
+    is_implicit = server.scheme == STARTTLS and (server.port == _DEFAULT_PORTS[IMPLICIT_TLS] or is_ses_tls)
     return replace(server, scheme=IMPLICIT_TLS) if is_implicit else server
 
 

@@ -79,6 +79,9 @@ async def rig():
         ("Mail.example.test.", "smtp://mail.example.test:587"),
         ("mail:465", "smtps://mail:465"),
         ("smtp://mail:465/", "smtps://mail:465"),
+        ("mail:2465", "smtps://mail:2465"),
+        ("smtp://mail:2465", "smtp://mail:2465"),
+        ("mail:2587", "smtp://mail:2587"),
         ("smtps://mail", "smtps://mail:465"),
         ("[::1]:2525", "smtp://[::1]:2525"),
         ("smtp+plain://10.0.0.1", "smtp+plain://10.0.0.1:25"),
@@ -293,7 +296,7 @@ async def server_that_says(greeting):
 
 async def test_a_timeout_names_the_blocked_ports_and_closes_the_connection():
     async with server_that_says(b"220-never ends\r\n") as endpoint:
-        with pytest.raises(DeliveryError, match=r"often block ports 25 and 465.* 587 and 2525.* smtps://"):
+        with pytest.raises(DeliveryError, match=r"often block ports 25 and 465.* 2525.* 2587.* smtps://"):
             await send_mail(endpoint, MESSAGE, timeout_s=0.05)
 
 
@@ -313,3 +316,9 @@ async def test_a_reply_is_quoted_without_the_password():
         with pytest.raises(DeliveryError) as caught:
             await send_mail(Endpoint(endpoint.url.replace("//", "//user:hunter2@")), MESSAGE)
     assert caught.value.reason == "the mail server rejected the connection: 554 <hidden> or <hidden>"
+
+
+async def test_a_server_that_takes_no_passwords_is_explained():
+    async with server_that_says(b"550 5.7.30 Basic authentication is not supported\r\n") as endpoint:
+        with pytest.raises(DeliveryError, match="requires OAuth"):
+            await send_mail(endpoint, MESSAGE)
