@@ -54,9 +54,9 @@ def read_archive(
     """
     try:
         with path.open("rb") as file, decompressed(file) as plain, tarfile.open(fileobj=plain) as archive:
-            reader = _ArchiveReader(archive, path.name)
+            reader = _ArchiveReader(archive, path.name, skip)
             entries, name = reader.entries()
-            layers = reader.pack(entries, directory, skip, packing, is_fresh=is_fresh)
+            layers = reader.pack(entries, directory, packing, is_fresh=is_fresh)
     except (*DAMAGED_ARCHIVE_ERRORS, msgspec.MsgspecError) as error:
         reason = str(error).partition("\n")[0].removesuffix(":")
         raise invalid(
@@ -77,12 +77,12 @@ async def pack_archive_stream(
 
 
 class _ArchiveReader:
-    def __init__(self, archive: tarfile.TarFile, where: str) -> None:
-        self._archive, self._where = archive, where
+    def __init__(self, archive: tarfile.TarFile, where: str, skip: Collection[str]) -> None:
+        self._archive, self._where, self._skip = archive, where, skip
         self._members = {posixpath.normpath(member.name): member for member in archive}
 
     def entries(self) -> tuple[list[_Entry], str]:
-        """Return an entry for each platform whose layers are in the archive, and the image's name (empty if none)."""
+        """Return an entry for each platform whose needed layers are in the archive, and the image's name, if any."""
         if _OCI_INDEX in self._members:
             index = decode(self._read(_OCI_INDEX), OCI_INDEX, self._where)
             roots = index.manifests if isinstance(index, Index) else ()
@@ -95,20 +95,23 @@ class _ArchiveReader:
         else:
             raise invalid(f"{self._where} is not an image archive: create it with `docker save`, not `docker export`")
         if not entries:
-            raise invalid(f"{self._where} has no complete image: save it again")
+            raise invalid(
+                f"{self._where} has no complete image: save it again. Docker's containerd image store can omit layers "
+                "that another image shares; then upgrade Docker and pull the image again, or use it from its registry"
+            )
         if len({config.platform for config, _ in entries}) < len(entries):
             raise invalid(f"{self._where} has {len(entries)} images: save each to an archive of its own")
         return entries, names[0] if names else ""
 
     def pack(
-        self, entries: list[_Entry], directory: Path, skip: Collection[str], packing: Packing, *, is_fresh: bool
+        self, entries: list[_Entry], directory: Path, packing: Packing, *, is_fresh: bool
     ) -> dict[str, PackedLayer]:
         paths: dict[str, str] = {}
         for config, files in entries:
             if len(files) != len(config.diff_ids):
                 raise self._corrupt(f"it lists {len(files)} layers, and its configuration {len(config.diff_ids)}")
             paths.update(zip(config.diff_ids, files, strict=True))
-        missing = [diff_id for diff_id in paths if diff_id not in skip]
+        missing = [diff_id for diff_id in paths if diff_id not in self._skip]
         if not isinstance(self._archive.fileobj, io.BufferedReader):
             # Read the layers in archive order, because each backward seek in a compressed archive restarts
             # decompression.
@@ -133,11 +136,13 @@ class _ArchiveReader:
         if isinstance(document, Index):
             for child in {manifest.digest: manifest for manifest in document.manifests}.values():
                 yield from self._walk(child, depth + 1)
-        elif all(_blob_path(blob) in self._members for blob in (document.config, *document.layers)):
-            yield (
-                parse_config(self._read(_blob_path(document.config))),
-                [_blob_path(layer) for layer in document.layers],
-            )
+        elif _blob_path(document.config) in self._members:
+            config = parse_config(self._read(_blob_path(document.config)))
+            paths = [_blob_path(layer) for layer in document.layers]
+            # `pack` reports it if the numbers of layers differ.
+            needed = (path for diff_id, path in zip(config.diff_ids, paths, strict=False) if diff_id not in self._skip)
+            if all(path in self._members for path in needed):
+                yield config, paths
 
     def _read(self, name: str) -> bytes:
         data = self._open(name).read(MAX_MANIFEST_BYTES + 1)

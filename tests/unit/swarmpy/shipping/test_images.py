@@ -97,6 +97,21 @@ def test_only_missing_layers_are_read_from_an_archive(tmp_path, write):
     assert (name, list(image.layers), image.configs[0].diff_ids) == ("shop:1", [top], (base, top))
 
 
+def test_an_archive_may_lack_the_layers_that_the_swarm_has(tmp_path):
+    """Docker's containerd image store saves no blob for a layer that it had unpacked before the pull."""
+    image = built()
+    base, top = image.diff_ids
+    write_layout_tar(tmp_path / "whole.tar", {"shop:1": image})
+    omitted = read_archive(tmp_path / "whole.tar", tmp_path, ())[0].layers[base].blob.digest.partition(":")[2]
+    with tarfile.open(tmp_path / "whole.tar") as whole, tarfile.open(tmp_path / "a.tar", "w") as partial:
+        for member in whole:
+            if not member.name.endswith(omitted):
+                partial.addfile(member, whole.extractfile(member))
+    assert list(read_archive(tmp_path / "a.tar", tmp_path, {base})[0].layers) == [top]
+    with pytest.raises(SwarmError, match="can omit layers"):
+        read_archive(tmp_path / "a.tar", tmp_path, {top})
+
+
 def test_signatures_and_attestations_in_an_archive_are_skipped(tmp_path):
     write_layout_tar(tmp_path / "a.tar", {"shop:1": built()}, with_referrers=True)
     image, name = read_archive(tmp_path / "a.tar", tmp_path, ())
