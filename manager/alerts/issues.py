@@ -29,6 +29,7 @@ from swarmpy.manager.alerts.outages import (
 from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
+from swarmpy.manager.alerts.subnets import subnet_issues
 from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.alerts.tokens import token_issues
 from swarmpy.manager.alerts.undelivered import DeliveryFailure, undelivered_issue
@@ -155,7 +156,7 @@ def find_issues(
         waits += (own_waits := waits_of(view, service, now) if down else [])
         _record(findings, "service", service, _check_tasks(view, service, down, own_waits, now))
     _record_unsaved_files(findings, view, reports)
-    findings.issues += (*network_issues(view, waits), *adoption_issues(view))
+    findings.issues += (*network_issues(view, waits), *adoption_issues(view), *subnet_issues(view))
     findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
     findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
     _record_clocks(findings, view, clock_offsets)

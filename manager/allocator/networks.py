@@ -241,6 +241,7 @@ class NetworkPools:
         routed: set[str] = set()
         for node in nodes:
             addresses |= {node.addr} if node.is_on_mesh else {node.addr, node.data_addr}
+            addresses.update(node.description.addresses)
             routed.update(node.description.subnets)
         near = {found for address in addresses if (found := enclosing_range(address, bits)) is not None}
         released = (

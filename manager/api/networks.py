@@ -127,7 +127,7 @@ def _format_containers(view: StoreView, containers: Sequence[ContainerAttachment
 def _reserve_node_addresses(view: StoreView, network: Network) -> Network:
     """Return a LAN network with the nodes' own addresses reserved, so that tasks are not given them."""
     spec, subnet = network.spec, parse_range(network.spec.subnet)
-    named = ((node.name, address) for node in view.all(NODES) for address in dict.fromkeys((node.addr, node.data_addr)))
+    named = ((node.name, address) for node in view.all(NODES) for address in node.own_addresses)
     node_addresses = {
         f"{name} {address}": address
         for name, address in named
@@ -156,7 +156,7 @@ def check_overlap(view: StoreView, spec: NetworkSpec) -> None:
     if spec.is_lan:
         return  # a LAN network is meant to share the nodes' subnet
     for node in view.all(NODES):
-        for address in (node.addr, node.data_addr):
+        for address in node.own_addresses:
             if range_contains(wanted, parse_range(address)):
                 raise invalid(
                     f"subnet {subnet} contains {address}, an address of node {node.name}, which tasks could not "

@@ -128,5 +128,5 @@ def _taken_ranges(view: StoreView, cluster: Cluster) -> Iterator[tuple[str, str]
     for node in view.all(NODES):
         for subnet in node.description.subnets:
             yield subnet, f"{subnet}, which node {node.name} has a route to"
-        for address in (node.addr, *(() if node.uses_mesh_device else (node.data_addr,))):
+        for address in (node.addr, *node.description.addresses, *(() if node.uses_mesh_device else (node.data_addr,))):
             yield address, f"the address {address} of node {node.name}"

@@ -22,6 +22,7 @@ class Condition(enum.StrEnum):
     """The type of an issue. The values are stored and sent to webhooks, so they must never be renamed."""
 
     NODE_DOWN = "node_down"
+    NODE_REJOINED = "node_rejoined"
     NETWORK_SUSPECTED = "network_suspected"
     MANAGER_UNREACHABLE = "manager_unreachable"
     DISK_USAGE = "disk_usage"
@@ -56,6 +57,7 @@ class Condition(enum.StrEnum):
     PROGRAM_UNUSABLE = "program_unusable"
     PROGRAM_NEEDS_ATTENTION = "program_needs_attention"
     PEERS_UNREACHABLE = "peers_unreachable"
+    SUBNET_OVERLAP = "subnet_overlap"
     MTU_BLACK_HOLE = "mtu_black_hole"
     PACKET_LOSS = "packet_loss"
     CONTROL_LOOP_FAILED = "control_loop_failed"

@@ -300,6 +300,11 @@ class Node(Model, frozen=True):
         return self.spec.name or self.description.hostname
 
     @property
+    def own_addresses(self) -> tuple[str, ...]:
+        """The node's two addresses, followed by those of its host's other interfaces."""
+        return tuple(dict.fromkeys((self.addr, self.data_addr, *self.description.addresses)))
+
+    @property
     def is_on_mesh(self) -> bool:
         """Whether the node uses its mesh address as its data address, and other nodes accept its key."""
         return self.mesh is not None and bool(self.mesh.public_key) and self.data_addr == self.mesh.address

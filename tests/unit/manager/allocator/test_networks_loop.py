@@ -13,7 +13,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.spec import EndpointSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import EndpointMode, NetworkDriver, TaskState
@@ -84,6 +84,15 @@ async def test_networks_get_missing_subnets_and_gateways() -> None:
         assert [r.gateway for r in rows] == ["10.1.0.1", "10.0.3.254", "10.1.1.1", "10.1.2.1"]
         *numbers, none = [r.vni for r in rows]
         assert (len(set(numbers)), min(numbers) >= FIRST_VNI, none) == (3, True, 0)
+
+
+async def test_a_second_address_is_avoided_although_its_route_covers_the_pool() -> None:
+    description = NodeDescription(addresses=("10.0.1.5", "203.0.113.1", "::1"), subnets=("10.0.0.0/8",))
+    async with running_store() as store, run_control_loops(Allocator(store, FakeClock())):
+        await put(store, NODES, Node(id="n1", addr="203.0.113.1", description=description))
+        await put(store, NETWORKS, network("a"))
+        await settle()
+        assert row(store, "a").subnet == "10.1.0.0/24"
 
 
 async def test_configured_pools_avoid_only_node_addresses() -> None:
