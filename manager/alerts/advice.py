@@ -78,6 +78,10 @@ def for_down_node(
     )
 
 
+def for_rejoined_node(node: Node) -> IssueAdvice:
+    return IssueAdvice("a node gets a new ID when it joins", f"remove the old entry with `swarmpy node rm {node.id}`")
+
+
 def for_unreachable_manager(node: Node) -> IssueAdvice:
     return IssueAdvice(
         "its manager does not respond to the leader, so the cluster tolerates one manager failure less",

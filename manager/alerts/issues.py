@@ -20,6 +20,7 @@ from swarmpy.manager.alerts.operations import operation_issues
 from swarmpy.manager.alerts.outages import (
     OUTAGE_CONDITIONS,
     find_awaited_node,
+    has_joined_again,
     only_eligible_nodes,
     services_on,
     unconfirmed_tasks,
@@ -290,12 +291,7 @@ def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: fl
     if node.is_down:
         yield from _UNKNOWN_WHILE_AWAY
         if node.boot_id or not 0 <= now - node.created_at < JOIN_GRACE_S:
-            is_spare = node.is_drained and node.manager is None
-            severity = Severity.WARNING if is_spare else Severity.CRITICAL
-            has_data = any(claim.has_data for claim in claims_by(view, "node_id", node.id))
-            may_run_only_copy = bool(unconfirmed_tasks(view, node))
-            found = advice.for_down_node(view, node, has_data=has_data, may_run_only_copy=may_run_only_copy)
-            yield _IssueDetails(Condition.NODE_DOWN, severity, "is down", found, node.updated_at)
+            yield _down_node_issue(view, node)
         return
     if node.manager is not None and not node.manager.reachable and not node.manager.learner:
         summary = "is unreachable as a manager"
@@ -319,6 +315,16 @@ def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: fl
         yield _IssueDetails(Condition.PORT_UNSERVED, Severity.WARNING, summary, advice.for_unserved_ports(node))
     for shortage in shortages.CONDITIONS if report is None else shortages.find_shortages(view, node, report):
         yield shortage if isinstance(shortage, Condition) else _IssueDetails(*shortage)
+
+
+def _down_node_issue(view: StoreView, node: Node) -> _IssueDetails:
+    has_data = any(claim.has_data for claim in claims_by(view, "node_id", node.id))
+    if not has_data and has_joined_again(view, node):
+        summary, found = "has joined again, and is listed twice", advice.for_rejoined_node(node)
+        return _IssueDetails(Condition.NODE_REJOINED, Severity.WARNING, summary, found, node.updated_at)
+    severity = Severity.WARNING if node.is_drained and node.manager is None else Severity.CRITICAL
+    found = advice.for_down_node(view, node, has_data=has_data, may_run_only_copy=bool(unconfirmed_tasks(view, node)))
+    return _IssueDetails(Condition.NODE_DOWN, severity, "is down", found, node.updated_at)
 
 
 def _check_silent_node(node: Node, silent_s: float, now: float) -> _Checks:

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
-from swarmpy.model.absence import awaits_confirmation
+from swarmpy.model.absence import awaits_confirmation, may_run_tasks
 from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.issues import ClusterIssue, Condition
@@ -62,6 +62,13 @@ def unconfirmed_tasks(view: StoreView, node: Node) -> list[Task]:
     """Return the tasks with `at_most_one` that a node may still run while it is down, even of removed services."""
     tasks = ((task, view.get(SERVICES, task.service_id)) for task in view.find(TASKS, "node_id", node.id))
     return [task for task, service in tasks if awaits_confirmation(service.spec if service else None, task, node)]
+
+
+def has_joined_again(view: StoreView, node: Node) -> bool:
+    """Return whether a worker is known to run nothing, and a newer node with its name is up."""
+    if node.manager is not None or may_run_tasks(node):
+        return False
+    return any(other.is_ready and other.created_at > node.created_at for other in view.find(NODES, "name", node.name))
 
 
 def with_services(issue: ClusterIssue, services: Collection[Service]) -> ClusterIssue:

@@ -139,8 +139,9 @@ async def test_joining_a_non_manager_address_fails(swarm: Swarm, stranger: Node)
     error = await refusal(stranger.client.node.join("127.0.0.1:1", token))
     assert error.code is Code.UNAVAILABLE
     assert error.message == (
-        "cannot reach a swarm manager at 127.0.0.1:2: connection refused; check that the node there ran `swarmpy swarm "
-        "init`. A manager listens only on the address that `swarmpy swarm join-token worker` prints; to move it to "
+        "cannot join 127.0.0.1:1: its port for joining, 127.0.0.1:2, is unreachable (connection refused); give the "
+        "address of a manager, not of a worker. "
+        "A manager listens only on the address that `swarmpy swarm join-token worker` prints; to move it to "
         "another network, restart its swarmpyd with `--addr ADDRESS` in SWARMPYD_OPTIONS in /etc/default/swarmpyd"
     )
     error = await refusal(stranger.client.node.join("not an address:x", token))

@@ -146,7 +146,7 @@ async def _call(
         # Not retryable, so that a user who mistyped the address does not wait for a minute.
         raise SwarmError(
             Code.UNAVAILABLE,
-            f"{address} did not respond within {deadline_s:g} s: is it a swarm manager?",
+            f"its port for joining, {address}, did not respond within {deadline_s:g} s: is it a swarm manager?",
             retryable=False,
         ) from error
     except ssl.SSLError as error:
@@ -154,8 +154,8 @@ async def _call(
     except OSError as error:
         raise SwarmError(
             Code.UNAVAILABLE,
-            f"cannot reach a swarm manager at {address}: {_reason(error)}; check that the node there ran "
-            "`swarmpy swarm init`. A manager listens only on the address that `swarmpy swarm join-token worker` "
+            f"its port for joining, {address}, is unreachable ({_reason(error)}); give the address of a manager, "
+            "not of a worker. A manager listens only on the address that `swarmpy swarm join-token worker` "
             "prints; to move it to another network, restart its swarmpyd with `--addr ADDRESS` in SWARMPYD_OPTIONS in "
             "/etc/default/swarmpyd",
             retryable=False,

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import random
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 
 import msgspec
 import structlog
 
-from swarmpy.addresses import CONTROL_PORT, bootstrap_address, parse_address
+from swarmpy.addresses import CONTROL_PORT, Address, bootstrap_address, parse_address
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, locked, not_supported, precondition
@@ -198,14 +199,15 @@ class Membership:
             advertise, listen = control_addresses(addresses, self._node_env)
             # An interrupted `init` may have left a seed file, from which the manager would create a new cluster.
             (self._manager.directory / SEED_FILE).unlink(missing_ok=True)
-            joined = await self._certificates.join(
-                join_address or bootstrap_address(manager),
-                token,
-                hostname=self._node_env.hostname,
-                availability=availability,
-                request_id=request_id,
-                mesh_problem=mesh_unsupported_reason(self._node_env.public_addr),
-            )
+            with _naming_address(join_address or manager):
+                joined = await self._certificates.join(
+                    join_address or bootstrap_address(manager),
+                    token,
+                    hostname=self._node_env.hostname,
+                    availability=availability,
+                    request_id=request_id,
+                    mesh_problem=mesh_unsupported_reason(self._node_env.public_addr),
+                )
             identity = Identity(
                 cluster_id=joined.cluster_id,
                 node_id=joined.node_id,
@@ -490,3 +492,14 @@ class Membership:
             log.warning("endpoints_clear_failed", reason=error.message)
         else:
             await client.close()
+
+
+@contextlib.contextmanager
+def _naming_address(typed: Address) -> Iterator[None]:
+    """Start an error about an unreachable manager with the address that the user gave. Joining uses the next port."""
+    try:
+        yield
+    except SwarmError as error:
+        if error.code is not Code.UNAVAILABLE or error.retryable:
+            raise
+        raise SwarmError(error.code, f"cannot join {typed}: {error.message}", retryable=False) from error

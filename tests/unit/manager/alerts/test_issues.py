@@ -11,7 +11,7 @@ from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.firewall import FirewallReport
 from swarmpy.model.job import Run
-from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
+from swarmpy.model.node import AbsenceCause, ManagerStatus, Node, NodeAbsence, NodeDescription, NodeSpec
 from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
@@ -67,6 +67,14 @@ async def only_issue(*rows, **options):
 async def test_a_healthy_cluster_has_no_issues():
     findings = await find(NODE, service(), task(), failed())
     assert (findings.issues, findings.undecided) == ([], set())
+
+
+@pytest.mark.parametrize(
+    ("cause", "condition"), [(AbsenceCause.OFF, "node_rejoined"), (AbsenceCause.SILENT, "node_down")]
+)
+async def test_only_a_node_that_has_left_is_excused_by_a_newer_one_with_its_name(cause, condition):
+    issue = await only_issue(replace(DOWN, absence=NodeAbsence(cause=cause)), replace(NODE, id="n2", created_at=NOW))
+    assert (issue.condition, "`swarmpy node rm n1`" in issue.fix) == (condition, True)
 
 
 async def test_former_node_of_a_machine_that_has_joined_again_is_removed_by_its_id():
