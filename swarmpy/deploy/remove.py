@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from swarmpy.deploy.console import Console
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.model.network import Network
+    from swarmpy.model.service import Service
 
 
 async def remove_stacks(
@@ -25,9 +26,9 @@ async def remove_stacks(
     *,
     detach: bool,
     gives_up_missing_data: bool = False,
-) -> None:
-    """Remove stacks and, unless detached, wait until their tasks are gone."""
-    removed: list[str] = []
+) -> list[Service]:
+    """Remove stacks and, unless detached, wait until their tasks are gone. Return the removed services."""
+    removed: list[Service] = []
     stack_networks: list[Network] = []
     data: list[tuple[str, str]] = []
     for name in names:
@@ -37,11 +38,13 @@ async def remove_stacks(
             listener.warn(f"Nothing found in stack: {name}")
         for service in sorted(services, key=lambda s: s.name):
             listener.echo(f"Removing service {service.name}")
-            removed.append(await client.services.remove(service.id, gives_up_missing_data=gives_up_missing_data))
+            await client.services.remove(service.id, gives_up_missing_data=gives_up_missing_data)
+        removed += services
         stack_networks += networks
         data += stack_data
     if not detach:
         with console.if_interrupted("The tasks continue to stop. Run this command again to remove the rest."):
-            await tasks_gone(client, removed)
+            await tasks_gone(client, [service.id for service in removed])
     await remove_networks(listener, client, stack_networks)
     await remove_data(listener, client, data)
+    return removed

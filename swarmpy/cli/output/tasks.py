@@ -157,7 +157,7 @@ class TaskListing:
 
 
 def show_tasks(session: Session, listing: TaskListing, view: TaskTableOptions) -> None:
-    """Print tasks grouped by slot, newest first, with older tasks indented below."""
+    """Print tasks grouped by slot, the current task first, with the others indented below, newest first."""
     selected = _select(session, listing, view)
     names = {service_id: natural_sort_key(service.name) for service_id, service in listing.services.items()}
 
@@ -166,7 +166,7 @@ def show_tasks(session: Session, listing: TaskListing, view: TaskTableOptions) -
         # List an abandoned canary below the task that still serves its slot, although the canary is newer.
         retired = service is not None and is_retired(service, task)
         slot = (names.get(task.service_id, ()), task.service_id, task.slot, task.pinned_to)
-        return (*slot, retired, -task.created_at, -task.version)
+        return (*slot, not task.is_wanted, retired, -task.created_at, -task.version)
 
     ordered = sorted(selected, key=sort_key)
     rows, waits = [], listing.node_waits(session.now())
@@ -196,6 +196,9 @@ def _row(
     service = listing.services.get(task.service_id)
     if in_table and service is not None and task.is_wanted and is_canary(service, task):
         name += " (canary)"
+    is_updated = service is not None and task.spec_version != service.spec_version
+    if is_updated and reason == task.desired_reason and is_default_table(view.format_) and not view.no_trunc:
+        reason = ""  # an update is no error
     state = format_current_state(task, session.now())
     if is_default_table(view.format_) and task.total_restarts and not indented:
         state += f" ({format_restarts(task.total_restarts)})"

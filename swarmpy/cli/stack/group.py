@@ -403,15 +403,13 @@ def services(session: Session, filters: Sequence[str], format_: str, quiet: bool
 @click.pass_obj
 def rm(session: Session, names: Sequence[str], detach: bool, volumes: bool, yes: bool) -> int:
     """Remove stacks, and wait until their tasks are removed."""
-    from swarmpy.cli.console import SessionConsole
-    from swarmpy.cli.stack.volumes import remove_stacks_with_volumes
-    from swarmpy.deploy.remove import remove_stacks
+    from swarmpy.cli.stack.volumes import remove_stacks_with_volumes, remove_stacks_without_volumes
 
     if volumes and detach:
         raise usage_error("--volumes must wait for the tasks to stop, so it cannot be combined with --detach")
     if volumes:
         return remove_stacks_with_volumes(session, names, asks=not yes)
-    session.run(lambda client: remove_stacks(session, SessionConsole(session), client, names, detach=detach))
+    session.run(lambda client: remove_stacks_without_volumes(session, client, names, detach=detach))
     return 0
 
 

@@ -1,4 +1,4 @@
-"""The volumes that `stack rm --volumes` deletes: those with the stack's label, on every node."""
+"""The volumes that `stack rm` keeps, or deletes with `--volumes`: those with the stack's label, on every node."""
 
 from __future__ import annotations
 
@@ -23,6 +23,24 @@ class StackVolume(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.name} on node {self.node.name}"
+
+
+async def remove_stacks_without_volumes(
+    session: Session, client: Client, names: Sequence[str], *, detach: bool
+) -> None:
+    """Remove stacks, and name the volumes that are kept."""
+    from swarmpy.deploy.remove import remove_stacks
+
+    services = await remove_stacks(session, SessionConsole(session), client, names, detach=detach)
+    # Listing volumes takes a request to every node, so a stack without mounts is spared that.
+    stacks = sorted({service.stack for service in services if service.effective_spec.task.container.mounts})
+    kept, is_complete = await _find(session, client, stacks, warns=False) if stacks else ([], True)
+    for volume in kept:
+        session.warn(f"Keeping volume {volume}")
+    if not is_complete:
+        session.warn("Keeping any volumes on the nodes that did not respond")
+    if kept:
+        session.warn(f"To delete the data, run `swarmpy stack rm --volumes {' '.join(stacks)}`.")
 
 
 def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: bool) -> int:

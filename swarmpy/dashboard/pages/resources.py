@@ -66,6 +66,17 @@ def volume_users(mirror: ClusterMirror) -> dict[str, list[Service]]:
     return _users(mirror, _volume_names)
 
 
+def stack_volumes(mirror: ClusterMirror, services: Iterable[Service]) -> dict[str, set[str]]:
+    """Map each named volume of these services to the names of the nodes on which their tasks have mounted it."""
+    nodes: defaultdict[str, set[str]] = defaultdict(set)
+    for service in services:
+        for name in _volume_names(service.effective_spec):
+            nodes[name].update(
+                mirror.node_name(task.node_id) for task in mirror.tasks_of(service.id) if task.occupies_node
+            )
+    return dict(nodes)
+
+
 def network_list(view: PageContext) -> Page:
     rows = [network for network in by_name(view.mirror.networks.values()) if view.matches(network.name, network.subnet)]
     users = _users(view.mirror, lambda spec: (network.target for network in spec.task.networks))

@@ -11,7 +11,7 @@ from swarmpy.client.rollout_reports import rollout_lines
 from swarmpy.dashboard.charts import usage_charts
 from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError, by_name, find, sort_key
 from swarmpy.dashboard.pages.logs import MAX_TASK_CHOICES, log_page
-from swarmpy.dashboard.pages.resources import route_listing
+from swarmpy.dashboard.pages.resources import route_listing, stack_volumes
 from swarmpy.dashboard.pages.timeline import service_versions, timeline_values
 from swarmpy.dashboard.service_forms import SETTINGS, environment_text
 from swarmpy.dashboard.spec_changes import spec_changes
@@ -134,6 +134,7 @@ def stack_detail(view: PageContext, name: str) -> Page:
         "usage": service_usage(view),
         "issues": view.issues_of(*(row.service.id for row in rows)),
         **_deploy_values(view, name, [row.service for row in rows]),
+        "volumes": stack_volumes(mirror, [row.service for row in rows]),
         "resources": {
             section: by_name(item for item in table.values() if item.spec.labels.get(STACK_LABEL) == name)
             for section, table in tables.items()
@@ -171,7 +172,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
         return log_page(view, service)
     tasks = sorted(
         mirror.tasks_of(service.id),
-        key=lambda t: (-t.iteration, t.slot_id, is_retired(service, t), -t.created_at, -t.version),
+        key=lambda t: (-t.iteration, t.slot_id, not t.is_wanted, is_retired(service, t), -t.created_at, -t.version),
     )
     selected = next((task for task in tasks if task.id == view.parameter("task")), None)
     previous = service.previous_spec

@@ -264,6 +264,15 @@ async def test_a_stack_shows_its_urls_and_the_commit_of_its_last_successful_depl
     assert re.findall("Rolled back|Succeeded", rows) == ["Rolled back", "Succeeded"]
 
 
+async def test_a_stack_shows_its_volumes_with_their_nodes():
+    container = spec.ContainerSpec(mounts=(spec.Mount(type=MountType.VOLUME, source="shop_data", target="/data"),))
+    database = spec.ServiceSpec("shop_db", {spec.STACK_LABEL: "shop"}, task=spec.TaskSpec(container=container))
+    task = Task(id="t1", service_id="s1", spec_version=1, slot=1, node_id="n1", state=TaskState.RUNNING)
+    client = FakeClient(Service("s1", database), task, Node("n1", NodeSpec(name="server1")))
+    async with dashboard(client) as (http, _, _), http.get("/stacks/shop") as response:
+        assert "shop_data on server1" in await response.text()
+
+
 async def test_routes_show_their_rates():
     async with dashboard(client_with_markup(), clock=FakeClock()) as (http, _, _):
         assert "7.5/s – 0.5/s 12 ms" in " ".join((await get(http, "/routes")).text.split())
