@@ -31,7 +31,7 @@ from swarmpy.manager.api.logs import (
     read_last_lines,
     with_node_names,
 )
-from swarmpy.manager.api.resolve import find_task
+from swarmpy.manager.api.resolve import find_task, full_name_hint
 from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICES
@@ -86,7 +86,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                 if not _is_found(subject, results) and (prefixed := _find_in_store(self._store.view(), request.ref)):
                     tracker = trackers.enter_context(TaskTracker(self._store, prefixed, follow=follow))
                     subject, results = prefixed, await self._ask_nodes(prefixed, query, open_requests)
-                _require_found(subject, results)
+                _require_found(self._store.view(), subject, results)
                 async with aclosing(self._stored_lines(results, query.last)) as responses:
                     async for response in responses:
                         yield response
@@ -126,7 +126,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
             if subject.name:
                 job_name = hook_job_name(subject.name)
                 results += await self._ask_nodes(LogSubject(job_name, name=job_name), None, open_requests)
-        _require_found(subject, results)
+        _require_found(self._store.view(), subject, results)
         tasks, size_bytes = sum(result.task_count for result in results), sum(result.purged_bytes for result in results)
         return pb.PurgeLogsResponse(tasks=tasks, size_bytes=size_bytes, missing=_missing(results))
 
@@ -237,13 +237,13 @@ def _is_found(subject: LogSubject, results: Sequence[NodeResult]) -> bool:
     return subject.exists or any(result.task_count for result in results)
 
 
-def _require_found(subject: LogSubject, results: Sequence[NodeResult]) -> None:
+def _require_found(view: StoreView, subject: LogSubject, results: Sequence[NodeResult]) -> None:
     if _is_found(subject, results):
         return
     what = f"stack: {subject.stack}" if subject.stack else f"service or task: {subject.ref}"
     problems = [f"node {node.name} {node.reason}" for node in _missing(results)]
     unasked = f" (its logs may be on a node that was not searched: {'; '.join(problems[:5])})" if problems else ""
-    raise not_found(f"no such {what}{unasked}")
+    raise not_found(f"no such {what}{unasked}{full_name_hint(view, subject.ref)}")
 
 
 def _to_query(request: pb.SearchLogsRequest) -> LogQuery:

@@ -13,7 +13,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.log_subject import LogSubject, TaskTracker
-from swarmpy.manager.api.resolve import find_service, find_task
+from swarmpy.manager.api.resolve import find_service, find_task, full_name_hint
 from swarmpy.manager.policy.log_excerpt import SEARCHED_LINES, excerpt
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, TASKS
@@ -141,7 +141,7 @@ def _resolve(view: StoreView, ref: str) -> LogSubject:
             return LogSubject(ref, service_id=service.id)
         case Task() as task:
             return LogSubject(ref, task_id=task.id)
-    raise SwarmError(Code.NOT_FOUND, f"no such service or task: {ref}")
+    raise SwarmError(Code.NOT_FOUND, f"no such service or task: {ref}{full_name_hint(view, ref)}")
 
 
 def _has_log(store: ApiStore, task_id: str) -> bool:

@@ -29,6 +29,13 @@ def find_service(view: StoreView, ref: str) -> Service:
     return find_named(view, SERVICES, ref)
 
 
+def full_name_hint(view: StoreView, ref: str) -> str:
+    """Return the end of an error message, with the caller's services that are called `ref` in their stack files."""
+    services = visible(view).all(SERVICES)
+    names = sorted(service.name for service in services if service.name == f"{service.stack}_{ref}")
+    return f"; did you mean {' or '.join(names[:MAX_SHOWN])}?" if names else ""
+
+
 def find_node(view: StoreView, ref: str) -> Node:
     """Return the node that `ref` names. Raises NOT_FOUND, or INVALID_ARGUMENT if it is ambiguous."""
     return find_named(view, NODES, ref)
@@ -103,7 +110,7 @@ def _find(view: StoreView, table: Table[T], ref: str, named: Sequence[T], min_pr
         raise _ambiguous_error(table, ref, matches)
     if matches:
         return matches[0]
-    raise not_found(f"no such {table.noun}: {ref}")
+    raise not_found(f"no such {table.noun}: {ref}{full_name_hint(view, ref) if table is SERVICES else ''}")
 
 
 def _find_by_prefix(view: StoreView, table: Table[T], prefix: str) -> list[T]:

@@ -90,10 +90,9 @@ class LazyGroup(CommandGroup):
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
         if args and not args[0].startswith("-") and args[0] not in self._invocable and not ctx.resilient_parsing:
-            import difflib  # only needed for typos
+            from swarmpy.cli.usage_errors import suggestion  # only needed for typos
 
-            close = difflib.get_close_matches(args[0], self._invocable, n=1)
-            hint = f", did you mean {close[0]}?" if close else ""
+            hint = suggestion(ctx, args[0], self._invocable)
             ctx.fail(f"{ctx.command_path} has no command {args[0]}{hint}")
         return super().resolve_command(ctx, args)
 

@@ -12,6 +12,7 @@ from swarmpy.cli.output.formats import json_option, show_json
 from swarmpy.cli.output.log_lines import LogOutput, log_document
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.logs.log_attributes import SELECTOR_OPTIONS, select_attributes
 from swarmpy.units import is_whole_number
 
@@ -74,7 +75,12 @@ def logs(
                 output.put(ref, f"{stamp}{details_prefix}", line.data, stderr=line.stderr)
             output.flush()
 
-    session.run(work)
+    try:
+        session.run(work)
+    except SwarmError as error:
+        if error.code not in (Code.NOT_FOUND, Code.NOT_SUPPORTED):
+            raise
+        raise SwarmError(error.code, f"{error.message}; for a service, use `swarmpy service logs {ref}`") from error
 
 
 def _log_attributes(config: ContainerConfig) -> dict[str, str]:

@@ -8,6 +8,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.task import Task
 from tests.support.api import api, expect_error, web_spec
 from tests.support.store import put
@@ -50,3 +51,10 @@ async def test_tasks_are_found_by_service_slot_and_id() -> None:
         assert [await found(ref) for ref in refs] == ["told", "tnew", "told", "tnew"]
         for ref in ("my.web.3", "other.2", "my.web.²"):
             assert (await expect_error(found(ref))).code is Code.NOT_FOUND
+
+
+async def test_a_service_name_without_its_stack_gets_the_full_name() -> None:
+    async with api() as a:
+        spec = msgspec.structs.replace(web_spec("shop_db"), labels={STACK_LABEL: "shop"})
+        await put(a.store, SERVICES, Service(id="s1", spec=spec), Service(id="s2", spec=web_spec("other_db")))
+        assert (await expect_error(a.remove("db"))).message == "no such service: db; did you mean shop_db?"
