@@ -36,6 +36,7 @@ class Reason(enum.StrEnum):
     IMAGE_VANISHED = "image_vanished"
 
     # Starting and running a task or container
+    IMAGE_NOT_FOUND = "image_not_found"  # the registry lacks the image, or hides it from this login
     COMMAND_NOT_FOUND = "command_not_found"
     INTERPRETER_NOT_FOUND = "interpreter_not_found"
     COMMAND_NOT_EXECUTABLE = "command_not_executable"

@@ -175,7 +175,7 @@ def failed_update(
     service: Service, status: UpdateStatus, reason: Reason, now: float, cause: str = ""
 ) -> VersionVerdict:
     """Return the bad verdict on a version whose update is being paused or rolled back with `status`."""
-    advice = _advice(service)
+    advice = _advice(service, reason)
     if status.state is UpdateState.PAUSED and service.previous_spec is not None:
         advice = f"{advice}, or run `swarmpy service rollback {shlex.quote(service.name)}`"
     verdict = _verdict(service, Finding(VerdictState.BAD, reason, status.message, advice=advice), now)
@@ -197,8 +197,10 @@ def _is_updating(service: Service) -> bool:
     return is_paused or is_rolling_out(service) or awaits_hook(service)
 
 
-def _advice(service: Service) -> str:
+def _advice(service: Service, reason: str = "") -> str:
     retry = "deploy again" if service.stack else "update the service"
+    if reason == Reason.IMAGE_NOT_FOUND:  # no task has started, so there is no log
+        return f"correct the image and {retry}"
     return f"see `swarmpy service logs {shlex.quote(service.name)}`, fix the cause and {retry}"
 
 
@@ -228,12 +230,15 @@ def _judge_job(context: ServiceContext, findings: Sequence[Finding] | None) -> V
 def _job_keeps_failing(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
     service, run = context.service, _judged_run(context.service)
     last = next((task for task in reversed(tasks) if task.state >= TaskState.STARTING), None)
-    if run is None or last is None or last.restarts < MIN_LOOP_RESTARTS or last.has_program_fault:
+    if run is None or last is None or last.has_program_fault:
+        return _PENDING
+    lacks_image = _no_node_has_image(context, tasks, last)
+    if last.restarts < MIN_LOOP_RESTARTS and not lacks_image:
         return _PENDING
     if last.state in (TaskState.FAILED, TaskState.REJECTED):
         text = f"task {last.slot_id} keeps failing: {last.exit_reason}"
-        bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, text, advice=_advice(service))
-        return _once_steady(context, bad, run.started_at, RECOVERY_WAIT_S)
+        bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, text, advice=_advice(service, last.status_reason))
+        return bad if lacks_image else _once_steady(context, bad, run.started_at, RECOVERY_WAIT_S)
     stored, recovers_at = service.current_verdict, _started_at(last) + DEFAULT_UPTIME_S
     if last.is_wanted and stored is not None and stored.state is VerdictState.BAD and context.now < recovers_at:
         return Finding(VerdictState.BAD, Reason.KEEPS_FAILING, stored.message, due_at=recovers_at)
@@ -252,7 +257,7 @@ def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
     if finding.state is not VerdictState.BAD or (task := finding.task) is None:
         return finding
     parts = (f"task {task.slot_id}: {finding.text}", failure_hint(context, task, ()))
-    return finding._replace(text="; ".join(filter(None, parts)), advice=_advice(context.service))
+    return finding._replace(text="; ".join(filter(None, parts)), advice=_advice(context.service, task.status_reason))
 
 
 def judge_updated_slot(context: ServiceContext, tasks: Iterable[Task]) -> Finding:
@@ -290,7 +295,7 @@ def _is_not_restarted(context: ServiceContext, slot: JudgedSlot) -> Finding | No
     if not has_given_up(head, service.spec.restart) or is_retried(head, service):
         return None
     text = describe_given_up(service, head.slot_id, head.error or head.desired_reason or head.message)
-    return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, text, advice=_advice(service))
+    return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, text, advice=_advice(service, head.status_reason))
 
 
 def _exits_before_proof(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
@@ -322,6 +327,13 @@ def _cannot_run_its_command(context: ServiceContext, slot: JudgedSlot) -> Findin
     if last is None or last.status_reason not in COMMAND_REASONS or is_retried(last, context.service):
         return None
     return Finding(VerdictState.BAD, Reason.parse(last.status_reason), last.exit_reason, last)
+
+
+def _has_no_image(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
+    last = _early_failure(context, slot)
+    if last is None or is_retried(last, context.service) or not _no_node_has_image(context, slot.tasks, last):
+        return None
+    return Finding(VerdictState.BAD, Reason.KEEPS_FAILING, last.exit_reason, last)  # a push would still end it
 
 
 def _fails_to_take_over(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
@@ -395,6 +407,7 @@ RULES: Final = (
     Rule(_awaits_another_try, in_update=True),
     Rule(_awaits_repair, outside_update=True),
     Rule(_cannot_run_its_command, outside_update=True),
+    Rule(_has_no_image, outside_update=True),
     Rule(_fails_to_take_over, outside_update=True),  # a service that replaces another gets the rules for updates too
     Rule(_keeps_failing, outside_update=True),  # `MIN_LOOP_RESTARTS` times, and for `STEADY_S`
     Rule(_has_no_listener, outside_update=True),  # until the deadline; for `STEADY_S` if it listens elsewhere
@@ -411,6 +424,16 @@ def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:
     if slot.head.state is TaskState.RUNNING or last is None or context.is_outdated(last):
         return None
     return last if _has_failed_early(context, last) else None
+
+
+def _no_node_has_image(context: ServiceContext, tasks: Iterable[Task], last: Task) -> bool:
+    """Return whether every node that may run a slot has failed to find its image. Any other might have a local copy."""
+    if last.status_reason != Reason.IMAGE_NOT_FOUND or not context.service.has_safe_defaults:
+        return False
+    rejected = (task for task in tasks if task.status_reason == Reason.IMAGE_NOT_FOUND)
+    tried = {task.node_id for task in rejected if task.spec_version == last.spec_version}
+    untried = (node for node in context.nodes() if node.id not in tried and last.pinned_to in ("", node.id))
+    return not any(node.takes_tasks and context.fits_placement(node.id) for node in untried)
 
 
 def _lacks_listener(context: ServiceContext, task: Task) -> bool:

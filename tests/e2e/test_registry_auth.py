@@ -119,3 +119,28 @@ def _with(folder: Path, text: bytes) -> list[Path]:
     assert all(one.is_dir() for one in folders[1:]), list(folder.iterdir())
     files = (path for one in folders for path in one.glob("**/*") if path.is_file())
     return [path for path in files if text in path.read_bytes()]
+
+
+async def test_a_mistyped_image_and_other_slips_name_their_fix(tmp_path: Path) -> None:
+    with DockerRegistry() as registry:
+        async with Swarm(2, environ={**os.environ, "SWARMPY_CONTAINERD": ""}) as swarm:
+            user, image = User(swarm.nodes[0], tmp_path), f"{registry.host}/db:1"
+            await user("swarm", "update", "--defaults", "safe")
+            timing = {"restart_policy": {"delay": "100ms"}, "update_config": {"monitor": "1ms"}}
+            service = {
+                "image": image,
+                "command": SLEEP,
+                "volumes": ["data:/data"],
+                "network_mode": "none",
+                "deploy": timing,
+            }
+            file = json.dumps({"services": {"db": service}, "volumes": {"data": {}}})
+            failure = await user("stack", "deploy", "-c", "-", "shop", stdin=file, status=1)
+            assert "correct the image" in failure and "keeps failing" not in failure, failure
+
+            push(registry.url, "db", "1", busybox_image())
+            await user("stack", "deploy", "-c", "-", "shop", stdin=file)
+            assert "`swarmpy service logs db`" in await user("logs", "db", status=1)
+            assert "did you mean shop_db?" in await user("service", "logs", "db", status=1)
+            assert "Keeping volume shop_data on node node" in await user("stack", "rm", "shop")
+            assert "Removing volume shop_data" in await user("stack", "rm", "--volumes", "--yes", "shop")

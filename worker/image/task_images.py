@@ -14,8 +14,9 @@ import structlog
 from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
+from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
-from swarmpy.registry.errors import DENIED_CODES, RegistryError
+from swarmpy.registry.errors import DENIED_CODES, PRIVATE_IMAGE_CODES, RegistryError
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.image.access import ANY_USER, ImageUser, is_allowed
@@ -85,10 +86,11 @@ class TaskImageProvider:
                 key = (version_id, image.digest)
                 await self._checks.run(key, lambda: self._check_access(name, image, auth, user.stack))
         except RegistryError as error:
-            if not version_id or error.code not in DENIED_CODES:
+            if not version_id or error.code not in PRIVATE_IMAGE_CODES:
                 raise
             # Logging in on the client is not enough, because the nodes get credentials only from a deploy.
-            raise SwarmError(error.code, f"{error.message}, then deploy with `--with-registry-auth`") from error
+            hint = ", then deploy with `--with-registry-auth`" if error.code in DENIED_CODES else ""
+            raise SwarmError(error.code, f"{error.message}{hint}", reason=Reason.IMAGE_NOT_FOUND) from error
         return image
 
     async def _check_access(self, name: Reference, image: Image, auth: Credentials | None, stack: str) -> None:
