@@ -120,9 +120,9 @@ faults: $(STAMP) ## Run fault injection for MINUTES=60 (SEED=7 sets the first se
 trial: $(STAMP) ## As root, run examples/production through releases and failures (EVENTS="drain power-loss" selects some)
 	@$(BIN)/python -m scripts.trial $(EVENTS)
 
-apps: $(STAMP) ## As root, compare real applications under Compose and swarmpy (PROJECTS="redis wiki" and EVENTS=reboot select some; PART=deploys, adopt, journey or updates tries those instead)
+apps: $(STAMP) ## As root, compare real applications under Compose and swarmpy (PROJECTS="redis wiki" and EVENTS=reboot select some; PART=deploys, adopt, health, journey or updates tries those instead)
 	@$(BIN)/python -m scripts.apps $(PROJECTS) --events $(EVENTS) --sides $(SIDES) $(if $(COMMIT),--commit $(COMMIT)) \
-		$(if $(filter-out 0,$(KEEP)),--keep) $(if $(PART),--part $(PART)) --cases $(CASES)
+		$(if $(filter-out 0,$(KEEP)),--keep) $(if $(PART),--part $(PART)) --cases $(CASES) $(if $(MINUTES),--minutes $(MINUTES))
 
 qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEED=7, STAGES="upgrade soak events rebuild apps benchmarks")
 	@$(BIN)/python -m scripts.qualify $(STAGES) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \

@@ -9,12 +9,15 @@ import sys
 import tempfile
 import time
 from pathlib import Path
+from typing import Final
 
 from scripts.apps.adoptions import AdoptionSuite
 from scripts.apps.comparison import SIDES, Comparison, require_machine
 from scripts.apps.deploy_cases import CASES, select_cases
 from scripts.apps.deploys import DeploySuite
 from scripts.apps.events import EVENTS, FIRST_DEPLOY
+from scripts.apps.health import OUTAGE_MINUTES, HealthSuite
+from scripts.apps.health_cases import HEALTH_CASES
 from scripts.apps.journey import CASES as JOURNEYS
 from scripts.apps.journey import JourneySuite
 from scripts.apps.projects import DEPLOY_PROJECTS, PROJECTS
@@ -24,13 +27,18 @@ from scripts.cluster.release import export_sources
 from scripts.cluster.sandbox import isolated_run
 from scripts.trial.__main__ import EXIT_INTERRUPTED
 
+_NEEDS: Final = {
+    "deploys": ["haproxy"],
+    "health": ["mariadb-client"],
+    "journey": ["haproxy", "pebble", "openssl"],
+    "updates": ["restic"],
+}
+
 
 def main() -> int:
     """Run one part. Return 0 only if all selected projects have passed all selected events or cases."""
     args = _parse_args()
-    require_machine(
-        *{"deploys": ["haproxy"], "journey": ["haproxy", "pebble", "openssl"], "updates": ["restic"]}.get(args.part, [])
-    )
+    require_machine(*_NEEDS.get(args.part, []))
     output = ROOT / "build" / "apps" / f"{time.strftime('%Y%m%d-%H%M%S')}-{os.getpid()}"
     output.mkdir(parents=True)
     print(f"The commands and logs go to {output}.", flush=True)
@@ -52,7 +60,12 @@ def main() -> int:
     return status or int(bool(verdict.failures))
 
 
-def _select(args: argparse.Namespace, output: Path) -> AdoptionSuite | Comparison | DeploySuite | UpdateSuite:
+def _select(
+    args: argparse.Namespace, output: Path
+) -> AdoptionSuite | Comparison | DeploySuite | HealthSuite | UpdateSuite:
+    if args.part == "health":
+        cases = [case for case in HEALTH_CASES if case.name in args.projects or not args.projects]
+        return HealthSuite(output, cases, sides=args.sides or SIDES, minutes=args.minutes or OUTAGE_MINUTES)
     if args.part == "updates":
         return UpdateSuite(output)
     if args.part == "journey":
@@ -92,22 +105,38 @@ def _parse_args() -> argparse.Namespace:
     )
     parser.add_argument(
         "--part",
-        choices=("adopt", "comparison", "deploys", "journey", "updates"),
+        choices=("adopt", "comparison", "deploys", "health", "journey", "updates"),
         default="comparison",
         help="`deploys` runs the cases instead of the events: mistakes and good changes, under swarmpy only; "
         "`updates` follows the guide's page on updating an application; `adopt` takes projects over from Compose; "
-        "`journey` moves a whole server, and abandons adoptions",
+        "`journey` moves a whole server, and abandons adoptions; `health` makes health checks fail",
     )
     parser.add_argument(
         "--cases", nargs="*", default=(), choices=cases, metavar="CASE", help="default: all, or those of the projects"
     )
     parser.add_argument("--commit", help="run the nodes and the client of this commit (default: the working tree)")
     parser.add_argument("--keep", action="store_true", help="then leave the servers and the registry running")
+    parser.add_argument(
+        "--minutes", type=float, help=f"the longest fault of --part health (default: {OUTAGE_MINUTES:g})"
+    )
     args = parser.parse_args()
+    _check_args(parser, args)
+    return args
+
+
+def _check_args(parser: argparse.ArgumentParser, args: argparse.Namespace) -> None:
+    if args.part == "health":
+        names = [case.name for case in HEALTH_CASES]
+        if args.events or args.keep or args.cases or not set(args.projects) <= set(names):
+            parser.error(f"--part health takes only --commit, --sides, --minutes, and some of {', '.join(names)}")
+        return
+    if args.minutes:
+        parser.error("--minutes needs --part health")
     if args.part == "journey":
         if args.events or args.sides or args.keep or args.cases or not set(args.projects) <= set(JOURNEYS):
             parser.error(f"--part journey takes only --commit, and some of {', '.join(JOURNEYS)} in place of projects")
-        return args
+        return
+    projects = [project.name for project in DEPLOY_PROJECTS]
     if unknown := [name for name in args.projects if name not in projects]:
         parser.error(f"unknown project {unknown[0]!r}; choose from {', '.join(projects)}")
     if args.part == "adopt" and (args.events or args.sides or args.keep):
@@ -121,7 +150,6 @@ def _parse_args() -> argparse.Namespace:
         parser.error("--cases needs --part deploys")
     elif others := set(args.projects) - {project.name for project in PROJECTS}:
         parser.error(f"the project {min(others)!r} needs --part deploys")
-    return args
 
 
 if __name__ == "__main__":

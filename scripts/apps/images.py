@@ -152,6 +152,8 @@ POSTGRES_18: Final = _postgres(18, "18", _POSTGRES_18)
 POSTGRES_17: Final = replace(_postgres(17, "latest 17", _POSTGRES_17), successor=POSTGRES_18)
 MIGRATING_APP: Final = replace(_own("wiki", "postgres-app"), name="example/wiki")
 """A third party's application. `updates.py` publishes its releases."""
+HEALTH_APP: Final = replace(_own("site", "health-app"), command="python app.py", stop_signal="SIGINT")
+"""The site of the health check cases. `health.py` publishes it."""
 IMAGES: Final = (
     Image("debian", "latest 12", _BASE, "bash"),
     Image("python", "latest 3 3.11", _PYTHON, "python3", environment="PYTHONUNBUFFERED=1"),

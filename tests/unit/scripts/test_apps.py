@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import shutil
 from pathlib import Path
 
@@ -11,6 +12,8 @@ from scripts.apps.deploy_cases import CASES, WEBSITES, Case, Kind, apply_edits, 
 from scripts.apps.deploy_verdict import Outcome, Request, judge_deploys
 from scripts.apps.deployment import Checks
 from scripts.apps.events import EVENTS
+from scripts.apps.health import judge_health
+from scripts.apps.health_stack import Figure
 from scripts.apps.images import DATA
 from scripts.apps.projects import DEPLOY_PROJECTS, PROJECTS, Project
 from scripts.apps.verdict import MANUAL_PAGE, judge, parse_differences
@@ -132,3 +135,18 @@ def test_a_broken_rename_is_compared_with_a_broken_update(back_at: float, failur
         rename.name: Outcome(1, requests=[Request(0, "", 0), Request(0, "503", 8), Request(0, "", back_at)]),
     }
     assert judge_deploys(cases, outcomes).failures == [f"{rename.name}: {failure}" for failure in failures]
+
+
+@pytest.mark.parametrize(
+    ("compose", "swarmpy", "failures"),
+    [
+        (4, Figure(0, limit=0), []),
+        (4, Figure(1, limit=0), ["db: 1, but the limit is 0"]),
+        (80, Figure(85, limit=5, is_relative=True), []),
+        (80, Figure(85.5, limit=5, is_relative=True), ["db: 85.5, but the limit is 85"]),
+        (math.inf, Figure(40), []),
+        (math.inf, Figure(math.inf), ["db: never"]),
+    ],
+)
+def test_a_health_figure_must_be_within_its_limit(compose: float, swarmpy: Figure, failures: list[str]) -> None:
+    assert judge_health({"db": Figure(compose)}, {"db": swarmpy}).failures == failures
