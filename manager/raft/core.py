@@ -142,6 +142,11 @@ class RaftCore:
         """Return the replication status of each member, including this one. Empty unless this is the leader."""
         return leader.peers if (leader := self._leader) else ()
 
+    def changes_abstention(self, message: Message) -> bool:
+        """Return whether a message is a heartbeat that starts or ends an abstention, which has to be persisted."""
+        member = self._member
+        return message.kind is MessageKind.HEARTBEAT and election.must_abstain(member, message) != member.abstains
+
     # Time and messages
 
     def tick(self) -> None:

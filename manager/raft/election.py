@@ -87,11 +87,22 @@ def vote(member: RaftMemberState, message: Message) -> None:
         or (member.vote == NO_MEMBER and member.leader_id == NO_MEMBER)
         or (message.kind is MessageKind.PRE_VOTE and message.term > member.term)
     )
-    granted = can_vote and member.log.is_behind(message.log_term, message.index)
+    granted = can_vote and not member.abstains and member.log.is_behind(message.log_term, message.index)
     _respond(member, message, granted=granted)
     if granted and message.kind is MessageKind.VOTE:
         member.vote = message.sender
         member.restart_timer()
+
+
+def must_abstain(member: RaftMemberState, heartbeat: Message) -> bool:
+    """Return whether a member has to abstain from elections after this heartbeat. See "Lost entries" in DESIGN.md."""
+    log, acknowledged = member.log, heartbeat.index
+    if member.abstains:
+        # A log that has an entry of the leader's term also has everything that earlier leaders have committed.
+        return log.stable_index < acknowledged or log.term(log.stable_index) != heartbeat.term
+    if acknowledged <= member.commit:
+        return False
+    return acknowledged > log.last_index or heartbeat.log_term not in (0, log.term(acknowledged))
 
 
 def _respond(member: RaftMemberState, message: Message, *, granted: bool) -> None:

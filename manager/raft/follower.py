@@ -6,9 +6,19 @@ from collections.abc import Sequence
 from typing import Final
 
 from swarmpy.errors import SwarmError
+from swarmpy.manager.raft import election
 from swarmpy.manager.raft.confchange import MembershipConfig
 from swarmpy.manager.raft.member import RaftMemberState, RoleTransition
-from swarmpy.manager.raft.types import NO_MEMBER, Entry, Message, MessageKind, RaftRole, ReadIndexResult, SnapshotMark
+from swarmpy.manager.raft.types import (
+    ABSTAINS,
+    NO_MEMBER,
+    Entry,
+    Message,
+    MessageKind,
+    RaftRole,
+    ReadIndexResult,
+    SnapshotMark,
+)
 
 
 class Follower:
@@ -98,11 +108,21 @@ class Follower:
 
     def _handle_heartbeat(self, message: Message) -> None:
         member = self._member
-        if message.commit <= member.log.last_index:
-            member.commit_to(message.commit)
-        else:  # this log lost entries that it acknowledged, so it must not trust the commit index
+        if election.must_abstain(member, message):
+            member.vote = ABSTAINS
+            member.send(Message(MessageKind.HEARTBEAT_RESPONSE, member.id, message.sender, member.term, reject=True))
+            return
+        if member.abstains:
+            member.vote = member.id  # it may have voted in this term before its loss, so it grants no other vote
+        if message.commit > member.log.last_index:
             member.ignore("commit index beyond the log")
+        elif self._matches_leader(message):
+            member.commit_to(message.commit)
         member.respond(message, MessageKind.HEARTBEAT_RESPONSE, context=message.context)
+
+    def _matches_leader(self, heartbeat: Message) -> bool:
+        """Return whether the entries to commit are the leader's. A restored disk may have others in their place."""
+        return heartbeat.log_term > 0 or self._member.log.last_term == heartbeat.term
 
     def _restore(self, message: Message) -> None:
         """Replace the log and state with the leader's snapshot (Raft paper, section 7).

@@ -15,6 +15,7 @@ from swarmpy.manager.raft.config import RaftCoreConfig, RandomNumberGenerator
 from swarmpy.manager.raft.entries import EntryLog
 from swarmpy.manager.raft.quorum import VoteResult
 from swarmpy.manager.raft.types import (
+    ABSTAINS,
     NO_MEMBER,
     ConfState,
     EntryKind,
@@ -89,9 +90,14 @@ class RaftMemberState:
         return self.configuration.voters.vote_result({self.id: True}) is VoteResult.WON and self.is_voter
 
     @property
+    def abstains(self) -> bool:
+        """Whether this member has lost entries, so that its vote could elect a leader without committed entries."""
+        return self.vote == ABSTAINS
+
+    @property
     def may_stand(self) -> bool:
         """Whether this member may start an election: it is a voter with no unapplied snapshot or membership change."""
-        if not self.is_voter or self.restored is not None:
+        if not self.is_voter or self.abstains or self.restored is not None:
             return False
         unapplied = self.log.slice(self.applied + 1, self.commit)
         return not any(entry.kind is EntryKind.CONF_CHANGE for entry in unapplied)
@@ -117,9 +123,9 @@ class RaftMemberState:
         return PersistentRaftState(self.term, self.vote, self.commit)
 
     def enter_term(self, term: int) -> None:
-        """Move to `term`, clearing the vote if the term changes."""
+        """Move to `term`, clearing the vote if the term changes. An abstention stays."""
         if term != self.term:
-            self.term, self.vote = term, NO_MEMBER
+            self.term, self.vote = term, ABSTAINS if self.abstains else NO_MEMBER
 
     def commit_to(self, index: int) -> None:
         """Raise the commit index to `index`, which must be in the local log."""

@@ -13,6 +13,9 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
+from typing import Final
+
+import structlog
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.manager.raft import confchange
@@ -28,6 +31,7 @@ from swarmpy.manager.raft.log.storage import RaftStorage
 from swarmpy.manager.raft.settings import RaftNodeConfig
 from swarmpy.manager.raft.snapshots import SnapshotManager
 from swarmpy.manager.raft.types import (
+    ABSTAINS,
     NO_MEMBER,
     ConfState,
     Entry,
@@ -45,6 +49,8 @@ from swarmpy.manager.raft.types import (
 from swarmpy.manager.raft.waiters import PendingRaftOperations, pick_transferee
 
 __all__ = ["RaftNode", "RaftNodeConfig"]
+
+_log: Final = structlog.get_logger()
 
 
 class RaftNode:
@@ -186,6 +192,8 @@ class RaftNode:
         for message in messages:
             if message.kind is MessageKind.SNAPSHOT or (message.entries and self._backlog.is_full):
                 continue
+            if self._core.changes_abstention(message) and not self._disk_space.reserve_control():
+                continue
             if self._disk_space.reserve_for_message(message, self._core.term):
                 self._core.step(message)
 
@@ -312,7 +320,9 @@ class RaftNode:
         """Process the work batch from `prepare()`: store, fsync, send, then deliver to the state machine."""
         ready = self._ready
         assert ready is not None, "prepare() comes first"
-        self._hard_state = ready.hard_state or self._hard_state
+        before, self._hard_state = self._hard_state, ready.hard_state or self._hard_state
+        if self._hard_state.vote == ABSTAINS and before.vote != ABSTAINS:
+            _log.warning("raft_entries_lost", last_index=self._core.log.last_index)
         settled: list[WaiterResult] = []
         if ready.snapshot is not None:
             self._snapshots.install(ready.snapshot, self._hard_state)

@@ -53,6 +53,8 @@ class FollowerProgress:
 
     Attributes:
         match: the highest index known to be replicated on the follower.
+        acknowledged: the highest value that `match` has had.
+        has_lost_entries: the follower reports that it lacks entries that it has acknowledged.
         next: the next index to send; `match < next`.
         is_paused: a probe is unanswered, and no heartbeat response has arrived since.
         needs_append: send an APPEND even without entries, to learn the follower's position.
@@ -63,6 +65,7 @@ class FollowerProgress:
 
     def __init__(self, next_index: int, inflights: InflightAppendWindow) -> None:
         self.match, self.next = 0, next_index
+        self.acknowledged, self.has_lost_entries = 0, False
         self.state = ReplicationMode.PROBE
         self.inflights = inflights
         self.is_paused = self.needs_append = False
@@ -109,7 +112,7 @@ class FollowerProgress:
         """Record an acknowledgement up to `index`, and return whether `match` advanced."""
         if index <= self.match:
             return False
-        self.match = index
+        self.match, self.acknowledged = index, max(self.acknowledged, index)
         self.next = max(self.next, index + 1)
         self.is_paused = False
         return True
@@ -119,8 +122,13 @@ class FollowerProgress:
 
         `match_hint` is the last index at which the two logs may still match.
         """
-        if self.state is ReplicationMode.SNAPSHOT or rejected <= self.match:
+        if self.state is ReplicationMode.SNAPSHOT:
             return False
+        if rejected <= self.match:
+            if not self.has_lost_entries:
+                return False
+            self.match = 0
+            self._reset_state(ReplicationMode.PROBE, rejected + 1)
         if self.state is ReplicationMode.REPLICATE:
             if rejected >= self.next:
                 return False
@@ -135,6 +143,7 @@ class FollowerProgress:
         return True
 
     def status(self, member_id: int, *, is_learner: bool, active: bool) -> PeerStatus:
+        active = active and not self.has_lost_entries
         return PeerStatus(member_id, self.match, self.next, self.state, is_learner, active, self.silent_ticks)
 
     def _reset_state(self, state: ReplicationMode, next_index: int) -> None:

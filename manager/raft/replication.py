@@ -83,8 +83,10 @@ class LogReplicator:
         """Send a heartbeat to every peer, with the commit index capped at what that peer is known to have."""
         member = self._member
         for i, peer in self._peers.items():
-            commit = min(peer.match, member.commit)
-            member.send(Message(MessageKind.HEARTBEAT, member.id, i, member.term, commit=commit, context=context))
+            index, commit = peer.acknowledged, min(peer.match, member.commit)
+            log_term = member.log.term(index) if index >= member.log.first_index - 1 else 0
+            kind = MessageKind.HEARTBEAT
+            member.send(Message(kind, member.id, i, member.term, log_term, index, commit, context=context))
 
     # Responses
 
@@ -98,8 +100,8 @@ class LogReplicator:
         The peer is reachable, so an earlier APPEND that is still unanswered was probably lost. Stop waiting for it.
         """
         peer = self._peers[message.sender]
-        peer.is_paused = False
-        if peer.match < self._member.log.last_index or peer.state is ReplicationMode.PROBE:
+        peer.is_paused, peer.has_lost_entries = False, message.reject
+        if peer.has_lost_entries or peer.match < self._member.log.last_index or peer.state is ReplicationMode.PROBE:
             peer.needs_append = self.is_due = True
 
     def accepted(self, message: Message) -> bool:

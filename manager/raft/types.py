@@ -12,6 +12,8 @@ from typing import Final
 import msgspec
 
 NO_MEMBER: Final = 0
+ABSTAINS: Final = 2**64 - 1
+"""The stored vote of a member that has lost acknowledged entries. It lasts across terms, until they are back."""
 
 
 class EntryKind(enum.IntEnum):
@@ -136,7 +138,9 @@ class Message(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     APPEND: `index` and `log_term` of the entry before `entries`; `commit`.
     APPEND_RESPONSE: `index` is the last stored entry. With `reject` it is the rejected one, and `reject_index` and
     `log_term` hint at where the logs may match.
-    HEARTBEAT and its response: `commit`; the `context` of a read round, which is echoed.
+    HEARTBEAT: `commit`; the `context` of a read round; `index` and `log_term` of the last entry that the receiver has
+    acknowledged. `log_term` is 0 if that entry is compacted, and releases before 0.8 send neither.
+    HEARTBEAT_RESPONSE: the same `context`, or `reject` while the sender lacks entries that it has acknowledged.
     VOTE, PRE_VOTE: `index` and `log_term` of the last entry; `commit` and `commit_term` of a committed entry; `forced`
     for a leadership transfer, which overrides the leader lease.
     Vote responses: `reject`, and with it `commit` and `commit_term`.
@@ -228,8 +232,8 @@ class ReplicationMode(enum.Enum):
 class PeerStatus(msgspec.Struct, frozen=True):
     """The leader's view of one member, which may be itself.
 
-    `active` means that it responded within the last election timeout. `silent_ticks` counts from its last response, or
-    from when it was added. The driver converts that to seconds in `silent_s`.
+    `active` means that it responded within the last election timeout, and is not known to have lost entries.
+    `silent_ticks` counts from its last response, or from when it was added. The driver converts that to `silent_s`.
     """
 
     member_id: int

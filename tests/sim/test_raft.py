@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import dataclasses
 import itertools
 import os
 import random
@@ -16,11 +17,15 @@ from typing import Final
 
 import pytest
 
+from swarmpy.manager.raft import election
 from tests.sim.raft import table
 from tests.sim.raft.campaign import report, run_seed
-from tests.sim.raft.planted import BUGS, planted
+from tests.sim.raft.options import FIRST_RESTORE_SEED, draw
+from tests.sim.raft.planted import BUGS, Patch, always, patched, planted
+from tests.sim.raft.simulation import Simulation
 
 FIXED_SEEDS: Final = range(1, 6)
+RESTORE_SEEDS: Final = range(FIRST_RESTORE_SEED, FIRST_RESTORE_SEED + 5)
 FRESH_CPU_S: Final = 2.0
 FRESH_REAL_S: Final = 40.0
 ROOT: Final = Path(__file__).resolve().parents[2]
@@ -46,6 +51,27 @@ def assert_invariants_hold(seed: int) -> None:
 def test_fixed_seeds_pass() -> None:
     for seed in FIXED_SEEDS:
         assert_invariants_hold(seed)
+
+
+@pytest.mark.parametrize("seed", RESTORE_SEEDS)
+def test_members_recover_from_restored_disks(seed: int) -> None:
+    assert_invariants_hold(seed)
+
+
+def test_an_undetected_loss_of_entries_is_found() -> None:
+    """There are no other faults, because a new leader would repair the member's log."""
+    options = dataclasses.replace(
+        draw(1),
+        members=3,
+        faults=frozenset({"restore"}),
+        chaos_ticks=80,
+        fault_every_ticks=6,
+        think_us=500_000,
+        snapshot_entries=0,
+    )
+    assert Simulation(options).run().passed
+    with patched(Patch(election, "must_abstain", always(False))):
+        assert Simulation(options).run().checker == "liveness"
 
 
 def test_random_seeds_pass() -> None:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from swarmpy.manager.raft.log.records import BadRecordError
-from swarmpy.manager.raft.types import NO_MEMBER, Entry, LogMetadata, PersistentRaftState, SnapshotMark
+from swarmpy.manager.raft.types import ABSTAINS, NO_MEMBER, Entry, LogMetadata, PersistentRaftState, SnapshotMark
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,7 +60,7 @@ class WalEndState:
         old = self.hard_state
         if new.term < old.term:
             return f"term {new.term}: term {old.term} is stored"
-        if new.term == old.term and old.vote not in (NO_MEMBER, new.vote):
+        if new.term == old.term and old.vote not in (NO_MEMBER, ABSTAINS, new.vote) and new.vote != ABSTAINS:
             return f"a vote for member {new.vote} in term {new.term}: it already voted for member {old.vote}"
         return None
 

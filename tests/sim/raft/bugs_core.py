@@ -192,6 +192,7 @@ plant(
     "commit-heartbeat",
     "heartbeats tell the commit index to those that lag",
     (LogReplicator, "send_heartbeats", _boasts),
+    (Follower, "_matches_leader", always(True)),
 )
 plant(
     "match-lowered", "a late answer lowers what a member is known to have", (FollowerProgress, "advance", _lowers_match)

@@ -12,7 +12,16 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from swarmpy.manager.raft.types import ConfState, Entry, EntryKind, LogPosition, Message, MessageKind, RaftRole
+from swarmpy.manager.raft.types import (
+    ABSTAINS,
+    ConfState,
+    Entry,
+    EntryKind,
+    LogPosition,
+    Message,
+    MessageKind,
+    RaftRole,
+)
 from swarmpy.manager.store import codec
 from tests.sim.raft.shadow import Shadow, ViolationError
 
@@ -124,6 +133,8 @@ class Checks:
 
     def _voted(self, member_id: int, term: int, candidate: int) -> None:
         shadow = self.shadows[member_id]
+        if shadow.vote == ABSTAINS:
+            raise _violation("abstention", f"member {member_id} votes in term {term} although it has lost entries")
         earlier = self._votes.setdefault((member_id, term), candidate)
         if earlier != candidate:
             sentence = f"member {member_id} votes for {candidate} in term {term}, after a vote for {earlier}"
@@ -139,7 +150,7 @@ class Checks:
         if 0 < now < before:
             sentence = f"leader {leader_id} takes member {message.sender} to have {now}, after {before}"
             raise _violation("never back", sentence)
-        if now > self.shadows[message.sender].last_index:
+        if now > self.shadows[message.sender].ever_stored:
             sentence = f"leader {leader_id} takes member {message.sender} to have {now}, more than it stored"
             raise _violation("promises are stored", sentence)
 

@@ -13,11 +13,12 @@ from tests.sim.raft.host import Host
 from tests.sim.raft.members import Operator, survives
 from tests.sim.raft.network import FAIR, Weather
 from tests.sim.raft.options import TICK_US, stream
+from tests.sim.raft.restores import DiskRestores
 from tests.support.raft_member import frames
 
 PERIOD_TICKS: Final = 60
 LULL_TICKS: Final = 20
-CHATTY: Final = 3  # leadership transfers and membership changes are this many times more frequent than faults
+CHATTY: Final = 3  # transfers, membership changes and restores are tried this many times more often
 
 
 class Faults:
@@ -41,6 +42,7 @@ class Faults:
             "clock": self._clock,
             "members": lambda _rng: self._spawn_change(),
             "transfer": lambda _rng: self._operator.transfer(),
+            "restore": DiskRestores(self._cluster, self._operator).inject,
         }
         for name, happens in sorts.items():
             self._again(stream(self._cluster.options.seed, name), name, happens)
@@ -56,7 +58,7 @@ class Faults:
         self._cluster.timeline.after(1_500_000, lambda: self._watch(rng))
 
     def _again(self, rng: random.Random, name: str, happens: Callable[[random.Random], None]) -> None:
-        often = CHATTY if name in ("members", "transfer") else 1
+        often = CHATTY if name in ("members", "transfer", "restore") else 1
         delay_us = int(rng.expovariate(often / (self._cluster.options.fault_every_ticks * TICK_US)))
 
         def due() -> None:

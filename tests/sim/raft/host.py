@@ -9,9 +9,10 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.raft.election import ELECTION_KINDS
 from swarmpy.manager.raft.log import storage
 from swarmpy.manager.raft.log.crypt import SECRET_BYTES, AesGcmCipher, LogEncryptionKey
-from swarmpy.manager.raft.types import ConfState, LogMetadata
+from swarmpy.manager.raft.types import ConfState, LogMetadata, Message
 from tests.sim.raft.options import TICK_US, stream
 from tests.sim.raft.run import Run
 from tests.sim.raft.shadow import Shadow, ViolationError
@@ -38,6 +39,7 @@ class Host:
         run: the running process, or None.
         rotten: whether its disk was corrupted, so that a failure to start is expected.
         drift: its tick length, relative to the nominal one.
+        forgotten_term: its term before its disk was restored, until it knows of the loss or has made up for it; else 0.
     """
 
     def __init__(self, world: Cluster, member_id: int, conf: ConfState) -> None:
@@ -53,6 +55,7 @@ class Host:
         self.drift = 1.0
         self.paused_until_us = 0
         self.runs = 0
+        self.forgotten_term = 0
         world.checks.shadows[member_id] = Shadow()
         segment_bytes = world.node_config.segment_bytes
         salt = self.rng.getrandbits(64)
@@ -140,6 +143,10 @@ class Host:
         self.world.timeline.note(what, f"m{self.member_id}", *details)
 
     # Faults
+
+    def drops(self, message: Message) -> bool:
+        """Return whether a message could break a promise that the member has forgotten without knowing it."""
+        return bool(self.forgotten_term) and (message.kind in ELECTION_KINDS or message.term < self.forgotten_term)
 
     def pause(self, delay_us: int) -> None:
         self.paused_until_us = self.world.timeline.now_us + delay_us

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import random
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -38,12 +39,14 @@ class Network:
 
     Attributes:
         blocked: the directed links that drop everything.
+        restored_us: when each member was last restored. No connection to it survives that.
     """
 
     def __init__(self, timeline: Timeline, rng: random.Random, arrive: Callable[[Message], None]) -> None:
         self._timeline, self._rng, self._arrive = timeline, rng, arrive
         self.weather = FAIR
         self.blocked: set[tuple[int, int]] = set()
+        self.restored_us: dict[int, int] = {}
         self._last_us: dict[tuple[int, int], int] = {}
         self.sent = self.lost = self.doubles = 0
 
@@ -54,12 +57,13 @@ class Network:
             if link in self.blocked or self._rng.random() < self.weather.loss:
                 self.lost += 1
                 continue
-            self._timeline.after(self._delay_us(link), lambda message=message: self._land(message))  # type: ignore[misc]  # a default in a lambda
+            land = functools.partial(self._land, message, self._timeline.now_us)
+            self._timeline.after(self._delay_us(link), land)
             if self._rng.random() < self.weather.doubled:
                 self.doubles += 1
                 late = self._rng.random() < self.weather.late
                 extra_us = self._rng.randrange(LATE_US) if late else self._rng.randrange(self.weather.most_us + 1)
-                self._timeline.after(extra_us, lambda message=message: self._land(message))  # type: ignore[misc]  # as above
+                self._timeline.after(extra_us, land)
 
     def passes(self, sender: int, to: int) -> bool:
         """Return whether the next chunk of a stream gets through."""
@@ -77,9 +81,9 @@ class Network:
         self._last_us[link] = at_us
         return at_us - now_us
 
-    def _land(self, message: Message) -> None:
+    def _land(self, message: Message, sent_us: int) -> None:
         """Deliver a message, unless its link was blocked while it was in flight."""
-        if (message.sender, message.to) in self.blocked:
+        if (message.sender, message.to) in self.blocked or sent_us <= self.restored_us.get(message.to, -1):
             self.lost += 1
         else:
             self._arrive(message)

@@ -22,6 +22,8 @@ FAULTS: Final = (
     "lag",  # disks and state machines are slow
 )
 TICK_US: Final = 100_000
+FIRST_RESTORE_SEED: Final = 2 * 10**9
+"""From this seed on, disks are also restored from older copies."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,7 +60,7 @@ class Options:
     encrypted: bool
 
     def __str__(self) -> str:
-        named = " ".join(fault for fault in FAULTS if fault in self.faults)
+        named = " ".join(fault for fault in (*FAULTS, "restore") if fault in self.faults)
         return (
             f"seed {self.seed}: {self.members} members, {self.clients} clients on {self.keys} keys,"
             f" {self.chaos_ticks} ticks, a fault every {self.fault_every_ticks}; {named or 'no faults'}"
@@ -76,7 +78,7 @@ def draw(seed: int) -> Options:
         clients=rng.randint(2, 6),
         think_us=rng.choice((10_000, 50_000, 150_000)),
         keys=rng.randint(3, 8),
-        faults=faults,
+        faults=faults | {"restore"} if seed >= FIRST_RESTORE_SEED else faults,
         chaos_ticks=rng.choice((80, 150, 250)),
         fault_every_ticks=rng.choice((6, 12, 24, 40)),
         segment_bytes=rng.choice((8, 16, 64)) * 1024,

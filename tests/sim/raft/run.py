@@ -13,7 +13,15 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.delivery import ApplyBatch
 from swarmpy.manager.raft.log.errors import LogFailedError
 from swarmpy.manager.raft.node import RaftNode
-from swarmpy.manager.raft.types import ConfState, Entry, Message, MessageKind, PersistentRaftState, SnapshotMark
+from swarmpy.manager.raft.types import (
+    ABSTAINS,
+    ConfState,
+    Entry,
+    Message,
+    MessageKind,
+    PersistentRaftState,
+    SnapshotMark,
+)
 from tests.sim.raft.checks import Seen
 from tests.sim.raft.loop import Event
 from tests.sim.raft.machine import Machine
@@ -50,7 +58,7 @@ class Run:
         shadow = world.checks.shadows[self.member_id]
         entries = core.log.slice(core.log.first_index, core.log.last_index)
         shadow.check_found(self.member_id, core.hard_state, self.node.status().snapshot, entries)
-        world.checks.found(self.member_id, core.term, entries)
+        world.checks.found(self.member_id, max(core.term, host.forgotten_term), entries)
         self._seen = self._now()
         self._watch()
         self.machine = Machine(self)
@@ -76,6 +84,7 @@ class Run:
     # RaftOutput
 
     def send(self, messages: Sequence[Message]) -> None:
+        messages = [message for message in messages if not self.host.drops(message)]
         for message in messages:
             self.world.checks.sent(self.member_id, message)
             if message.kind not in CHATTER:
@@ -104,7 +113,7 @@ class Run:
 
     def receive(self, message: Message) -> None:
         """Queue a message from the network, or drop it if the queue is full."""
-        if self.started and len(self._mail) < MOST_MAIL:
+        if self.started and len(self._mail) < MOST_MAIL and not self.host.drops(message):
             self._mail.append(message)
             self._wake()
 
@@ -231,6 +240,8 @@ class Run:
             if entries:
                 checks.stored(self.member_id, entries, node._core.role, node._delivered)
             shadow.appended(entries, hard_state)
+            if shadow.vote == ABSTAINS or (entries and entries[-1].term > self.host.forgotten_term):
+                self.host.forgotten_term = 0
 
         def activated(mark: SnapshotMark, hard_state: PersistentRaftState, *, keep_from: int) -> None:
             activate(mark, hard_state, keep_from=keep_from)

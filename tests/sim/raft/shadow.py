@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from swarmpy.manager.raft.types import Entry, EntryKind, PersistentRaftState, SnapshotMark
+from swarmpy.manager.raft.types import ABSTAINS, Entry, EntryKind, PersistentRaftState, SnapshotMark
 
 
 class ViolationError(AssertionError):
@@ -22,6 +22,7 @@ class Shadow:
 
     `terms` maps each stored entry's index to its term, and `changes` holds the indexes of membership changes. `begun`
     has the entries of the write in progress; a crash may leave either them or the entries that they replace.
+    `forgotten` is the record up to the latest restore of its disk. A leader may still count what that acknowledged.
     """
 
     term: int = 0
@@ -30,6 +31,11 @@ class Shadow:
     terms: dict[int, int] = field(default_factory=dict)
     changes: set[int] = field(default_factory=set)
     begun: dict[int, int] = field(default_factory=dict)
+    forgotten: Shadow | None = None
+
+    @property
+    def ever_stored(self) -> int:
+        return max(self.last_index, self.forgotten.ever_stored if self.forgotten else 0)
 
     @property
     def last_index(self) -> int:
@@ -42,6 +48,8 @@ class Shadow:
     def appended(self, entries: Sequence[Entry], hard_state: PersistentRaftState | None) -> None:
         """Record a written frame, whose entries replace everything from its first index on."""
         if hard_state is not None:
+            if hard_state.vote == ABSTAINS and self.forgotten is None:
+                raise ViolationError("no false loss", "a member abstains although its disk has lost nothing")
             self.term, self.vote = hard_state.term, hard_state.vote
         if entries:
             self._cut(entries[0].index)
@@ -64,7 +72,8 @@ class Shadow:
         self.mark, self.terms, self.changes = mark, {}, set()
 
     def holds(self, index: int, term: int) -> bool:
-        return index <= self.mark.index or self.terms.get(index) == term
+        is_stored = index <= self.mark.index or self.terms.get(index) == term
+        return is_stored or (self.forgotten is not None and self.forgotten.holds(index, term))
 
     def check_found(
         self, member_id: int, hard_state: PersistentRaftState, mark: SnapshotMark, entries: Sequence[Entry]
@@ -72,6 +81,8 @@ class Shadow:
         """Check the state recovered at start-up. It may also contain writes that a crash interrupted."""
         found = {entry.index: entry.term for entry in entries}
         what = ""
+        if self.forgotten is not None and ABSTAINS in (self.vote, hard_state.vote):
+            self.vote = hard_state.vote  # the interrupted write may have started or ended the abstention
         if hard_state.term < self.term:
             what = f"term {self.term}, and starts in term {hard_state.term}"
         elif hard_state.term == self.term and self.vote and hard_state.vote != self.vote:

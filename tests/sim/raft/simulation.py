@@ -12,7 +12,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.manager.raft.types import RaftRole
+from swarmpy.manager.raft.types import ABSTAINS, RaftRole
 from tests.sim.raft.clients import Clients
 from tests.sim.raft.cluster import Cluster
 from tests.sim.raft.faults import Faults
@@ -22,6 +22,7 @@ from tests.sim.raft.linearizability import TooHardError, check
 from tests.sim.raft.machine import content_of
 from tests.sim.raft.members import Operator, majority, members_of
 from tests.sim.raft.options import TICK_US, Options, stream
+from tests.sim.raft.restores import recovering_ids
 from tests.sim.raft.run import Run
 from tests.sim.raft.shadow import ViolationError
 
@@ -140,7 +141,7 @@ class Simulation:
 
     def _hopeful(self) -> bool:
         """Return whether the surviving members form a majority in every configuration in use."""
-        lost = self.cluster.lost_ids
+        lost = self.cluster.lost_ids | recovering_ids(self.cluster)
         confs = [self.cluster.checks.last_conf, *(run.node._core.conf for run in self.cluster.running())]
         return all(majority(conf.voters, lost) and majority(conf.voters_outgoing, lost) for conf in confs)
 
@@ -177,7 +178,8 @@ class Simulation:
         for run in leads:
             self._end_joint(run)
         joint = any(run.node._core.conf.voters_outgoing for run in runs)
-        calm = not self.operator.busy and not joint
+        abstains = any(run.node._core.hard_state.vote == ABSTAINS for run in runs)
+        calm = not self.operator.busy and not joint and not abstains
         return calm and len(runs) == len(serving) and len(last) == 1 and last == applied and len(leads) >= 1
 
     def _check_alike(self) -> None:
