@@ -56,10 +56,14 @@ class ImageConfig:
 
 @dataclass(frozen=True)
 class PackedImage:
-    """An image ready for upload: a config for each platform, and the layers that the swarm lacks, by diff ID."""
+    """An image ready for upload: a config for each platform, and the layers that the swarm lacks, by diff ID.
+
+    `fingerprint`, if set, is stored instead of the one in `ImageDocuments`.
+    """
 
     configs: tuple[ImageConfig, ...]
     layers: Mapping[str, PackedLayer]
+    fingerprint: str = ""
 
 
 @dataclass(frozen=True)

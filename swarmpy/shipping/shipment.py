@@ -81,7 +81,10 @@ class Shipment:
         for layer in image.layers.values():
             self._upload.add_file(layer.blob.digest, layer.path)
         return await self._upload.finish(
-            name, documents.documents, fingerprint=documents.fingerprint, content_digests=documents.content_digests
+            name,
+            documents.documents,
+            fingerprint=image.fingerprint or documents.fingerprint,
+            content_digests=documents.content_digests,
         )
 
 

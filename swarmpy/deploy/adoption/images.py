@@ -6,7 +6,7 @@ import contextlib
 import dataclasses
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from swarmpy.deploy.adoption import adopted_specs
 from swarmpy.deploy.uploads import finish_upload, temporary_directory
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.stack.order import StackService
+
+_MIN_LIFETIME_S: Final = 600.0
+"""An earlier upload that expires sooner is repeated, so that it outlasts the copy of the data."""
 
 
 class ImageProvider:
@@ -53,7 +56,7 @@ class ImageProvider:
         request, resolver = self._request, self._request.resolver_factory(self._client)
         builds = {short: image.name for image in request.desired.images for short in image.services}
         images: dict[str, model.AdoptedImage] = {}
-        uploads: dict[tuple[str, str], str] = {}
+        uploads = await self._earlier_uploads()
         for service in request.desired.services:
             short, named = service.short, service.spec.task.container.image
             docker_image = docker_images.get(short)
@@ -63,13 +66,13 @@ class ImageProvider:
             references = _pinned_references(named, docker_image)
             if short in builds:
                 references = [pinned for pinned in references if isinstance(await resolver.latest(pinned), str)]
-            image = await self._pull(service, references, has_copy=bool(docker_image.id))
+            key = (docker_image.id, builds.get(short) or image_name(short))
+            image = uploads.get(key) or await self._pull(service, references, has_copy=bool(docker_image.id))
             if not image and not docker_image.id:
                 raise _missing_image_error(short, is_built=short in builds)
             if not image:
-                key = (docker_image.id, builds.get(short) or image_name(short))
                 try:
-                    image = uploads[key] = uploads.get(key) or await self._upload(*key)
+                    image = uploads[key] = await self._upload(*key, is_built=short in builds)
                 except SwarmError as error:
                     if error.code is not Code.INVALID_ARGUMENT:
                         raise
@@ -85,6 +88,23 @@ class ImageProvider:
             else:
                 images[short] = model.AdoptedImage(named, image, await adopted_specs.find_tag_digest(resolver, named))
         return images
+
+    async def _earlier_uploads(self) -> dict[tuple[str, str], str]:
+        """Return the images that `--prepare` or an earlier attempt has uploaded, by Docker's ID and their name.
+
+        Docker's ID is the digest of the image's config, except in containerd's image store; see `_upload`.
+        """
+        stored = await self._client.swarm_images.list(self._request.name)
+        deadline = self._request.started_at + _MIN_LIFETIME_S
+        images = (
+            status.image for status in stored if status.is_available and not 0 < status.image.expires_at < deadline
+        )
+        return {
+            (digest, image.name): image.id
+            for image in images
+            for digest in (image.fingerprint, *(blob.digest for blob in image.blobs))
+            if digest
+        }
 
     async def _pull(self, service: StackService, references: Sequence[str], *, has_copy: bool) -> str:
         """Return the first of the references that the node can pull; empty if it can pull none."""
@@ -104,7 +124,7 @@ class ImageProvider:
                 return pinned
         return ""
 
-    async def _upload(self, image_id: str, name: str) -> str:
+    async def _upload(self, image_id: str, name: str, *, is_built: bool) -> str:
         """Export an image from Docker and upload it to the swarm. Return the uploaded image's id."""
         shipment = await start_shipment(self._client, self._request.name)
         with temporary_directory(self._listener.console) as directory:
@@ -112,6 +132,8 @@ class ImageProvider:
                 self._client.on_node(self._node_id).adoptions.save_image(image_id)
             ) as chunks:
                 image = await shipment.pack(name, partial(pack_archive_stream, chunks, shipment.known, directory))
+            if not is_built:  # a built image needs its usual fingerprint, with which the next build is compared
+                image = dataclasses.replace(image, fingerprint=image_id)
             result = await finish_upload(self._listener, shipment, name, image)
         return result.status.image.id
 

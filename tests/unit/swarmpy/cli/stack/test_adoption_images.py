@@ -8,7 +8,7 @@ from swarmpy.deploy.adoption import adopted_specs
 from swarmpy.deploy.adoption.images import ImageProvider
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model import adoption as model
-from swarmpy.model.swarm_image import repository
+from swarmpy.model.swarm_image import SwarmImage, repository
 from swarmpy.stack.builds import ComposeBuild, StackImage
 from tests.unit.swarmpy.cli.stack.test_adoption import container, plan, services
 
@@ -21,14 +21,17 @@ FULL_DISK = SwarmError(Code.RESOURCE_EXHAUSTED, "the disk is full")
 
 
 class ProviderWithoutUploads(ImageProvider):
-    async def _upload(self, image_id, name):
+    async def _upload(self, image_id, name, *, is_built):
         assert image_id
         if image_id == "incomplete":
             raise invalid("image.tar has no complete image: save it again")
         return UPLOADED
 
 
-async def provide(docker_image, *, has_build=False, is_in_registry=True, pull_error=None):
+async def provide(docker_image, *, has_build=False, is_in_registry=True, pull_error=None, stored=()):
+    async def list_images(stack):
+        return [SimpleNamespace(image=image, is_available=True) for image in stored]
+
     async def latest(name):
         return (name if "@" in name else f"{name}@{NEW}") if is_in_registry or "@" not in name else not_found(name)
 
@@ -42,11 +45,13 @@ async def provide(docker_image, *, has_build=False, is_in_registry=True, pull_er
     builds = (StackImage(ComposeBuild("."), ("web",)),) if has_build else ()
     request = SimpleNamespace(
         name="blog",
+        started_at=0.0,
         desired=SimpleNamespace(services=services("{web: {image: 'acme/web:1'}}"), images=builds),
         images=SimpleNamespace(build=False),
         resolver_factory=lambda client: SimpleNamespace(latest=latest, credentials=credentials),
     )
     client = SimpleNamespace(on_node=lambda node_id: SimpleNamespace(adoptions=SimpleNamespace(pull_image=pull_image)))
+    client.swarm_images = SimpleNamespace(list=list_images)
     provider = ProviderWithoutUploads(SimpleNamespace(warn=print), client, request, "n", print)
     image = (await provider.provide(model.ComposeProject("blog"), {"web": docker_image}))["web"]
     return image.image, "web" in adopted_specs.pulled_services({"web": image}, {"web": image.image})
@@ -87,3 +92,11 @@ async def test_an_image_whose_record_is_gone_comes_from_its_registry_or_prevents
 async def test_an_image_whose_layers_docker_has_discarded_is_named():
     with pytest.raises(SwarmError, match="Docker cannot export the image that web runs"):
         await provide(model.DockerImage("incomplete", PULLED.digests), pull_error=RATE_LIMIT)
+
+
+@pytest.mark.parametrize(
+    ("docker_id", "expires_at", "expected"), [("id", 1e6, UPLOADED), ("id", 1.0, PINNED), ("other", 1e6, PINNED)]
+)
+async def test_an_image_that_was_prepared_is_not_fetched_again(docker_id, expires_at, expected):
+    prepared = SwarmImage(UPLOADED, name="web", fingerprint=docker_id, expires_at=expires_at)
+    assert await provide(PULLED, stored=[prepared]) == (expected, True)
