@@ -128,7 +128,7 @@ def convert(
     services = child_mapping(document.mapping, "services")
     _check_not_empty(document, diagnostics)
     builds = _parse_builds(document, directory, environ, diagnostics, build=build)
-    document, services = without_build_secrets(document), convert_to_jobs(services, diagnostics)
+    document, services = without_build_secrets(document), convert_to_jobs(services)
     runtime = _parse_runtime(document, Runtime.CONTAINER, "", diagnostics)
     networks = parse_networks(document, stack, diagnostics)
     data = {

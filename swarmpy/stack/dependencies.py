@@ -21,20 +21,13 @@ from swarmpy.stack.values import COMPLETED
 _MAX_CYCLES: Final = 20
 
 
-def convert_to_jobs(services: Mapping[str, YamlNode], diagnostics: StackDiagnostics) -> dict[str, YamlNode]:
+def convert_to_jobs(services: Mapping[str, YamlNode]) -> dict[str, YamlNode]:
     """Turn services that others wait on with `service_completed_successfully` into jobs; Compose has no job mode."""
     found = dict(services)
-    for name, service in services.items():
+    for service in services.values():
         for dependency in _completion_dependencies(service):
-            job = _as_job(found[dependency]) if dependency in found else None
-            if job is None:
-                continue
-            found[dependency] = job
-            message = (
-                f"is run as a job because {name} waits for it to complete: add `deploy: {{mode: replicated-job}}` to "
-                "make that explicit"
-            )
-            diagnostics.warn_swarm_users(job, f"services.{dependency}", message)
+            if dependency in found and (job := _as_job(found[dependency])) is not None:
+                found[dependency] = job
     return found
 
 
@@ -47,13 +40,13 @@ def _completion_dependencies(service: YamlNode) -> list[str]:
 
 
 def _as_job(service: YamlNode) -> YamlNode | None:
-    """Return the service as a replicated job, or None if it sets its own mode or is malformed."""
+    """Return the service as a replicated job, or None if it sets another mode than `replicated` or is malformed."""
     keys = _keys(service)
     if keys is None:
         return None
     deploy = keys.get("deploy", YamlNode(None, service.location))
     declared = {} if deploy.value is None else _keys(deploy)
-    if declared is None or "mode" in declared:
+    if declared is None or ("mode" in declared and declared["mode"].value != enum_name(ModeKind.REPLICATED)):
         return None
     # Jobs have no rolling updates: a changed job is rerun in full.
     kept = {key: node for key, node in declared.items() if key not in ("update_config", "rollback_config")}

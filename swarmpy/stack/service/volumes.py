@@ -126,8 +126,14 @@ def parse_mounts(
                 message += f"; to mount the project's own, write `./{mount.source}`"
             message += did_you_mean(mount.source, volumes.declared)
             diagnostics.error(node_at(YamlNode(keys, keys["volumes"].location), key), f"{path}.{key}", message)
+    last = {posixpath.normpath(mount.target): (key, mount) for key, mount in found}  # as in Compose
+    for key, mount in found:
+        if last[posixpath.normpath(mount.target)][1] != mount:
+            node = node_at(YamlNode(keys, keys["volumes"].location), key)
+            diagnostics.warn(node, f"{path}.{key}", f"is ignored: a later line also mounts {mount.target}")
+    found = list(last.values())
     tmpfs = {"tmpfs": as_list(keys["tmpfs"])} if "tmpfs" in keys else {}
-    targets = {posixpath.normpath(mount.target) for _, mount in found}
+    targets = set(last)
     for key, mount in diagnostics.read_each(
         tmpfs, "tmpfs", path, lambda node: parse_tmpfs(values.text(node)), idle=True
     ):

@@ -59,7 +59,7 @@ def test_completion_dependency_becomes_a_job() -> None:
     """Compose has no word for it: its services end, and nobody starts them again."""
     document = parse(
         """
-x-common: &common {image: app, deploy: {replicas: 2, update_config: {order: start-first}}}
+x-common: &common {image: app, deploy: {mode: replicated, replicas: 2, update_config: {order: start-first}}}
 services:
   web: {<<: *common, depends_on: {migrate: {condition: service_completed_successfully}, gone: {required: false}}}
   migrate: {<<: *common, restart: "no"}
@@ -69,11 +69,7 @@ services:
     found = convert(document, "shop", directory=Path(), environ={})
     modes = {service.short: service.spec.mode for service in found.services}
     assert modes == {"migrate": ServiceMode(kind=JOB, total_completions=2), "web": ServiceMode(replicas=2)}
-    assert found.remarks == (
-        "compose.yaml:4: services.web.depends_on ignores gone: there is no such service",
-        "compose.yaml:5: services.migrate is run as a job because web waits for it to complete: add"
-        " `deploy: {mode: replicated-job}` to make that explicit",
-    )
+    assert found.remarks == ("compose.yaml:4: services.web.depends_on ignores gone: there is no such service",)
 
 
 @pytest.mark.parametrize(
