@@ -1,4 +1,4 @@
-"""Checks that refuse a renamed service or volume if data would be left behind or get a second writer.
+"""Checks that refuse a spec if data would be hidden (see `hidden_data.py`) or get a second writer.
 
 The checks apply only if the cluster has safe defaults turned on. They look at one spec at a time, so they also cover
 `docker stack deploy`. The checks in `swarmpy/stack/renames.py` look at the whole stack file.
@@ -9,20 +9,15 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from msgspec.structs import replace
-
 from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.api.hidden_data import hidden_data_problems
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
-from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model import renames
 from swarmpy.model.access import Role
-from swarmpy.model.image_volumes import is_image_volume
 from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 
 SAME_DEPLOY_S: Final = 10.0
 """Docker's CLI sends a stack's services one by one. Services created this recently count as part of the same deploy."""
@@ -46,10 +41,14 @@ def rename_conflicts(
     Args:
         others: the services that keep running, and are not declared in the same stack file as `spec`.
     """
-    if STACK_LABEL not in spec.labels or not spec.task.container.mounts or not cluster_spec(view).has_safe_defaults:
-        return
-    messages = _second_writers(spec, others) if before is None else _empty_starts(view, spec, before.effective_spec)
-    yield from (Problem(_PATH, message) for message in messages)
+    yield from hidden_data_problems(view, spec, before)
+    if (
+        before is None
+        and STACK_LABEL in spec.labels
+        and spec.task.container.mounts
+        and cluster_spec(view).has_safe_defaults
+    ):
+        yield from (Problem(_PATH, message) for message in _second_writers(spec, others))
 
 
 def _second_writers(spec: ServiceSpec, others: Iterable[Service]) -> Iterator[str]:
@@ -65,31 +64,3 @@ def _second_writers(spec: ServiceSpec, others: Iterable[Service]) -> Iterator[st
                 f"{spec.name} would be a second writer of volume {volume}, beside {other.name}, which has the same "
                 f"image and settings: {fix}; if both are meant to run, tell them apart with an environment variable"
             )
-
-
-def _empty_starts(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> Iterator[str]:
-    mounted = {mount.source for mount in spec.task.container.mounts}
-    for old in (mount for mount in renames.kept_volumes(before) if mount.source not in mounted):
-        for new in (mount for mount in renames.stack_volumes(spec) if renames.is_same_path(mount, old)):
-            # If the service already mounted the new volume at another path, that volume lacks the old volume's data.
-            is_moved = is_image_volume(old) and any(
-                mount.source == new.source for mount in before.task.container.mounts
-            )
-            is_filled = any(claim.has_data for claim in claims_by(view, "volume", new.source))
-            if new not in renames.kept_volumes(spec) or (not is_moved and (is_filled or _data_in(view, spec, new))):
-                continue
-            if claim := _data_in(view, before, old):
-                yield (
-                    f"{spec.name} would start with the {'' if is_moved else 'new, empty '}volume {new.source} at "
-                    f"{new.target}, while its data is in {claim.location}: to keep the data, give the volume "
-                    f"`name: {old.source}` in the file; to start empty, run `swarmpy service rm {spec.name}` first"
-                )
-
-
-def _data_in(view: StoreView, spec: ServiceSpec, mount: Mount) -> VolumeClaim | None:
-    """Return the record of the existing data that a replica would find in `mount`; None if there is no such data."""
-    task = replace(spec.task, container=replace(spec.task.container, mounts=(mount,)))
-    only = replace(spec, task=task)
-    implied = {other.source for other in with_known_volumes(view, only).task.container.mounts if other != mount}
-    found = replica_data(view, only)
-    return next((data.claim for data in found if data.claim.source not in implied), None)

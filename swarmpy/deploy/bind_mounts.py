@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
@@ -24,7 +24,7 @@ from swarmpy.shipping.bind_mounts import (
     decide_project_path,
 )
 from swarmpy.shipping.project_files import MountSource, Project
-from swarmpy.shipping.uploads import UploadBuilder, upload_warnings, with_uploads
+from swarmpy.shipping.uploads import UploadBuilder, ignored_files_note, upload_warnings, with_uploads
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.shared_volumes import MAX_START_NODES
 from swarmpy.stack.warning_format import format_warnings
@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.cluster import Cluster
     from swarmpy.model.service import Service
+    from swarmpy.shipping.project_volumes import ProjectVolumePlan
+    from swarmpy.stack.order import StackService
 
 
 async def resolve_bind_mounts(
@@ -44,8 +46,28 @@ async def resolve_bind_mounts(
     request: DeployRequest,
     existing: Sequence[Service],
     found: StackDiagnostics,
+    volumes: ProjectVolumePlan,
 ) -> DeployRequest:
-    """Return the request with uploads in place of the project's files that the nodes lack. Nothing is sent yet."""
+    """Return the request with volumes and uploads in place of the project's paths. Nothing is sent yet."""
+    request = _map_services(request, volumes.with_volumes)
+    request = await _resolve_uploads(listener, client, cluster, request, existing, found, volumes.refusals)
+    return _map_services(request, volumes.with_nested_volumes)
+
+
+def _map_services(request: DeployRequest, change: Callable[[StackService], StackService]) -> DeployRequest:
+    desired = replace(request.desired, services=list(map(change, request.desired.services)))
+    return replace(request, desired=desired, whole=list(map(change, request.whole)))
+
+
+async def _resolve_uploads(
+    listener: MessageListener,
+    client: Client,
+    cluster: Cluster,
+    request: DeployRequest,
+    existing: Sequence[Service],
+    found: StackDiagnostics,
+    refusals: Mapping[str, str],
+) -> DeployRequest:
     binds = [bind for service in request.desired.services for bind in bind_mounts(service)]
     if not binds:
         return request
@@ -65,14 +87,17 @@ async def resolve_bind_mounts(
             # Prefer the nodes that an adoption has chosen for the service, if they have the path.
             node_ids = decision.node_ids & listed_in(spec, START_NODES_LABEL) or decision.node_ids
             start_nodes[spec.name] = node_ids & start_nodes.get(spec.name, node_ids)
-    for warning in format_warnings(notes.warnings):
-        listener.warn(f"Warning: {warning}")
-    builder = UploadBuilder(request.name, project, request.desired.services, found)
+    specs = {service.name: service.effective_spec for service in existing}
+    builder = UploadBuilder(request.name, project, request.desired.services, found, specs, refusals)
     built = await asyncio.to_thread(builder.build, uploaded)
     may_write = cluster.spec.has_safe_defaults and cluster.feature_level >= features.WRITABLE_FILES
     for bind, upload in built:
         for warning in upload_warnings(bind, upload.files, is_new=not planner.is_uploaded(bind), may_write=may_write):
             found.warn(bind.node, bind.path, warning)
+        if upload.files.ignored:
+            notes.warn(bind.node, bind.path, ignored_files_note(bind, upload.files, project.display(bind.source)))
+    for warning in format_warnings(notes.warnings):
+        listener.warn(f"Warning: {warning}")
     parts = {part.name: part for _, upload in built for part in upload.parts}
     data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
     services = [with_uploads(service, built, may_write=may_write) for service in request.desired.services]

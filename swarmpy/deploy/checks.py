@@ -11,6 +11,7 @@ from swarmpy.deploy.adoption.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
 from swarmpy.deploy.discovery import check_discovery
 from swarmpy.deploy.preparation import check_volumes
+from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
 from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.deploy.state import list_stack_services
@@ -49,7 +50,8 @@ async def check_stack(
     adoption = None if request.take_over else await fetch_adoption(client, cluster, name)
     if adoption is not None:
         request = await apply_adoption(listener, request, adoption, existing, resolver)
-    request = await resolve_bind_mounts(listener, client, cluster, request, existing, found)
+    volumes = await plan_project_volumes(client, cluster, request, existing)
+    request = await resolve_bind_mounts(listener, client, cluster, request, existing, found, volumes)
     if not request.take_over:
         await check_first_use(client, cluster, request, existing, adoption)
     if cluster.spec.has_safe_defaults:
@@ -63,12 +65,12 @@ async def check_stack(
     # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
     if not existing and not request.take_over:
         notes += stale_address_warnings(request.desired, {}, (), cluster.spec)
-    for note in notes:
+    for note in (*volumes.notes, *notes):
         listener.warn(f"Note: {note}")
     if request.strict:
         found.make_strict()
     found.raise_if_any()
-    for warning in format_warnings(found.warnings):
+    for warning in (*volumes.warnings, *format_warnings(found.warnings)):
         listener.warn(f"Warning: {warning}")
     return replace(request, desired=with_labels(request.desired, group_labels))
 

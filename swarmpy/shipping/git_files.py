@@ -51,6 +51,11 @@ class TrackedFiles:
         has_dot_env = ".env" not in self and (self._directory / ".env").is_file()
         return sorted({*found, ".env"} if has_dot_env else found)
 
+    def ignored(self) -> list[str]:
+        """Return the paths that Git ignores: first the files, and then the directories, which end with a slash."""
+        found = self._list("", "--others", "--ignored", "--exclude-standard", "--directory")
+        return sorted(found, key=lambda path: (path.endswith("/"), path))
+
     def _add_repository(self, prefix: str) -> None:
         for line in self._list(prefix, "--stage"):
             details, _, name = line.partition("\t")

@@ -8,14 +8,16 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePath
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.engines import SERVER_MARKERS, is_changing_file
+from swarmpy.model.engines import SERVER_MARKERS, is_changing_file, is_disposable_file, is_in_disposable
 from swarmpy.model.mounts import PLACEHOLDER_FILES
 from swarmpy.shipping.git_files import TrackedFiles, find_work_tree
 from swarmpy.units import human_bytes
+
+_DEVELOPER_FILES: Final = (".DS_Store", ".idea", ".vscode", ".venv", "venv", ".tox", ".coverage", ".hypothesis")
 
 
 class MutableDataError(SwarmError):
@@ -45,7 +47,8 @@ class SourceFiles:
 
     Attributes:
         is_tracked: only the files that Git tracks were read.
-        untracked: the paths that were left out because Git does not track them. Paths that Git ignores are not listed.
+        untracked: the paths that were left out because Git does not track them.
+        ignored: the paths that were left out because Git ignores them, if a service may need them.
         remarks: warnings about other ways in which the mount will not work as the user may expect.
     """
 
@@ -53,6 +56,7 @@ class SourceFiles:
     is_tracked: bool = False
     untracked: Sequence[str] = ()
     remarks: Sequence[str] = ()
+    ignored: Sequence[str] = ()
 
     @property
     def is_directory(self) -> bool:
@@ -132,7 +136,9 @@ class Project:
             for path in tracked.empty_submodules
         )
         untracked = [path for path in tracked.untracked() if not _is_below(path.rstrip("/"), source.hidden)]
-        return SourceFiles(entries, is_tracked=True, untracked=untracked, remarks=remarks)
+        ignored = [path for path in tracked.ignored() if not _is_below(path.rstrip("/"), source.hidden)]
+        ignored = [path for path in ignored if path not in untracked and _may_be_needed(path)]
+        return SourceFiles(entries, is_tracked=True, untracked=untracked, remarks=remarks, ignored=ignored)
 
     def _tracked_files(self, source: MountSource) -> TrackedFiles | None:
         """Return the Git-tracked files of a directory if only those are to be uploaded, or None to upload all files.
@@ -204,6 +210,19 @@ def printable(path: str) -> str:
     return path if path.isprintable() else ascii(path)
 
 
+def find_content(directory: Path, covered: Collection[str]) -> str:
+    """Return the relative path of a file in a directory, other than a placeholder; empty if it has none.
+
+    A subdirectory that cannot be read counts as a file. The paths in `covered` are skipped.
+    """
+    try:
+        files = _walk(MountSource(directory, False, frozenset(covered)), None)
+        names = (found.relative for found in files if not stat.S_ISDIR(found.status.st_mode))
+        return next((name for name in names if not _is_placeholder(PurePath(name).name)), "")
+    except OSError as error:
+        return os.path.relpath(error.filename or directory, directory)
+
+
 def _walk(source: MountSource, tracked: TrackedFiles | None) -> Iterator[_Found]:
     """Yield everything below a directory that is to be sent, as it is on disk now. Links are not followed."""
     pending = [""]
@@ -242,7 +261,7 @@ def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
     """
     files = {os.fsdecode(entry.path): entry.data for entry in entries if not stat.S_ISDIR(entry.mode)}
     names = {path: PurePath(path).name for path in files}
-    content = [path for path, name in names.items() if name not in PLACEHOLDER_FILES and not _is_readme(name)]
+    content = [path for path, name in names.items() if not _is_placeholder(name)]
     if not content:
         tracked = f"only {printable(min(files))}" if files else "no files"
         raise MutableDataError(f"is a directory in which Git tracks {tracked}")
@@ -259,8 +278,15 @@ def _leaves_mount(entry: TreeEntry) -> bool:
     return stat.S_ISLNK(entry.mode) and os.path.normpath(b"%b/../%b" % (entry.path, entry.data)).split(b"/")[0] == b".."
 
 
-def _is_readme(name: str) -> bool:
-    return name.lower().partition(".")[0] == "readme"
+def _is_placeholder(name: str) -> bool:
+    return name in (*PLACEHOLDER_FILES, ".DS_Store") or name.lower().partition(".")[0] == "readme"
+
+
+def _may_be_needed(ignored: str) -> bool:
+    """Return whether a path that Git ignores may matter to a service, unlike caches, logs and a developer's tools."""
+    name = PurePath(ignored).name
+    is_tool = name in _DEVELOPER_FILES or name.endswith((".swp", "~", ".egg-info"))
+    return not (is_tool or is_in_disposable(f"project/{ignored}") or is_disposable_file(name))
 
 
 def _is_below(relative: str, directories: Collection[str]) -> bool:

@@ -14,8 +14,9 @@ import msgspec
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, pack_tree
 from swarmpy.errors import SwarmError
 from swarmpy.model.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
+from swarmpy.model.replaced_mounts import keeping_edit, storage_by_target
 from swarmpy.model.secret import MAX_SECRET_BYTES, SecretSpec
-from swarmpy.model.spec import STACK_LABEL, FileReference, Mount
+from swarmpy.model.spec import STACK_LABEL, FileReference, Mount, ServiceSpec
 from swarmpy.shipping.bind_mounts import BindMount, abbreviate, archive_name, slug, volume_edit
 from swarmpy.shipping.project_files import MountSource, MutableDataError, Project, SourceFiles, printable
 from swarmpy.stack.configs_secrets import SECRET, StackConfigOrSecret
@@ -39,10 +40,23 @@ class UploadBuilder:
     """Packs the local files of a stack's bind mounts into archives, to be uploaded to the swarm.
 
     The methods do blocking I/O. They record problems in `found` instead of raising them.
+
+    Args:
+        deployed: the specs of the stack's deployed services, by name.
+        refusals: see `ProjectVolumePlan`.
     """
 
-    def __init__(self, stack: str, project: Project, services: Iterable[StackService], found: StackDiagnostics) -> None:
+    def __init__(
+        self,
+        stack: str,
+        project: Project,
+        services: Iterable[StackService],
+        found: StackDiagnostics,
+        deployed: Mapping[str, ServiceSpec],
+        refusals: Mapping[str, str],
+    ) -> None:
         self._stack, self._project, self._found = stack, project, found
+        self._deployed, self._refusals = deployed, refusals
         mounts = (mount for service in services for mount in service.spec.task.container.mounts)
         self._volumes = {mount.source.removeprefix(f"{stack}_") for mount in mounts}
         self._uploads: dict[str, Upload] = {}
@@ -89,6 +103,12 @@ class UploadBuilder:
     def _data_message(self, bind: BindMount, cause: str) -> str:
         written, source = self._written(bind), Path(bind.source)
         volume = self._suggest_volume(bind.source)
+        problem = f"{written} {self._refusals.get(bind.source, f'is on no node, and {cause}')}."
+        deployed = self._deployed.get(bind.service.spec.name)
+        old = storage_by_target(deployed).get(bind.target) if deployed else None
+        if old is not None and old.mount is not None and old.mount.source not in ("", bind.mount.source):
+            edit = keeping_edit(self._stack, old.mount)
+            return f"{problem}\n    The service now mounts {old.mount.source} there: to keep that data, {edit}"
         if source.is_file():
             directory = f"/var/lib/{volume}"
             fix = (
@@ -96,7 +116,7 @@ class UploadBuilder:
             )
         else:
             fix = volume_edit(bind, volume)
-        lines = [f"{written} is on no node, and {cause}.", f"To keep data there, write {fix}."]
+        lines = [problem, f"To keep data there, write {fix}."]
         if not bind.mount.read_only:
             command = shlex.join(["swarmpy", "volume", "import", "--node", "NODE", f"{self._stack}_{volume}", written])
             lines += [f"A new volume is empty: fill it first with `{command}`."] if source.is_dir() else []
@@ -104,7 +124,7 @@ class UploadBuilder:
                 lines.append(f"If the service only reads it, write {bind.edit(written, read_only=True)}.")
             else:
                 lines.append("To send files, create them and add `:ro`.")
-            lines.append(_ADOPT)
+            lines += [] if self._deployed else [_ADOPT]
         return "\n    ".join(lines)
 
     def _suggest_volume(self, source: str) -> str:
@@ -152,6 +172,13 @@ def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool, may_wr
             f"is sent without {abbreviate(missing)}, which Git does not track: `git add` or mount what is needed"
         )
     return warnings
+
+
+def ignored_files_note(bind: BindMount, files: SourceFiles, relative: str) -> str:
+    """Return a note on the files that are not sent because Git ignores them. `relative` is the mount's source."""
+    names = [printable(path.rstrip("/")) for path in files.ignored]
+    entry = bind.edit(f"{relative}/{names[0]}", f"{bind.target}/{names[0]}", read_only=True)
+    return f"is sent without {abbreviate(names)}, which Git ignores: to send such a path, add {entry}"
 
 
 def with_uploads(

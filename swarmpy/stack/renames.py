@@ -10,8 +10,9 @@ from dataclasses import replace
 
 from swarmpy.errors import Problem
 from swarmpy.model import renames
-from swarmpy.model.image_volumes import own_volumes
-from swarmpy.model.spec import Mount, ServiceSpec
+from swarmpy.model.image_volumes import own_volumes, with_image_volumes
+from swarmpy.model.replaced_mounts import keeping_edit, replaced_mounts
+from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.stack.diagnostics import StackDiagnostic
 from swarmpy.stack.order import StackService
@@ -37,8 +38,10 @@ def check_renames(
     # Several files can each deploy part of one stack, so a deployed service that this file lacks may come from another
     # file. Assume that it came from this file only with `prune`, or if this file declares some other deployed service.
     is_same_file = prune or not declared_names.isdisjoint(deployed_names)
+    # Another deployed service that shares the data does not give it to the renamed one.
+    added = (spec for spec in declared if spec.name not in deployed_names)
     mounted = {
-        mount.source for spec in declared for mount in spec.task.container.mounts if not renames.is_per_service(mount)
+        mount.source for spec in added for mount in spec.task.container.mounts if not renames.is_per_service(mount)
     }
     for service in (service for service in chosen if service.spec.name not in deployed_names):
         for old in leftovers:
@@ -49,20 +52,19 @@ def check_renames(
                 is_rename = renames.is_taken_over(mount, old, service.spec, is_same_file=is_same_file)
                 if is_rename or mount.type is MountType.VOLUME:
                     yield from _located(service, _two_writers(old, mount), is_remark=not is_rename)
-            for mount in _replaced_volumes(old, service.spec):
-                if mount.source not in mounted:
+            for mount in _replaced_data(old, service.spec):
+                if mount.source not in mounted or mount.options.get("subpath"):
                     is_remark = not (is_same_file and has_safe_defaults)
                     yield from _located(service, _empty_start(old, mount), is_remark=is_remark)
 
 
-def _replaced_volumes(old: ServiceSpec, new: ServiceSpec) -> Iterator[Mount]:
-    """Yield the volumes of `old` that `new`, with the same image, would replace with new named or anonymous volumes."""
-    for mount in renames.kept_volumes(old) if renames.has_same_image(old, new) and not new.mode.kind.is_job else ():
-        there = next((other for other in new.task.container.mounts if renames.is_same_path(other, mount)), None)
-        if there is None or not there.source:
-            if mount in own_volumes(old).values():
-                yield mount
-        elif there in renames.stack_volumes(new):
+def _replaced_data(old: ServiceSpec, new: ServiceSpec) -> Iterator[Mount]:
+    """Yield the volumes and directories of `old` in whose place `new`, with the same image, would have new storage."""
+    if not renames.has_same_image(old, new) or new.mode.kind.is_job:
+        return
+    # The new service gets image volumes of its own.
+    for mount, storage in replaced_mounts(old, with_image_volumes(new, own_volumes(old))):
+        if storage.mount is None or storage.mount.type is not MountType.BIND:
             yield mount
 
 
@@ -75,19 +77,23 @@ def _second_copy(old: ServiceSpec) -> str:
 
 
 def _two_writers(old: ServiceSpec, mount: Mount) -> str:
-    what = f"{'volume' if mount.type is MountType.VOLUME else 'directory'} {mount.source}"
     return (
-        f"service {old.name} also writes to {what}, and stays deployed although the file no longer has it: if it was "
-        "renamed, deploy with --prune, which stops it first; if both are meant to run, keep both in the file"
+        f"service {old.name} also writes to {_describe(mount)}, and stays deployed although the file no longer has "
+        "it: if it was renamed, deploy with --prune, which stops it first; if both are meant to run, keep both in "
+        "the file"
     )
 
 
 def _empty_start(old: ServiceSpec, mount: Mount) -> str:
     return (
-        f"{mount.target} would start empty, while service {old.name} has its data in volume {mount.source}: if that "
-        f"service was renamed, mount a volume with `name: {mount.source}` there, and deploy with --prune; to start "
+        f"{mount.target} would start empty, while service {old.name} has its data in {_describe(mount)}: if that "
+        f"service was renamed, {keeping_edit(old.labels[STACK_LABEL], mount)}, and deploy with --prune; to start "
         f"empty, run `swarmpy service rm {old.name}` first"
     )
+
+
+def _describe(mount: Mount) -> str:
+    return f"{'volume' if mount.type is MountType.VOLUME else 'directory'} {mount.source}"
 
 
 def _located(service: StackService, message: str, *, is_remark: bool) -> Iterator[StackDiagnostic]:

@@ -208,3 +208,31 @@ async def test_the_nodes_are_asked_for_paths(swarm, tmp_path):
     (task,) = await swarm.running("wiki_db", 1)
     assert swarm.run_in(task, "mv", "/data/state", "/data/moved").returncode == 0
     assert (shared / "data/moved").read_text() == "kept"
+
+
+DATA_COMPOSE = f"""
+x-box: &box
+  image: {IMAGE}
+  command: sleep 1000
+  stop_signal: SIGKILL
+  network_mode: none
+services:
+  db: {{<<: *box, user: "999", volumes: ["./data:/d"]}}
+  logs: {{<<: *box, user: "1000", volumes: ["./data/logs/app:/l"]}}
+  web: {{<<: *box, volumes: [".:/app:ro"]}}
+"""
+
+
+async def test_a_missing_directory_becomes_a_volume_that_its_users_can_write_to(swarm, tmp_path):
+    write_files(
+        tmp_path / "files", {"compose.yaml": DATA_COMPOSE, "deploy/compose.yaml": DATA_COMPOSE.replace('"./', '"../')}
+    )
+    run, deploy = await laptop(swarm, tmp_path, "--role=deployer", "--stack=blog"), f"{DEPLOY} compose.yaml blog"
+    assert "./data becomes a volume, which starts empty" in await run(deploy)
+    await run("service exec blog_db sh -c 'echo row >/d/rows'")
+    await run("service exec blog_logs sh -c 'echo line >/l/log'")
+    assert "blog_db would start with a new, empty volume" in await run(f"{DEPLOY} deploy/compose.yaml blog", status=1)
+    await run("stack rm blog")
+    assert "starts empty" not in await run(deploy)
+    assert await run("service exec blog_web cat /app/data/rows /app/data/logs/app/log") == "row\nline\n"
+    await run("stack rm blog")

@@ -22,11 +22,19 @@ class WritableTree(NamedTuple):
     def directory_mode(self, uid: int) -> int:
         """Return the mode of the tree's directories, for a task that starts as the user `uid`.
 
-        A task that starts as root may switch to any user, so its directories are world-writable. `/etc` and `.ssh` are
-        exceptions: sshd and logrotate refuse world-writable directories, and MySQL ignores world-writable files.
+        A task that starts as root may switch to any user.
         """
-        parts = PurePosixPath(self.target).parts
-        return 0o777 if uid == 0 and parts[1:2] != ("etc",) and ".ssh" not in parts else 0o755
+        return shared_directory_mode(self.target) if uid == 0 else 0o755
+
+
+def shared_directory_mode(target: str) -> int:
+    """Return the mode of a directory at `target` in a container, so that any user can write to it.
+
+    `/etc` and `.ssh` are exceptions: sshd and logrotate refuse world-writable directories, and MySQL ignores
+    world-writable files.
+    """
+    parts = PurePosixPath(target).parts
+    return 0o777 if parts[1:2] != ("etc",) and ".ssh" not in parts else 0o755
 
 
 def write_tree(

@@ -25,6 +25,7 @@ from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.model.validate.names import check_alias
 from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
 from swarmpy.shipping.project_files import printable
+from swarmpy.shipping.project_volumes import with_mounts
 from swarmpy.stack.discovery import is_marked_for_a_proxy, mounts_docker_socket
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest
 from swarmpy.suppress import suppress_code
@@ -68,9 +69,7 @@ def with_volumes(service: StackService, paths: Sequence[AdoptedPath], directory:
     for bind in bind_mounts(service):
         if (volume := _as_volume(bind, paths, directory)) is not None:
             mounts[mounts.index(bind.mount)] = volume
-    container = msgspec.structs.replace(service.spec.task.container, mounts=tuple(mounts))
-    task = msgspec.structs.replace(service.spec.task, container=container)
-    return replace(service, spec=msgspec.structs.replace(service.spec, task=task))
+    return with_mounts(service, mounts)
 
 
 def _as_volume(bind: BindMount, paths: Sequence[AdoptedPath], directory: Path) -> Mount | None:

@@ -25,6 +25,7 @@ from swarmpy.model.states import MountType
 from swarmpy.model.update_defaults import is_database
 from swarmpy.registry.reference import is_same_reference
 from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
+from swarmpy.shipping.project_volumes import project_volume_name
 from swarmpy.stack.order import StackService, all_dependencies
 from swarmpy.stack.warning_format import join_words
 
@@ -339,7 +340,7 @@ class _Planner:
 
     def _copy_path(self, key: str, path: str, contents: model.PathContents, reason: str) -> None:
         stack = self._local.stack
-        volume = volume_name(stack, f"{stack}_dir", key or path).replace("--", "-")
+        volume = project_volume_name(stack, key or path)
         subpath = PurePosixPath(path).name if contents.is_file else ""
         self._paths.append(model.AdoptedPath(key, path, volume, subpath, is_copied=True))
         self._add(model.DataCopy(volume, path, {STACK_LABEL: stack}), f"{path}, which {reason},")

@@ -178,7 +178,7 @@ class ContainerExecutor:
         self._open_log(assignment, (user.uid, user.gid))
         await self._image_volumes.require_names(assignment, image, root)
         assignment = await self._refiller.before_mounting(assignment, files, root)
-        mounts = await self._preparer.mounts.prepare(assignment, image, root)
+        mounts = await self._preparer.mounts.prepare(assignment, image, root, (user.uid, user.gid))
         await self._refiller.after_mounting(assignment, files, root)
         mounts = await self._preparer.sync_tmpfs_modes(root, mounts)
         mounts += await self._preparer.provide_secrets_and_configs(assignment)

@@ -17,22 +17,26 @@ from swarmpy.model.hook import owner_name
 from swarmpy.model.mounts import normalize_path, writable_mounts
 from swarmpy.model.spec import ContainerSpec
 from swarmpy.model.states import MountType
+from swarmpy.model.volume import PROJECT_PATH_LABEL
 from swarmpy.model.volume_claim import slot_key
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.mounts import VolumeMount, bind_and_tmpfs_mounts, volume_mounts, with_host_flags
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.container.volume_populator import VolumePopulator
+from swarmpy.worker.executor.directories import disk_error
 from swarmpy.worker.executor.shared_storage import find_shared_mount
 from swarmpy.worker.image.types import Image
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 from swarmpy.worker.oci.mounts import mount_depth
+from swarmpy.worker.secrets.trees import shared_directory_mode
 from swarmpy.worker.templates import expand
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.inventory import find_local
 from swarmpy.worker.volume.mounts import VolumeMounts
 from swarmpy.worker.volume.plugins.mounts import PluginVolumeUse
+from swarmpy.worker.volume.project_volumes import prepare_directory
 from swarmpy.worker.volume.users import written_volumes
 
 SOURCE_TIMEOUT_S: Final = 30.0
@@ -60,9 +64,9 @@ class ContainerMountPreparer:
                 await self._populator.populate(volume.name, requested.target, root, again=True)
 
     async def prepare(
-        self, assignment: Assignment, image: Image, root: Sequence[Mount]
+        self, assignment: Assignment, image: Image, root: Sequence[Mount], owner: tuple[int, int]
     ) -> tuple[BindMountSpec | TmpfsMountSpec, ...]:
-        """Return the mounts of a container that is about to start.
+        """Return the mounts of a container that is about to start with the user and group IDs in `owner`.
 
         Its volumes stay mounted until the container has stopped and is released (`ContainerTeardown.release`).
 
@@ -71,10 +75,29 @@ class ContainerMountPreparer:
         """
         for name, copy in assignment.required_copies.items():
             await asyncio.to_thread(self._catalog.local.require_copy, name, copy)
+        await self._prepare_project_volumes(assignment, owner)
         mounts = await self._resolve(assignment, image, root, assignment.id, is_new=not assignment.local)
         if written := written_volumes(assignment, self._node()):
             await asyncio.to_thread(self._record_uses, assignment, written)
         return mounts
+
+    async def _prepare_project_volumes(self, assignment: Assignment, owner: tuple[int, int]) -> None:
+        """Make the new volumes that stand for a project's directories writable, also for services that share them."""
+        if not any(PROJECT_PATH_LABEL in mount.labels for mount in assignment.version.task.container.mounts):
+            return
+        for requested in volume_mounts(assignment, (), self._expander(assignment)):
+            if PROJECT_PATH_LABEL not in requested.volume.labels:
+                continue
+            volume = await self._catalog.provide(requested.volume)
+            if volume.driver or volume.options:
+                continue
+            path, mode = self._catalog.local.data_dir(volume.name), shared_directory_mode(requested.target)
+            try:
+                await asyncio.to_thread(
+                    prepare_directory, path, requested.subpath, None if requested.read_only else owner, mode
+                )
+            except OSError as error:
+                raise disk_error(path, error) from error
 
     async def find_shared_storage(self, assignment: Assignment, mounted: Iterable[Mapping[str, Any]]) -> str:
         """Return why a container may write to storage that other nodes share; empty if it does not.

@@ -158,7 +158,7 @@ async def test_a_renamed_volume_is_refused_until_it_keeps_its_name(project):
     write(project, db=ROWS)
     error = await refusal(project)
     assert "empty volume shop_rows at /d, while its data is in volume shop_data on node node1" in error
-    assert "`name: shop_data`" in error
+    assert "write `- data:/d`, and `data: {name: shop_data}`" in error
     write(project, "rows: {name: shop_data}", db=ROWS)
     assert "is up to date" in (await project.deploy()).out
 
@@ -194,7 +194,7 @@ async def test_a_renamed_service_must_keep_its_volume(project, old, new):
     await put(project.api.store, SERVICES, service := replace(service, image_volumes=("/d",)))  # as its node reports
     (mount,) = writable_mounts(service.effective_spec.task)
     write(project, database=new)
-    assert f"mount a volume with `name: {mount.source}` there" in await refusal(project, "--prune shop")
+    assert f"{{name: {mount.source}}}` in the top-level" in await refusal(project, "--prune shop")
     write(project, f"rows: {{name: {mount.source}}}", database=ROWS)
     await project.deploy("--prune shop")
 

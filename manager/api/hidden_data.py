@@ -1,0 +1,164 @@
+"""The guard against a spec that puts empty storage or sent files where a stack's service has its data.
+
+`swarmpy/model/replaced_mounts.py` compares the specs, and the claims say which storage has data. Rollbacks do not pass
+through this guard.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterator
+
+from msgspec.structs import replace
+
+from swarmpy.errors import Problem
+from swarmpy.manager.access.admission import may_bind
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.policy.history import earlier_versions
+from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
+from swarmpy.manager.volumes.location import claims_by, newest_first
+from swarmpy.model import features, renames
+from swarmpy.model.engines import is_scratch
+from swarmpy.model.image_volumes import is_image_volume, volume_name
+from swarmpy.model.mounts import is_on_one_node, normalize_path
+from swarmpy.model.replaced_mounts import Storage, has_disposable_data, keeping_edit, replaced_mounts, storage_by_target
+from swarmpy.model.service import Service
+from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.states import MountType, TaskState
+from swarmpy.model.volume import PROJECT_PATH_LABEL
+from swarmpy.model.volume_claim import VolumeClaim
+
+
+def hidden_data_problems(
+    view: StoreView, spec: ServiceSpec, before: Service | None, empty_paths: Collection[str] = ()
+) -> list[Problem]:
+    """Return a problem for each mount of `spec` that would hide data. `view` must include the rows of all stacks.
+
+    Args:
+        empty_paths: the bind mount sources in which no node has files. Any other may have been filled by hand.
+    """
+    if STACK_LABEL not in spec.labels or not cluster_spec(view).has_safe_defaults:
+        return []
+    replaced = [] if before is None else list(_replaced_data(view, spec, before, empty_paths))
+    return replaced or list(_unmounted_data(view, spec, before))
+
+
+def _replaced_data(
+    view: StoreView, spec: ServiceSpec, service: Service, empty_paths: Collection[str]
+) -> Iterator[Problem]:
+    before = service.effective_spec
+    for old, new in replaced_mounts(before, spec):
+        is_renamed_volume = old in renames.kept_volumes(before) and new.mount in renames.kept_volumes(spec)
+        if _is_undo(view, service, new) or not (is_renamed_volume or cluster_level(view) >= features.PROJECT_VOLUMES):
+            continue
+        what = _describe_if_empty(view, spec, before, old, new.mount, empty_paths)
+        if what and (location := _data_location(view, service, old)):
+            consent = f"run `swarmpy service rm {spec.name}` first"
+            if new.mount is not None and new.is_from_project:
+                consent += ", and mount a new named volume"
+            yield Problem(
+                new.field,
+                f"{spec.name} would start with {what} at {new.target}, while its data is in {location}: to keep the "
+                f"data, {keeping_edit(service.stack, old)}; to start without it, {consent}",
+            )
+
+
+def _is_undo(view: StoreView, service: Service, new: Storage) -> bool:
+    """Return whether the service had this storage before its last change, or in its previous version."""
+    specs = (service.previous_spec, *(entry.spec for entry in earlier_versions(view, service.id)[:1]))
+    earlier = (storage_by_target(spec).get(new.target) for spec in specs if spec is not None)
+    return any(storage is not None and storage.identity == new.identity for storage in earlier)
+
+
+def _describe_if_empty(
+    view: StoreView, spec: ServiceSpec, before: ServiceSpec, old: Mount, new: Mount | None, empty_paths: Collection[str]
+) -> str:
+    """Describe the storage that replaces `old`. Return an empty string if it may have the data."""
+    if new is None:
+        return "the project's files"
+    if new.type is MountType.BIND:
+        return f"the empty directory {new.source}" if normalize_path(new.source) in empty_paths else ""
+    if new.type is not MountType.VOLUME:
+        return "an empty tmpfs"
+    path = new.labels.get(PROJECT_PATH_LABEL)
+    if path and (new.source == old.source or "subpath" in new.options):
+        return f"another part of the volume for {path}"
+    # A volume that the service already mounts at another path has that path's data.
+    if is_image_volume(old) and any(mount.source == new.source for mount in before.task.container.mounts):
+        return f"the volume {new.source}"
+    if _claims(view, spec, new):
+        return ""
+    return f"a new, empty volume for {path}" if path else f"the new, empty volume {new.source}"
+
+
+def _data_location(view: StoreView, service: Service, mount: Mount) -> str:
+    """Return where the data of a deployed mount is; empty if it has none."""
+    is_directory = mount.type is MountType.BIND
+    if is_directory and is_scratch(mount.source):
+        return ""
+    if not service.spec.mode.kind.is_global and (is_directory or is_on_one_node(mount)):
+        claims = _claims(view, service.effective_spec, mount)
+        return next((claim.location for claim in claims if not claim.is_released), "")
+    # Global services and volumes on file servers have no claims. Only tasks that never started rule out data.
+    tasks = view.find(TASKS, "service_id", service.id)
+    has_run = not tasks or any(task.state is TaskState.RUNNING or task.exit_code is not None for task in tasks)
+    return f"{'directory' if is_directory else 'volume'} {mount.source}" if has_run else ""
+
+
+def _claims(view: StoreView, spec: ServiceSpec, mount: Mount) -> list[VolumeClaim]:
+    """Return the claims on the data in a mount, with the replicas' own first. The service may have no replicas."""
+    task = replace(spec.task, container=replace(spec.task.container, mounts=(mount,)))
+    only = replace(spec, task=task, mode=replace(spec.mode, replicas=max(spec.mode.replicas, 1)))
+    implied = {other.source for other in with_known_volumes(view, only).task.container.mounts} - {mount.source}
+    own = [data.claim for data in replica_data(view, only) if data.claim.source not in implied]
+    is_volume = mount.type is MountType.VOLUME
+    stored = claims_by(view, "volume", mount.source) if is_volume else claims_by(view, "service", spec.name.casefold())
+    return own + newest_first(claim for claim in stored if claim.has_data and claim.source == mount.source)
+
+
+def _unmounted_data(view: StoreView, spec: ServiceSpec, before: Service | None) -> Iterator[Problem]:
+    """Yield a problem for each new project volume, if the service has earlier data that the spec does not mount.
+
+    The user has not asked for a new volume, so `./data` may well mean that data. This also holds after `stack rm`.
+    """
+    deployed = {mount.source for mount in before.spec.task.container.mounts} if before else set()
+    for new in () if has_disposable_data(spec) else storage_by_target(spec).values():
+        mount = new.mount
+        if mount is None or not new.is_from_project or mount.source in deployed or _claims(view, spec, mount):
+            continue
+        if (before is None or not _is_undo(view, before, new)) and (claims := _unmounted_claims(view, spec)):
+            choices = "; ".join(_offer(view, spec.labels[STACK_LABEL], claim, mount) for claim in claims)
+            yield Problem(
+                new.field,
+                f"{mount.labels[PROJECT_PATH_LABEL]} would become a new, empty volume, while {spec.name} has data that "
+                f"it would not mount: {choices}; to start empty, mount a new named volume",
+            )
+
+
+def _unmounted_claims(view: StoreView, spec: ServiceSpec) -> list[VolumeClaim]:
+    """Return the newest claim on each volume and directory of the service that the spec lacks."""
+    storage = storage_by_target(spec)
+    mounts = [new.mount for new in storage.values() if new.mount is not None]
+    mounted = {claim.source for mount in mounts for claim in _claims(view, spec, mount)}
+    # An image volume is in no spec. It is mounted again, unless the spec has something else at its path.
+    image_volume = re.compile(rf"({re.escape(spec.name)}-[A-Za-z0-9]*-[0-9a-f]{{8}})(-\d+)?")
+    covered = {volume_name(spec.labels[STACK_LABEL], spec.name, target) for target in storage} - mounted
+    found: dict[str, VolumeClaim] = {}
+    for claim in newest_first(claims_by(view, "service", spec.name.casefold())):
+        match = image_volume.fullmatch(claim.source)
+        is_mounted = claim.source in mounted or (match is not None and match[1] not in covered)
+        if claim.has_data and not (
+            is_mounted or claim.is_released or (claim.is_directory and is_scratch(claim.source))
+        ):
+            found.setdefault(claim.source, claim)
+    return list(found.values())
+
+
+def _offer(view: StoreView, stack: str, claim: VolumeClaim, new: Mount) -> str:
+    """Return how to mount a claim's data in place of `new`, without naming a directory that the caller may not use."""
+    if claim.is_directory and not may_bind(view, current_caller(), stack, claim.source):
+        return "to keep the data in a node's directory, ask an admin"
+    kind = MountType.BIND if claim.is_directory else MountType.VOLUME
+    return f"to keep {claim.location}, {keeping_edit(stack, replace(new, type=kind, source=claim.source))}"
