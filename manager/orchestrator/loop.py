@@ -38,7 +38,7 @@ from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.members import has_members
 from swarmpy.model.service import MemberWait, Service
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import UpdateState
+from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import VerdictState, VersionVerdict
 from swarmpy.model.volume_claim import VolumeClaim
@@ -51,6 +51,9 @@ _YIELD_EVERY: Final = 100
 _JUDGED_TASKS_PER_S: Final = 10_000
 """Limits how often the verdict on a large service is computed, since each computation reads all its tasks. A service is
 large if it has more than `_YIELD_EVERY` tasks."""
+
+_MAX_PAUSES: Final = 5
+"""How many times less often a large service is judged while its tasks are starting."""
 
 _log = structlog.get_logger()
 
@@ -204,11 +207,8 @@ class Orchestrator:
         )
         findings, due_at = None, math.inf
         if needs_findings(context, is_suspect=is_suspect):
-            was_good = service.current_verdict is None or service.current_verdict.is_proven
-            count = view.count(TASKS, "service_id", service.id)
-            pause_s = count / _JUDGED_TASKS_PER_S if count > _YIELD_EVERY and not was_good else 0.0
-            due_at = self._judged_at.get(service.id, 0.0) + pause_s
-            if now >= due_at:
+            due_at = self._judgment_due_at(context)
+            if context.now >= due_at:
                 findings = await self._judge_slots(context)
                 due_at = min((finding.due_at for finding in findings), default=math.inf)
                 self._judged_at[service.id] = now
@@ -220,6 +220,19 @@ class Orchestrator:
             verdict = msgspec.structs.replace(verdict, symptoms=context.symptoms.oldest())
         verdict = verdict and _storable(verdict, level)
         return None if verdict == service.verdict else verdict
+
+    def _judgment_due_at(self, context: ServiceContext) -> float:
+        """Return when a service's slots may be judged again. Only a large service has to wait."""
+        verdict, tasks = context.service.current_verdict, context.tasks()
+        if len(tasks) <= _YIELD_EVERY or verdict is None or verdict.is_proven:
+            return 0.0
+        judged_at, pause_s = self._judged_at.get(context.service.id, 0.0), len(tasks) / _JUDGED_TASKS_PER_S
+        if context.now >= judged_at + pause_s:
+            states = {task.state for task in tasks}
+            # While tasks are starting and none has stopped, a verdict is unlikely, and judging would slow their start.
+            if min(states) < TaskState.RUNNING and not max(states).is_stopped:
+                return min(context.now + pause_s, judged_at + _MAX_PAUSES * pause_s)
+        return judged_at + pause_s
 
     async def _judge_slots(self, context: ServiceContext) -> list[Finding]:
         """Judge each slot of a service, and record its symptoms."""

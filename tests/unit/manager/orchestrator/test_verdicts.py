@@ -344,3 +344,14 @@ async def test_a_pending_verdict_has_the_start_of_its_symptom_and_is_written_onc
         assert world.cluster.service("web") == service
         verdict, _ = await world.decided()
         assert (verdict.state, verdict.symptoms) == (GOOD, ())
+
+
+async def test_a_large_service_is_judged_although_one_task_never_starts():
+    async with new_world() as world:
+        world.cluster = FakeCluster(
+            world.store,
+            world.clock,
+            lambda task: TaskBehavior.PREPARING if task.slot == 1 else TaskBehavior.NEVER_READY,
+        )
+        await world.deploy(stalls(Reason.SMOKE_TEST_FAILED.value), replicas=101)
+        assert (await world.decided(within_s=33))[0].reason == Reason.SMOKE_TEST_FAILED
