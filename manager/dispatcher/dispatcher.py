@@ -450,6 +450,8 @@ class Dispatcher:
             session.forget_stopped(after.id)
         if before is None or before.node_id != after.node_id or before.desired_state != after.desired_state:
             self._rate_limiter.mark_dirty(session, after.id, is_urgent=is_urgent(after, self.view))
+            if after.is_wanted and not self.view.count(TASKS, "node_id", ""):
+                self._rate_limiter.end_burst()
         elif before.accepts_data != after.accepts_data:
             self._rate_limiter.mark_dirty(session, after.id)
 

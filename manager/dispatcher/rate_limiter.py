@@ -46,6 +46,7 @@ class AssignmentRateLimiter:
         self._clock = clock
         self._tokens = BURST_MESSAGES
         self._marked = 0
+        self._tasks_per_interval = 0.0
         self._queue: OrderedDict[WorkerSession, float] = OrderedDict()  # value: the monotonic deadline of its wait
         self._is_used = asyncio.Event()
 
@@ -63,18 +64,21 @@ class AssignmentRateLimiter:
             self._is_used.set()
         session.mark_dirty(task_id)
 
+    def end_burst(self) -> None:
+        """Return to the full rate, because every task has a node and the waiting messages will get no fuller."""
+        self._marked, self._tasks_per_interval = 0, 0.0
+
     async def run(self) -> None:
         """Refill the token bucket and release queued sessions, until cancelled."""
         while True:
             await self._is_used.wait()
-            tasks_per_interval = 0.0
+            self._tasks_per_interval = 0.0
             while self._tokens < BURST_MESSAGES:
                 await self._clock.sleep(REFILL_INTERVAL_S)
-                tasks_per_interval += _SMOOTHING * (self._marked - tasks_per_interval)
+                self._tasks_per_interval += _SMOOTHING * (self._marked - self._tasks_per_interval)
                 self._marked = 0
-                self._tokens = min(
-                    BURST_MESSAGES, self._tokens + max(MIN_REFILL_TOKENS, MAX_REFILL_TOKENS - round(tasks_per_interval))
-                )
+                refill = max(MIN_REFILL_TOKENS, MAX_REFILL_TOKENS - round(self._tasks_per_interval))
+                self._tokens = min(BURST_MESSAGES, self._tokens + refill)
                 self._release_sessions()
             self._is_used.clear()
 

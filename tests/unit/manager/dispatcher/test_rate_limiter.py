@@ -108,6 +108,16 @@ async def test_queue_drains_slowly_under_load_and_quickly_afterwards() -> None:
         assert not any(session.has_pending_assignments for session in some.sessions)
 
 
+async def test_queue_drains_at_the_full_rate_once_all_tasks_have_nodes() -> None:
+    async with paced(2 * BURST_MESSAGES) as some:
+        some.mark_all("a")
+        await some.rounds(1)
+        some.served()
+        some.pacing.end_burst()
+        await some.rounds(1)
+        assert len(some.served()) == MAX_REFILL_TOKENS
+
+
 async def test_wait_is_shorter_than_the_orchestrators_timeout() -> None:
     rounds = round(MAX_WAIT_S / REFILL_INTERVAL_S) + 1
     async with paced(BURST_MESSAGES + rounds * MIN_REFILL_TOKENS + MAX_REFILL_TOKENS) as some:
