@@ -47,6 +47,7 @@ class Reason(enum.StrEnum):
     OUT_OF_MEMORY = "out_of_memory"
     OUT_OF_PROCESSES = "out_of_processes"
     UNHEALTHY = "unhealthy"
+    NOT_HEALTHY_YET = "not_healthy_yet"  # the health check fails, and has not passed since the start
     LISTENS_ELSEWHERE = "listens_elsewhere"
     AWAITS_EXPOSED_PORT = "awaits_exposed_port"
     SMOKE_TEST_FAILED = "smoke_test_failed"

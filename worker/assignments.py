@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
+from swarmpy.model.check_context import CheckContext
 from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig, PortBinding
 from swarmpy.model.endpoints import PortHistory, SmokeTest
 from swarmpy.model.health_policy import HealthPolicy
@@ -85,6 +86,7 @@ class Assignment(Model, frozen=True):
     accepts_data: bool = False
     restart: LocalRestartPolicy | None = None
     health: HealthPolicy | None = None
+    check_context: CheckContext | None = None
 
     @property
     def task_slot(self) -> SlotId:
@@ -148,6 +150,7 @@ class UnresolvedAssignment:
     accepts_data: bool = False
     restart: LocalRestartPolicy | None = None
     health: HealthPolicy | None = None
+    check_context: CheckContext | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,6 +236,7 @@ def _resolve_task(row: UnresolvedAssignment, known: AssignmentReferences) -> Ass
         first_start_s=row.first_start_s,
         accepts_data=row.accepts_data,
         restart=row.restart,
+        check_context=row.check_context,
         health=row.health,
     )
 
@@ -262,6 +266,9 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
     withdrawn_at = old.withdrawn_at if old.must_stop and old.withdrawn_at else new.withdrawn_at
     # Keep the old port history if the new one is empty, which may just mean that the task's predecessor was deleted.
     history = old.port_history if new.port_history in (None, PortHistory()) else new.port_history
+    context = new.check_context or old.check_context
+    if context and old.check_context and old.check_context.origins:  # a running program keeps its hosts
+        context = msgspec.structs.replace(context, origins=old.check_context.origins)
     merged = msgspec.structs.replace(
         old,
         desired_state=new.desired_state,
@@ -274,6 +281,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         version=new.version if _count_image_volumes(new) > _count_image_volumes(old) else old.version,
         accepts_data=old.accepts_data or new.accepts_data,
         restart=new.restart,
+        check_context=context,
         health=new.health,
     )
     return None if merged == old else merged

@@ -20,6 +20,7 @@ from swarmpy.model.job import Run
 from swarmpy.model.members import member_names
 from swarmpy.model.node import Node
 from swarmpy.model.reboot import NodeReboot, RebootStep
+from swarmpy.model.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.rollout_progress import failed_hook
 from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route_status import CertificateStatus
@@ -398,7 +399,10 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
     elif task.status_reason == Reason.OUT_OF_PROCESSES:
         fix = f"correct the program, or limit it with `swarmpy service update --limit-pids NUMBER {name}`"
     elif task.status_reason == Reason.UNHEALTHY:
-        fix = f"read `swarmpy service logs {name}`; if the program starts slowly, raise --health-start-period"
+        fix = f"read `swarmpy service logs {name}`, and correct the program or its health check"
+        check = service.spec.task.container.healthcheck
+        if not task.ready_since and not (check and check.start_period_s >= DEFAULT_DEADLINE_S):
+            fix = f"{fix}; if the program only starts slowly, raise --health-start-period"
     elif task.has_program_fault:
         fix = "have an admin repair the task's node; `swarmpy info` there has the details"
     elif task.status_reason in COMMAND_REASONS:

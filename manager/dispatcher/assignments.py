@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.dispatcher.returns import may_keep_serving
+from swarmpy.manager.policy.check_context import check_context
 from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.health import health_policy
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
@@ -255,6 +256,8 @@ class AssignmentTracker:
             assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, to_proto(restart)))
         if service is not None and task.occupies_node and (health := health_policy(view, service, task)) is not None:
             assigned.health.CopyFrom(cast(pb.HealthPolicy, to_proto(health)))
+        if service is not None and task.is_wanted and cluster_level(view) >= features.HEALTH_POLICIES:
+            assigned.check_context.CopyFrom(cast(pb.CheckContext, to_proto(check_context(service, task))))
         if version is not None and version.ports:
             slot_tasks = view.find(TASKS, "slot", task.slot_key)
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}

@@ -107,7 +107,7 @@ def first_request(spec: ServiceSpec) -> SmokeTest | None:
     Ports that expect TLS or a PROXY header are skipped. So are ports that may belong to a database or a broker: Redis
     logs an HTTP request as an attack.
     """
-    tests = list(map(_route_request, spec.routes))
+    tests = list(map(route_request, spec.routes))
     ports = [port for port in spec.endpoint.ports if port.transport is Transport.TCP]
     ingress = [port for port in ports if port.publish and port.mode is PublishMode.INGRESS]
     tests += (SmokeTest(port.target, is_http=True) for port in ingress if is_web_port(port))
@@ -124,7 +124,7 @@ def entry_point_requests(spec: ServiceSpec) -> dict[str, SmokeTest]:
 
     The caller must send a request only if its `is_http` is set.
     """
-    tests = {f"route {route.address}": _route_request(route) for route in spec.routes if not route.maintenance}
+    tests = {f"route {route.address}": route_request(route) for route in spec.routes if not route.maintenance}
     for port in spec.endpoint.ports:
         if port.publish and port.transport is Transport.TCP:
             name = f"published port {port.published}" if port.published else f"port {port.target} of {spec.name}"
@@ -134,7 +134,7 @@ def entry_point_requests(spec: ServiceSpec) -> dict[str, SmokeTest]:
     return {name: replace(test, is_http=False) if test.port in skipped else test for name, test in tests.items()}
 
 
-def _route_request(route: RouteSpec) -> SmokeTest:
+def route_request(route: RouteSpec) -> SmokeTest:
     path, prefix = ("/", route.path.rstrip("/")) if route.strip_prefix else (route.path, "")
     scheme = "http" if route.tls is TlsMode.OFF else "https"
     return SmokeTest(route.port, route.host.replace("*", "www"), path, scheme=scheme, prefix=prefix, is_http=True)

@@ -19,7 +19,7 @@ from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.masking import HIDDEN, ValueMasker, is_plain_path
 from swarmpy.model.payloads import archives, split_payload_id
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task, TaskStatus
+from swarmpy.model.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.security import sealing
 
@@ -61,17 +61,24 @@ class QuoteMasker:
 
     def mask_status(self, view: StoreView, task: Task, status: TaskStatus) -> TaskStatus:
         """Return a status with the output of the task's program and of its checks masked."""
-        has_exited = status.exit_code is not None and status.reason != Reason.OUT_OF_MEMORY
-        if status.error and (has_exited or status.reason == Reason.UNHEALTHY):
-            outcome, separator, output = status.error.partition(": ")
-            status = replace(status, error=outcome + separator + self.mask(view, task, output))
-        # Only a running task's reason can quote a check's output. Before it runs, the text is the node's own error, and
-        # while ports are closed, it only names those ports.
-        if status.not_ready_reason and status.state is TaskState.RUNNING and not status.closed_ports:
+        if status.error:
+            status = replace(status, error=self._mask_error(view, task, status))
+        if (history := status.local_restarts) is not None:
+            status = replace(status, local_restarts=replace(history, error=self._mask_error(view, task, history)))
+        # Any other text of a task that is not running is the node's own error. While ports are closed, it names them.
+        fails_check = status.reason in (Reason.NOT_HEALTHY_YET, Reason.UNHEALTHY)
+        if status.not_ready_reason and (fails_check or (status.state is TaskState.RUNNING and not status.closed_ports)):
             prefix = UNHEALTHY_PREFIX if status.not_ready_reason.startswith(UNHEALTHY_PREFIX) else ""
             output = status.not_ready_reason.removeprefix(prefix)
             status = replace(status, not_ready_reason=prefix + self.mask(view, task, output))
         return status
+
+    def _mask_error(self, view: StoreView, task: Task, ended: TaskStatus | LocalRestarts) -> str:
+        has_exited = ended.exit_code is not None and ended.reason != Reason.OUT_OF_MEMORY
+        if not has_exited and ended.reason != Reason.UNHEALTHY:
+            return ended.error
+        outcome, separator, output = ended.error.partition(": ")
+        return outcome + separator + self.mask(view, task, output)
 
 
 def masked_lines(view: StoreView, task: Task, lines: Iterable[str], *, for_log_reader: bool = False) -> tuple[str, ...]:

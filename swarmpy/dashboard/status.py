@@ -18,6 +18,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.states import Availability, RunState, TaskState, UpdateState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.task_waits import find_waits
+from swarmpy.reasons import Reason
 
 
 class BadgeColor(enum.StrEnum):
@@ -158,7 +159,8 @@ def task_waits(mirror: ClusterMirror, service: Service, now: float) -> dict[str,
 def _is_starting(task: Task) -> bool:
     """Return whether a task is on its way to becoming ready, with no sign of a problem."""
     is_blocked = task.state <= TaskState.PENDING and bool(task.pending_reason)
-    return task.is_wanted and not (task.ready or is_blocked or task.restarts or task.not_ready_reason)
+    has_problem = task.not_ready_reason and task.status_reason != Reason.NOT_HEALTHY_YET
+    return task.is_wanted and not (task.ready or is_blocked or task.restarts or has_problem)
 
 
 def task_badge(mirror: ClusterMirror, task: Task) -> Badge:

@@ -7,6 +7,7 @@ most once per interval.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
@@ -20,6 +21,8 @@ from swarmpy.worker.machine.listening_ports import Listener
 TIMED_OUT: Final = -1
 """The exit code of a check that timed out."""
 _INITIAL_DELAY_S: Final = 0.050
+_FIRST_OUTPUT_HOLD_S: Final = 2.0
+_MAX_OUTPUT_HOLD_S: Final = 300.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +111,26 @@ class HealthCheckStateMachine:
         return min(delay_s, max(_INITIAL_DELAY_S, self._counts_from_s - now_s))
 
 
+class _OutputThrottle:
+    """Limits how often a failing check's output changes, because each change is a write to the managers' log.
+
+    Many checks print a time or a duration. So an output is kept for twice as long as the one before it, or until the
+    verdict changes.
+    """
+
+    def __init__(self) -> None:
+        self._verdict, self._output = HealthState.STARTING, ""
+        self._hold_s, self._held_until_s = _FIRST_OUTPUT_HOLD_S, -math.inf
+
+    def choose(self, verdict: HealthState, output: str, now_s: float) -> str:
+        if verdict is not self._verdict:
+            self._verdict, self._hold_s, self._held_until_s = verdict, _FIRST_OUTPUT_HOLD_S, -math.inf
+        if output != self._output and now_s >= self._held_until_s:
+            self._output, self._held_until_s = output, now_s + self._hold_s
+            self._hold_s = min(2 * self._hold_s, _MAX_OUTPUT_HOLD_S)
+        return self._output
+
+
 async def run_probe_loop(
     machine: HealthCheckStateMachine,
     probe: Callable[[], Awaitable[ProbeResult]],
@@ -120,12 +143,13 @@ async def run_probe_loop(
         machine: schedules the probes and evaluates their results.
         probe: runs one probe; returns within the check's timeout.
         clock: the time source for scheduling.
-        report: called after each probe with the verdict and the last failure's output.
+        report: called after each probe with the verdict and a recent failure's output.
     """
+    outputs = _OutputThrottle()
     while True:
         delay_s = machine.next_probe_s - clock.monotonic()
         if delay_s > 0:
             await clock.sleep(delay_s)
         result = await probe()
         machine.record(result, clock.monotonic())
-        report(machine.verdict, machine.output)
+        report(machine.verdict, outputs.choose(machine.verdict, machine.output, clock.monotonic()))

@@ -11,7 +11,7 @@ from swarmpy.aio.http_probe import abort_connection, http_get
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.endpoints import HostPort, TargetPort, Transport
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
-from swarmpy.worker.health.probe import ProbeResult
+from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult
 from swarmpy.worker.machine.listening_ports import datagram_ports, tcp_listeners
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.transient_errors import SHORTAGE_ERRNOS
@@ -86,7 +86,8 @@ async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
     if status:
         return ProbeResult(200 <= status < 400, f"{request}: status {status}", http_status=status)
     if isinstance(error, TimeoutError):
-        return ProbeResult(False, f"no response to {request} within {check.timeout_s:g} s", is_unanswered=True)
+        output = f"no response to {request} within {check.timeout_s:g} s"
+        return ProbeResult(False, output, code=TIMED_OUT, is_unanswered=True)
     if isinstance(error, OSError) and not outcome.is_connected:
         return ProbeResult(False, _describe_connect_error(port, error), is_unanswered=True)
     if error is not None:

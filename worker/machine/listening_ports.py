@@ -6,6 +6,7 @@ import contextlib
 import socket
 import struct
 from collections.abc import Collection, Mapping, Set
+from ipaddress import ip_address
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -31,6 +32,10 @@ class Listener(NamedTuple):
     address: str
     port: int
     inode: int
+
+    @property
+    def is_loopback(self) -> bool:
+        return ip_address(self.address.removeprefix("::ffff:") if "." in self.address else self.address).is_loopback
 
 
 def tcp_listeners() -> list[Listener]:

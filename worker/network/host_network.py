@@ -276,7 +276,7 @@ class HostNetwork:
         if link.row.is_lan:
             self.links.lan.join(wiring.task_id, _macvlan_config(link, self._router(wiring)))
         else:
-            self.links.join_network(wiring.task_id, link.row.id, _interface(link), link.inner, link.mac)
+            self.links.join_network(wiring.task_id, link.row.id, link.interface, link.inner, link.mac)
 
     def delete_links(self, wiring: TaskNetworkConfig) -> None:
         """Delete a task's links. They would otherwise remain while other containers share the task's namespace."""
@@ -458,14 +458,10 @@ def _mesh_underlay(mesh: MeshLayout | None) -> MeshUnderlay | None:
     return MeshUnderlay(mesh.subnet, mesh.address, mesh.mtu) if mesh is not None and mesh.carries_overlays else None
 
 
-def _interface(link: NetworkLink) -> IPv4Interface:
-    return IPv4Interface(f"{link.address}/{IPv4Network(link.row.subnet).prefixlen}")
-
-
 def _macvlan_config(link: NetworkLink, router: str) -> MacvlanConfig:
     row = link.row
     gateway = IPv4Address(row.gateway) if row.gateway and row.gateway == router else None
-    return MacvlanConfig(link.inner, row.parent, _interface(link), gateway, row.macvlan_mode, link.mac, row.mtu)
+    return MacvlanConfig(link.inner, row.parent, link.interface, gateway, row.macvlan_mode, link.mac, row.mtu)
 
 
 def _local_network_address(link: NetworkLink) -> LocalNetworkAddress:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
-from ipaddress import IPv4Address, IPv4Interface, IPv4Network
+from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 
 import structlog
@@ -85,7 +85,7 @@ class TaskVipTableManager:
             raise
         if wiring.links:
             waits = VipWaitTable(sock, wiring.service_id)
-            own = tuple(IPv4Interface((link.address, IPv4Network(link.row.subnet).prefixlen)) for link in wiring.links)
+            own = tuple(link.interface for link in wiring.links)
             self._tasks[wiring.task_id] = _TaskVipTableState(
                 sock, table, waits, Conntrack(sock), wiring.service_id, own
             )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
+from ipaddress import IPv4Interface, IPv4Network
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -37,6 +38,10 @@ class NetworkLink(Model, frozen=True):
     address: str
     inner: str
     mac: str = ""
+
+    @property
+    def interface(self) -> IPv4Interface:
+        return IPv4Interface(f"{self.address}/{IPv4Network(self.row.subnet).prefixlen}")
 
 
 class TaskNetworkConfig(Model, frozen=True):

@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
+from swarmpy.model.check_context import CheckContext
 from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.health_policy import HealthPolicy
 from swarmpy.model.local_restart import LocalRestartPolicy
@@ -86,6 +87,7 @@ def _row_from_proto(task: pb.AssignedTask) -> UnresolvedAssignment:
         reports_image_volumes=task.reports_image_volumes,
         first_start_s=task.first_start_s,
         accepts_data=task.accepts_data,
+        check_context=from_proto(task.check_context, CheckContext) if task.HasField("check_context") else None,
         restart=from_proto(task.restart, LocalRestartPolicy) if task.HasField("restart") else None,
         health=from_proto(task.health, HealthPolicy) if task.HasField("health") else None,
     )

@@ -21,6 +21,7 @@ from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.health import smoke_test
+from swarmpy.worker.health.check_runner import CheckRunner
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, with_host_ports
 from swarmpy.worker.health.other_listeners import describe_listeners, may_still_open
 from swarmpy.worker.health.port_wait import ListeningPortTracker
@@ -36,6 +37,9 @@ RETRY_DELAY_S: Final = 5.0
 _MAX_RETRY_DELAY_S: Final = 600.0
 UNAVAILABLE_RETRY_DELAY_S: Final = 0.5
 """Delay before retrying a probe when the executor was unavailable."""
+
+_QUIET_START_S: Final = 3.0
+"""Most checks fail for a moment after the start, which is not worth a report."""
 
 _IN_PROBATION: Final = "listening, and gets traffic once it has stayed up for a few seconds"
 _log = structlog.get_logger()
@@ -86,12 +90,15 @@ class HealthMonitor:
             self._start_port_monitor(tracked, plan.readiness)
         elif plan.readiness is not None:
             machine = HealthCheckStateMachine(plan.readiness, self._clock.monotonic(), passed=health.ready)
-            probe = partial(self._probe, tracked, plan.readiness)
+            probe = self._runner(tracked, plan.readiness).run
             self._spawn(tracked, run_probe_loop(machine, probe, self._clock, partial(self._on_readiness, tracked)))
         health.has_checks, health.port_check = plan.ports is not None, plan.ports
         if health.awaits_smoke_test and plan.ports is None:
             health.port_check = HealthCheckConfig(HealthCheckKind.TCP)
         self._start_port_check_if_due(tracked)
+
+    def _runner(self, tracked: TrackedTask, check: HealthCheckConfig) -> CheckRunner:
+        return CheckRunner(check, partial(self._probe, tracked), lambda: tracked.assignment.check_context)
 
     def _spawn(self, tracked: TrackedTask, monitor: Coroutine[None, None, None]) -> None:
         assert self.group is not None, "monitors run while the runner does"
@@ -112,10 +119,11 @@ class HealthMonitor:
         machine = HealthCheckStateMachine(check, self._clock.monotonic(), passed=tracked.health.has_passed)
         log = tracked.health.log
         log.health = machine.verdict
+        runner = self._runner(tracked, check)
 
         async def run_probe() -> ProbeResult:
             started_at = self._clock.now()
-            result = await self._probe(tracked, check)
+            result = await runner.run()
             log.add(CheckResult(started_at, self._clock.now(), result.exit_code, result.output))
             machine.is_lenient = tracked.is_in_first_start(self._clock.now())
             return result
@@ -246,10 +254,19 @@ class HealthMonitor:
             if not tracked.assignment.local:  # an unhealthy standalone container is only reported
                 self._operations.stop_as_unhealthy(tracked, failure)
         else:
-            health.not_ready_reason, health.reason = f"not healthy yet: {output}", Reason.NONE
+            health.not_ready_reason, health.reason = f"not healthy yet: {output}", Reason.NOT_HEALTHY_YET
+            self._publish_slow_start(tracked)
         self._publish(tracked)
         if verdict is not before:
             self._on_health(tracked.assignment, verdict)
+
+    def _publish_slow_start(self, tracked: TrackedTask) -> None:
+        """Report the output of a check that has not passed yet. Managers that send no context would not mask it."""
+        status, health = tracked.status, tracked.health
+        is_slow = status.state is TaskState.STARTING and abs(self._clock.now() - status.at) >= _QUIET_START_S
+        if is_slow and tracked.assignment.check_context is not None:
+            problem, reason = health.not_ready_reason, health.reason.value
+            self._operations.publish(tracked, save=False, not_ready_reason=problem, reason=reason)
 
     def _on_readiness(self, tracked: TrackedTask, verdict: HealthState, output: str) -> None:
         tracked.health.ready = verdict is HealthState.HEALTHY and not tracked.health.is_unhealthy

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
@@ -158,7 +157,7 @@ class StartMonitor:
         if status.has_listened and status.listening_ports:
             return True, status.listening_ports
         found = await asyncio.to_thread(self._own_listeners, tracked.id, status.pid)
-        reachable = [listener for listener in found if not _is_loopback(listener.address)]
+        reachable = [listener for listener in found if not listener.is_loopback]
         listens = status.has_listened or bool(reachable)
         return listens, tuple(sorted({listener.port for listener in (reachable if listens else found)})[:_MAX_PORTS])
 
@@ -179,10 +178,6 @@ def _is_known_server(status: TaskStatus) -> bool:
     """Return whether a task is known to listen beyond loopback, from this monitor or from the probes of its ports."""
     serves_a_port = status.ready and any(port.target_port not in status.closed_ports for port in status.host_ports)
     return serves_a_port or (status.has_listened and bool(status.listening_ports))
-
-
-def _is_loopback(address: str) -> bool:
-    return ip_address(address.removeprefix("::ffff:") if "." in address else address).is_loopback
 
 
 @contextmanager

@@ -898,6 +898,7 @@ class AssignedTask(_message.Message):
     FIRST_START_S_FIELD_NUMBER: _builtins.int
     ACCEPTS_DATA_FIELD_NUMBER: _builtins.int
     RESTART_FIELD_NUMBER: _builtins.int
+    CHECK_CONTEXT_FIELD_NUMBER: _builtins.int
     HEALTH_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
@@ -940,6 +941,10 @@ class AssignedTask(_message.Message):
         """unset if the node must not restart the task in place"""
 
     @_builtins.property
+    def check_context(self) -> Global___CheckContext:
+        """set from feature level 12"""
+
+    @_builtins.property
     def health(self) -> Global___HealthPolicy:
         """unset if a failed health check kills the task, as in Docker"""
 
@@ -964,11 +969,12 @@ class AssignedTask(_message.Message):
         first_start_s: _builtins.float = ...,
         accepts_data: _builtins.bool = ...,
         restart: Global___LocalRestartPolicy | None = ...,
+        check_context: Global___CheckContext | None = ...,
         health: Global___HealthPolicy | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["health", b"health", "port_history", b"port_history", "restart", b"restart"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["check_context", b"check_context", "health", b"health", "port_history", b"port_history", "restart", b"restart"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "check_context", b"check_context", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1012,6 +1018,36 @@ class HealthPolicy(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___HealthPolicy: _TypeAlias = HealthPolicy  # noqa: Y015
+
+@_typing.final
+class CheckContext(_message.Message):
+    """What a node needs to know about a service to run a task's checks."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ORIGINS_FIELD_NUMBER: _builtins.int
+    PREVIOUS_PORTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def origins(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """of the service's routes"""
+
+    @_builtins.property
+    def previous_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """set if a task of the previous version could respond to the check"""
+
+    def __init__(
+        self,
+        *,
+        origins: _abc.Iterable[_builtins.str] | None = ...,
+        previous_ports: _abc.Iterable[_builtins.int] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["origins", b"origins", "previous_ports", b"previous_ports"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CheckContext: _TypeAlias = CheckContext  # noqa: Y015
 
 @_typing.final
 class LocalRestartPolicy(_message.Message):

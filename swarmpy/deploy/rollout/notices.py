@@ -141,7 +141,8 @@ def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
         last = rollout.last_exits[-1]
         yield _Problem(_Kind.EXITED, last.exit_reason, last)
     for task in rollout.new_tasks:
-        is_awaited = task.serves_no_port and not rollout.progress.verified
+        is_astray = task.is_endpoint and task.status_reason == Reason.LISTENS_ELSEWHERE
+        is_awaited = (task.serves_no_port or is_astray) and not rollout.progress.verified
         if is_awaited or (task.is_endpoint and task.closed_ports and _has_lost_a_port(rollout, task)):
             yield _Problem(_readiness_kind(task), task.readiness_problem, task)
         elif task.is_wanted or task.awaits_program:
@@ -151,6 +152,8 @@ def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
 def _task_problems(task: Task, outage: str, *, is_job: bool) -> Iterator[_Problem]:
     if task.is_initializing and not outage:
         yield _Problem(_Kind.BLOCKED, INITIALIZING, task)
+    elif task.status_reason == Reason.NOT_HEALTHY_YET and not outage:
+        yield _Problem(_Kind.SLOW, task.not_ready_reason, task)
     elif blocker := outage or task.pending_reason or (task.not_ready_reason if task.state < TaskState.RUNNING else ""):
         yield _Problem(_Kind.BLOCKED, blocker, task)
     elif task.state is TaskState.RUNNING and not task.ready and not is_job:

@@ -17,7 +17,7 @@ from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import ContainerSpec, FileReference, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task, TaskStatus
+from swarmpy.model.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
@@ -37,7 +37,7 @@ async def stored(status, *, payload="key.2", level=features.LEVEL):
         tx.create(SECRETS, encrypt_if_secret(tx, secret, os.urandom))
         tx.create(PAYLOADS, Payload("key.1", seal(get_cluster(tx).data_key, "key.1", b"old-key", os.urandom)))
         tx.create(SERVICE_VERSIONS, ServiceVersion("s.1", "s", 1, "web", TaskSpec(container=container)))
-        tx.create(TASKS, Task(id="t", service_id="s", spec_version=1, slot=1, node_id="n", state=TaskState.RUNNING))
+        tx.create(TASKS, Task(id="t", service_id="s", spec_version=1, slot=1, node_id="n", state=TaskState.STARTING))
 
     async with running_store() as store:
         await store.update(lambda tx: tx.create(CLUSTERS, Cluster(id="c", feature_level=level)))
@@ -68,3 +68,11 @@ async def test_the_output_of_a_check_is_masked_and_a_nodes_own_message_is_not():
 async def test_below_the_feature_level_quotes_are_masked_but_no_history_is_stored():
     task = await stored(TaskStatus(**FAILED, error="exited with code 1: topsecret", oom_kills=1), level=7)
     assert (task.error, task.oom_kills, task.crash_times, task.oom_times) == ("exited with code 1: <hidden>", 0, (), ())
+
+
+@pytest.mark.parametrize("reason", [Reason.NOT_HEALTHY_YET, Reason.UNHEALTHY])
+async def test_the_check_of_a_starting_task_and_its_previous_run_are_masked(reason):
+    history = LocalRestarts(count=1, error="unhealthy: topsecret", reason=Reason.UNHEALTHY)
+    status = TaskStatus(TaskState.STARTING, not_ready_reason="-p topsecret", reason=reason, local_restarts=history)
+    task = await stored(status)
+    assert (task.not_ready_reason, task.local_restarts.error) == ("-p <hidden>", "unhealthy: <hidden>")

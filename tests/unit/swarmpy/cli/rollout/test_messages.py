@@ -182,3 +182,16 @@ def test_urls_leave_out_default_ports_and_claim_http_only_where_it_is_likely():
         "h:53/udp",
         "http://[::1]:81",
     ]
+
+
+def test_the_output_of_a_check_that_has_not_passed_is_shown_like_a_slow_start():
+    failing = {"not_ready_reason": "not healthy yet: curl: not found", "status_reason": Reason.NOT_HEALTHY_YET}
+    starting = rollout(*OLD, task(2, 1, state=TaskState.STARTING, ready=False, **failing))
+    assert shown_from(starting) == (10, "not healthy yet: curl: not found")
+    assert timeline(starting)[0][:2] == (90, "web.1: not healthy yet: curl: not found")
+
+
+def test_a_wrong_port_is_shown_although_another_port_is_open():
+    ports = {"host_ports": (HostPort(80, 20000), HostPort(81, 20001)), "message": "it listens on port 81"}
+    astray = task(2, 1, **CLOSED, **ports, status_reason=Reason.LISTENS_ELSEWHERE)
+    assert shown_from(rollout(astray)) == (3, "nothing listens on port 80/tcp; it listens on port 81")
