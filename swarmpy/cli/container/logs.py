@@ -78,7 +78,7 @@ def logs(
     try:
         session.run(work)
     except SwarmError as error:
-        if error.code not in (Code.NOT_FOUND, Code.NOT_SUPPORTED):
+        if error.code not in (Code.NOT_FOUND, Code.FAILED_PRECONDITION):  # the latter if the node has no containers
             raise
         raise SwarmError(error.code, f"{error.message}; for a service, use `swarmpy service logs {ref}`") from error
 
