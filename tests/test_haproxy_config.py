@@ -27,6 +27,7 @@ def test_an_upgrade_from_the_last_release_does_not_restart_haproxy(tmp_path, pub
     released = subprocess.check_output([python_for(tmp_path), *arguments], cwd=tmp_path, text=True)
     current = subprocess.check_output([sys.executable, *arguments], cwd=ROOT, text=True)
     assert current == released or is_equivalent_old_config(released, current)
+    assert not is_equivalent_old_config(released, current.replace("(txn.port) str()", "(txn.port) str(:8443)"))
     assert not is_equivalent_old_config(current, current), "or later edits would never take effect"
 
 

@@ -35,7 +35,9 @@ _RESERVED_FILES: Final = 200
 _MAX_CLIENT_SHARE: Final = 4  # one client address may hold a quarter of all connections
 _BUFFER_MARGIN_KIB: Final = 8  # for the headers that rules add, and for HAProxy's index of the message
 _TLS_OPTIONS: Final = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn h2,http/1.1"
-_NODE_SETTING: Final = re.compile(r"^ *(?:bind|uid|gid|maxconn|tune\.bufsize|# source) .*", re.MULTILINE)
+_NODE_SETTING: Final = re.compile(
+    r"^ *(?:bind|uid|gid|maxconn|tune\.bufsize|# source) .*|\(txn\.port\) str\S*", re.MULTILINE
+)
 
 # Read the templates on import. An upgrade may replace the files under a running worker, and the new templates would not
 # match the worker's code.
@@ -180,13 +182,12 @@ def render_config(
 def is_equivalent_old_config(running: str, wanted: str) -> bool:
     """Return whether `running` was written by swarmpy 0.4.0 to 0.7.0 and can serve requests in place of `wanted`.
 
-    Up to 0.6.0, the rules differ by adding a second X-Forwarded-For line after a trusted proxy's line. In 0.7.0, the
-    relay's defaults have the name of its backend, which HAProxy 3.3 refuses. Configurations from before 0.4.0 never
-    match, because they set no buffer size.
+    Those releases are recognized by a Lua setting that they lack. Their rules are the same, except that up to 0.6.0
+    they add a second X-Forwarded-For line after a trusted proxy's line. Configurations from before 0.4.0 never match,
+    because they set no buffer size.
     """
-    if "\ndefaults relay\n" in running:
-        return running == wanted.replace(" relayed\n", " relay\n")
-    return "option forwardfor\n" in running and _NODE_SETTING.findall(running) == _NODE_SETTING.findall(wanted)
+    is_old = "tune.lua.bool-sample-conversion" not in running
+    return is_old and _NODE_SETTING.findall(running) == _NODE_SETTING.findall(wanted)
 
 
 def render_script(*, is_jailed: bool) -> str:
