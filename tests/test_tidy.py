@@ -140,6 +140,7 @@ PURE: Final = (
     "manager/alerts/routing.py",
     "manager/alerts/shortages.py",
     "manager/alerts/silent_nodes.py",
+    "manager/alerts/subnets.py",
     "manager/alerts/tokens.py",
     "manager/alerts/undelivered.py",
     "manager/alerts/unsaved_files.py",
