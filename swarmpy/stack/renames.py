@@ -38,11 +38,7 @@ def check_renames(
     # Several files can each deploy part of one stack, so a deployed service that this file lacks may come from another
     # file. Assume that it came from this file only with `prune`, or if this file declares some other deployed service.
     is_same_file = prune or not declared_names.isdisjoint(deployed_names)
-    # Another deployed service that shares the data does not give it to the renamed one.
-    added = (spec for spec in declared if spec.name not in deployed_names)
-    mounted = {
-        mount.source for spec in added for mount in spec.task.container.mounts if not renames.is_per_service(mount)
-    }
+    added = [spec for spec in declared if spec.name not in deployed_names]  # any of these may be the renamed service
     for service in (service for service in chosen if service.spec.name not in deployed_names):
         for old in leftovers:
             if not prune and renames.may_be_second_copy(old, service.spec):
@@ -53,7 +49,7 @@ def check_renames(
                 if is_rename or mount.type is MountType.VOLUME:
                     yield from _located(service, _two_writers(old, mount), is_remark=not is_rename)
             for mount in _replaced_data(old, service.spec):
-                if mount.source not in mounted or mount.options.get("subpath"):
+                if not any(_has_source(other, mount) for other in added if other.name != service.spec.name):
                     is_remark = not (is_same_file and has_safe_defaults)
                     yield from _located(service, _empty_start(old, mount), is_remark=is_remark)
 
@@ -66,6 +62,12 @@ def _replaced_data(old: ServiceSpec, new: ServiceSpec) -> Iterator[Mount]:
     for mount, storage in replaced_mounts(old, with_image_volumes(new, own_volumes(old))):
         if storage.mount is None or storage.mount.type is not MountType.BIND:
             yield mount
+
+
+def _has_source(spec: ServiceSpec, mount: Mount) -> bool:
+    return not renames.is_per_service(mount) and any(
+        other.source == mount.source for other in spec.task.container.mounts
+    )
 
 
 def _second_copy(old: ServiceSpec) -> str:

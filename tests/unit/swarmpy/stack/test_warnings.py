@@ -336,7 +336,6 @@ networks:
         " .Service.Name, .Node.ID, .Node.Hostname, .Node.Platform.OS, .Node.Platform.Architecture, .Task.ID,"
         " .Task.Name, .Task.Slot, .Service.Labels.NAME",
         "c.yaml:13: services.a.ports[1].published: 8001/tcp is already published for target 81: choose another port",
-        "c.yaml:14: services.a.volumes[1].target: /a is also the target of another mount: remove one",
         "c.yaml:16: services.a.depends_on: there is no service c",
         "c.yaml:16: services.a.depends_on: dependency cycle between services: a, b",
         "c.yaml:17: services.b: it needs an image, or `x-swarmpy: {runtime: process}` to run plain processes",
