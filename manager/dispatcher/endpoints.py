@@ -100,7 +100,9 @@ def task_backend(task: Task, node: Node, *, autoscaled: bool = False) -> Backend
         address=node.data_addr,
         ports=task.host_ports,
         closed_ports=task.closed_ports,
-        starting=not task.ready,
+        starting=not (task.ready or task.is_last_resort),
+        is_last_resort=task.is_last_resort,
+        is_unhealthy=task.is_unhealthy,
         autoscaled=autoscaled,
         node_is_down=node.is_down,
     )
@@ -161,12 +163,16 @@ def changed_rollouts(commit: Commit) -> list[str]:
 
 
 def _with_backends(update: EndpointsUpdate, backends: Collection[Backend]) -> EndpointsUpdate:
-    """Return `update` with these backends. Starting and canary backends go in lists that older nodes do not read."""
+    """Return `update` with these backends. All but ordinary backends go in lists that older nodes do not read."""
+    unhealthy = tuple(row for row in backends if row.is_unhealthy)
+    backends = [row for row in backends if not row.is_unhealthy]
     return msgspec.structs.replace(
         update,
         backends=tuple(row for row in backends if not row.starting and not row.canary),
         starting_backends=tuple(row for row in backends if row.starting and not row.canary),
         canary_backends=tuple(row for row in backends if row.canary),
+        unhealthy_backends=unhealthy,
+        removed_backends=(*update.removed_backends, *(row.task_id for row in unhealthy)),
     )
 
 

@@ -15,7 +15,7 @@ from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
-from swarmpy.model.engines import find_engine
+from swarmpy.model.engines import server_engine
 from swarmpy.model.health_policy import HealthPolicy
 from swarmpy.model.members import has_members
 from swarmpy.model.mounts import is_single_replica, writable_mounts
@@ -38,7 +38,7 @@ def health_policy(view: StoreView, service: Service, task: Task) -> HealthPolicy
     if version is None or not _may_have_check(version.task) or cluster_level(view) < features.HEALTH_POLICIES:
         return None
     has_data, is_single = bool(writable_mounts(version.task)), is_single_replica(spec)
-    is_database = has_data and find_engine(spec) is not None
+    is_database = has_data and server_engine(spec) is not None
     is_judged = task.spec_version == service.spec_version and is_being_judged(service)
     may_recover = (is_database and _follows_unclean_stop(view, task)) if is_judged else has_data
     is_on_host = version.task.runtime is Runtime.PROCESS and not task.networks
@@ -61,7 +61,7 @@ def is_being_judged(service: Service) -> bool:
     outage of a database would take the protection from all of its clients.
     """
     if service.spec_version > 1:
-        return is_trying_new_version(service)
+        return is_trying_new_version(service) and not service.update_status.state.is_paused
     is_bad = (verdict := service.current_verdict) is not None and verdict.state is VerdictState.BAD
     return not (service.was_proven or service.had_good_verdict or is_bad)
 

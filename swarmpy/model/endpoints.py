@@ -234,6 +234,8 @@ class Backend(Model, frozen=True):
         max_latency_s: the response time above which that analysis counts a request as slow; 0 for none.
         autoscaled: the task may have been added to relieve the others, so persistent HTTP connections are spread again.
         node_is_down: the task was kept although its node is down, and may be unreachable. It is used as a last resort.
+        is_last_resort: the task's health check fails or cannot run, so it gets traffic only if no other is ready.
+        is_unhealthy: the check fails.
     """
 
     task_id: str
@@ -251,6 +253,8 @@ class Backend(Model, frozen=True):
     max_latency_s: float = 0.0
     autoscaled: bool = False
     node_is_down: bool = False
+    is_last_resort: bool = False
+    is_unhealthy: bool = False
 
 
 def backends_for(backends: Sequence[Backend], port: TargetPort) -> list[Backend]:
@@ -321,7 +325,8 @@ class EndpointsUpdate(Model, frozen=True):
     and the earliest no `nodes`. Updates arrive in increasing order of `revision`.
 
     `starting_backends` and `canary_backends` are sent separately from `backends` so that data planes of earlier
-    releases, which would treat them as ordinary ones, ignore them.
+    releases, which would treat them as ordinary ones, ignore them. So are `unhealthy_backends`, which are also listed
+    as removed for those releases: removals apply first.
 
     In a swarm with a mesh, `mesh` is set in every update.
     """
@@ -343,10 +348,11 @@ class EndpointsUpdate(Model, frozen=True):
     host_ports: tuple[TaskHostPorts, ...] = ()
     removed_host_ports: tuple[str, ...] = ()
     mesh: MeshConfig | None = None
+    unhealthy_backends: tuple[Backend, ...] = ()
 
     @property
     def all_backends(self) -> tuple[Backend, ...]:
-        return self.backends + self.starting_backends + self.canary_backends
+        return self.backends + self.starting_backends + self.canary_backends + self.unhealthy_backends
 
 
 ENCODER: Final = msgspec.msgpack.Encoder()

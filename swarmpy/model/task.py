@@ -377,9 +377,9 @@ class Task(Model, frozen=True):
 
     @property
     def is_discoverable(self) -> bool:
-        """Whether DNS names resolve to the task: it is ready, or would be ready if it listened on its ports."""
+        """Whether DNS names resolve to the task: it is ready, waits only for its ports, or is a last resort."""
         running = self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
-        return running and (self.ready or bool(self.closed_ports))
+        return running and (self.ready or bool(self.closed_ports) or self.is_last_resort)
 
     @property
     def serves_no_port(self) -> bool:
@@ -416,6 +416,11 @@ class Task(Model, frozen=True):
         return self.port_problem and f"warning: {self.port_problem}"
 
     @property
+    def health_warning(self) -> str:
+        """A warning if the task is ready, but its node cannot run its health check; otherwise ""."""
+        return f"warning: {self.message}" if self.is_endpoint and self.is_last_resort else ""
+
+    @property
     def smoke_test_warning(self) -> str:
         """A warning if the task became ready although its smoke test got a bad status; otherwise ""."""
         previous, status = self.previous_http_status, self.http_status
@@ -442,7 +447,7 @@ class Task(Model, frozen=True):
     @property
     def warning(self) -> str:
         """What a user should know about a task that is not failing; usually empty."""
-        return "; ".join(filter(None, (self.data_warning, self.port_warning)))
+        return "; ".join(filter(None, (self.data_warning, self.health_warning, self.port_warning)))
 
     @property
     def occupies_node(self) -> bool:

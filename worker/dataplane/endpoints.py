@@ -69,9 +69,9 @@ class EndpointTable:
         """Return the backends that get a service's traffic, ordered by slot; () if there are none.
 
         Backends on nodes that this node cannot reach are left out if others can replace them (see `avoided`). Backends
-        on nodes that are down are left out, unless no other backend is ready.
+        on nodes that are down, and last resorts, are left out unless no other backend is ready.
         """
-        return _serving(self._reachable(service_id))
+        return _healthiest(self._reachable(service_id))
 
     def overlay_backends(self, service_id: str) -> tuple[Backend, ...]:
         """Return a service's backends for a client on an overlay network, avoiding nodes that overlays cannot reach."""
@@ -79,10 +79,10 @@ class EndpointTable:
             return self.backends(service_id)
         backends = self._by_service.get(service_id, ())
         avoided = avoided_backends(backends, self.unreachable_nodes | self._blocked_overlays, self.neighbours.rows)
-        return _serving([backend for backend in backends if backend not in avoided])
+        return _healthiest([backend for backend in backends if backend not in avoided])
 
     def members(self, service_id: str) -> tuple[Backend, ...]:
-        """Return the backends that a service would have if this node could reach every other node."""
+        """Return a service's backends, including last resorts and those on nodes that this node cannot reach."""
         return _serving(self._by_service.get(service_id, ()))
 
     def loops_back(self, service_id: str) -> bool:
@@ -91,7 +91,7 @@ class EndpointTable:
         Otherwise a health check such as `pg_isready -h db` could never pass. A last resort does not count as serving.
         """
         return self._services[service_id].reaches_itself and all(
-            backend.node_is_down for backend in self.members(service_id)
+            backend.node_is_down or backend.is_last_resort for backend in self.members(service_id)
         )
 
     def avoided(self, service_id: str) -> Sequence[Backend]:
@@ -206,6 +206,12 @@ class EndpointTable:
         self.revision = update.revision
         self._services, self._backends, self._by_service = services, backends, by_service
         return change
+
+
+def _healthiest(backends: Sequence[Backend]) -> tuple[Backend, ...]:
+    serving = _serving(backends)
+    healthy = tuple(backend for backend in serving if not backend.is_last_resort)
+    return serving if all(backend.starting for backend in healthy) else healthy
 
 
 def _serving(backends: Sequence[Backend]) -> tuple[Backend, ...]:

@@ -181,7 +181,8 @@ def ready_ports(table: RouteTable, backends: Callable[[str], Sequence[Backend]])
         address
         for route in table.routes.values()
         for backend in backends(route.service_id)
-        if not (backend.starting or backend.node_is_down) and (address := backend_address(backend, route.spec.port))
+        if not (backend.starting or backend.node_is_down or backend.is_unhealthy)
+        and (address := backend_address(backend, route.spec.port))
     }
 
 

@@ -147,7 +147,7 @@ class Executor(Protocol):
         """Run a check once. It takes at most `check.timeout_s` while the task host or containerd is reachable.
 
         Raises:
-            SwarmError: UNAVAILABLE means that the check could not be attempted; other errors count as a failed check.
+            SwarmError: the node could not run the check. Without a health policy, only UNAVAILABLE is excused.
         """
 
     def reattach(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:

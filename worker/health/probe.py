@@ -20,6 +20,7 @@ from swarmpy.worker.machine.listening_ports import Listener
 
 TIMED_OUT: Final = -1
 """The exit code of a check that timed out."""
+NOT_RUN_PREFIX: Final = "the check could not be run: "
 _INITIAL_DELAY_S: Final = 0.050
 _FIRST_OUTPUT_HOLD_S: Final = 2.0
 _MAX_OUTPUT_HOLD_S: Final = 300.0
@@ -33,6 +34,7 @@ class ProbeResult:
     if the task turned out to listen on other host ports than it was given. `refused` has the TCP ports that certainly
     have no listener, and `listeners` has the task's listening sockets if the check had `explain` set. `is_unanswered`
     means that an HTTP request timed out, or that its connection was refused or closed before any response.
+    `is_nodes_fault` means that the node, rather than the task, kept the check from running.
     """
 
     passed: bool
@@ -44,10 +46,16 @@ class ProbeResult:
     listeners: tuple[Listener, ...] = ()
     http_status: int = 0
     is_unanswered: bool = False
+    is_nodes_fault: bool = False
 
     @property
     def exit_code(self) -> int:
         return self.code if self.code is not None else int(not self.passed)
+
+
+def not_run_result(cause: str, *, is_nodes_fault: bool) -> ProbeResult:
+    """Return the result for a check command that did not start."""
+    return ProbeResult(False, NOT_RUN_PREFIX + cause, is_nodes_fault=is_nodes_fault)
 
 
 def timeout_result(check: HealthCheckConfig, output: str = "") -> ProbeResult:
@@ -80,6 +88,10 @@ class HealthCheckStateMachine:
         self.output = ""
         self.is_lenient = False
 
+    def resume_unhealthy(self) -> None:
+        """Continue with the verdict of a previous worker process, until a probe passes."""
+        self.failures, self.verdict = self._check.retries, HealthState.UNHEALTHY
+
     def record(self, result: ProbeResult, now_s: float) -> None:
         """Record the result of the probe that ended at `now_s`, and schedule the next one."""
         if result.passed:
@@ -111,7 +123,7 @@ class HealthCheckStateMachine:
         return min(delay_s, max(_INITIAL_DELAY_S, self._counts_from_s - now_s))
 
 
-class _OutputThrottle:
+class OutputThrottle:
     """Limits how often a failing check's output changes, because each change is a write to the managers' log.
 
     Many checks print a time or a duration. So an output is kept for twice as long as the one before it, or until the
@@ -145,7 +157,7 @@ async def run_probe_loop(
         clock: the time source for scheduling.
         report: called after each probe with the verdict and a recent failure's output.
     """
-    outputs = _OutputThrottle()
+    outputs = OutputThrottle()
     while True:
         delay_s = machine.next_probe_s - clock.monotonic()
         if delay_s > 0:

@@ -136,6 +136,7 @@ class EndpointUpdateForwarder:
         self._unreachable_nodes: frozenset[str] = frozenset()
         self._blocked_overlays: frozenset[str] = frozenset()
         self._down_tasks: frozenset[str] = frozenset()
+        self._unhealthy_tasks: frozenset[str] = frozenset()
         self._unreachable_changed = asyncio.Event()
         for table in tables:
             table.reset(self._report_if_changed)
@@ -150,7 +151,7 @@ class EndpointUpdateForwarder:
         """
         self._tables = (*self._tables, table)
         table.reset(self._report_if_changed)
-        table.set_unreachable_nodes(self._unreachable_nodes)
+        table.set_unreachable_nodes(self._unreachable_nodes | self._unhealthy_tasks)
         self.applied = self._combined_applied()
         self._notify_stale("a new table needs all endpoints")
 
@@ -190,17 +191,23 @@ class EndpointUpdateForwarder:
         self._unreachable_nodes = node_ids
         self._unreachable_changed.set()
         for table in self._tables:
-            table.set_unreachable_nodes(node_ids)
+            table.set_unreachable_nodes(node_ids | self._unhealthy_tasks)
 
     def set_blocked_overlays(self, node_ids: frozenset[str]) -> None:
         """Tell the data plane's DNS server which nodes cannot be reached over overlay networks."""
         self._blocked_overlays = node_ids
         self._unreachable_changed.set()
 
-    def set_down_tasks(self, task_ids: frozenset[str]) -> None:
-        """Have the data plane avoid these tasks of this node, in the same way as those on unreachable nodes."""
+    def set_down_tasks(self, task_ids: frozenset[str], unhealthy: frozenset[str] = frozenset()) -> None:
+        """Have the data plane avoid these tasks of this node, in the same way as those on unreachable nodes.
+
+        The kernel's tables and HAProxy avoid only the subset `unhealthy`, which still accepts connections.
+        """
         self._down_tasks = task_ids
         self._unreachable_changed.set()
+        if unhealthy != self._unhealthy_tasks:
+            self._unhealthy_tasks = unhealthy
+            self.set_unreachable_nodes(self._unreachable_nodes)
 
     def on_session_start(self) -> None:
         """Drop queued updates. The manager resumes from the `applied` revision in the new session's hello."""

@@ -6,9 +6,12 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from swarmpy.legacy_messages import UNHEALTHY_PREFIX
 from swarmpy.model.container import CheckResult, HealthState
 from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
+from swarmpy.model.health_policy import HealthDecision
 from swarmpy.model.smoke_test import SLOW_START_STATUSES
+from swarmpy.model.states import HealthAction
 from swarmpy.reasons import Reason
 from swarmpy.worker.health.checks import HealthCheckConfig
 
@@ -34,7 +37,16 @@ class Readiness(NamedTuple):
     message: str
     not_ready_reason: str
     reason: str
-    closed_ports: tuple[TargetPort, ...]
+    closed_ports: tuple[TargetPort, ...] = ()
+    health_action: HealthAction = HealthAction.FAIL
+    is_last_resort: bool = False
+
+
+class HealthFailure(NamedTuple):
+    """The last output of a health check that has used up its retries, and the decision about the task."""
+
+    output: str
+    decision: HealthDecision
 
 
 @dataclass(slots=True)
@@ -43,6 +55,9 @@ class TaskHealth:
 
     log: HealthLog = field(default_factory=HealthLog)
     has_passed: bool = False  # the health check has passed once, or there is none
+    failure: HealthFailure | None = None  # set while the task is unhealthy
+    node_fault: str = ""  # why the node could not run the current health check
+    obstacle: str = ""  # set while the node has been unable to run the health check for long
     ready: bool = False  # the readiness check passes, or there is none
     not_ready_reason: str = ""
     reason: Reason = Reason.NONE  # the cause that `not_ready_reason` describes
@@ -57,22 +72,28 @@ class TaskHealth:
     monitors: tuple[asyncio.Task[None], ...] = ()
 
     @property
-    def is_unhealthy(self) -> bool:
-        return self.log.health is HealthState.UNHEALTHY
+    def is_tolerated(self) -> bool:
+        """Whether the task keeps running although its health check fails or cannot run."""
+        return bool(self.obstacle) if self.failure is None else not self.failure.decision.stops_task
 
     def readiness(self, http_status: int) -> Readiness:
         """Return what to report for a running task. `http_status` is its last status in the smoke test."""
+        if self.failure is not None:
+            problem = UNHEALTHY_PREFIX + self.failure.output
+            return Readiness(False, "running", problem, Reason.UNHEALTHY.value, (), *self.failure.decision)
         ready = self.ready and self.has_passed and not (self.awaits_smoke_test or self.smoke_test_failure)
         problem = "" if ready else self.not_ready_reason or "waiting for the first readiness check"
         message, reason = "running", Reason.NONE if ready else self.reason
-        fails_check = not self.has_passed or self.is_unhealthy or (self.has_checks and not ready)
+        fails_check = not self.has_passed or (self.has_checks and not ready)
         # A task that reports closed ports stays in DNS. A task that fails a check must not, so it reports none.
         closed_ports = () if fails_check else self.closed_ports
-        if self.smoke_test_failure and not self.is_unhealthy:
+        if self.smoke_test_failure:
             problem = self.smoke_test_failure
             reason = Reason.NONE if http_status in SLOW_START_STATUSES else Reason.SMOKE_TEST_FAILED
         elif self.ready and self.has_passed and not ready:
             problem = "waiting for the smoke test"
+        elif ready and self.obstacle:
+            return Readiness(True, self.obstacle, "", "", closed_ports, is_last_resort=True)
         elif closed_ports and self.other_listeners:
             message = self.other_listeners
             reason = Reason.AWAITS_EXPOSED_PORT if self.may_still_open else Reason.LISTENS_ELSEWHERE

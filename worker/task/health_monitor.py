@@ -10,11 +10,11 @@ from typing import Final
 
 import structlog
 
-from swarmpy import legacy_messages
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import CheckResult, HealthState
 from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
+from swarmpy.model.health_policy import decide_unhealthy, recovery_time_s
 from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
@@ -25,8 +25,17 @@ from swarmpy.worker.health.check_runner import CheckRunner
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, with_host_ports
 from swarmpy.worker.health.other_listeners import describe_listeners, may_still_open
 from swarmpy.worker.health.port_wait import ListeningPortTracker
-from swarmpy.worker.health.probe import HealthCheckStateMachine, ProbeResult, run_probe_loop
+from swarmpy.worker.health.probe import (
+    NOT_RUN_PREFIX,
+    HealthCheckStateMachine,
+    OutputThrottle,
+    ProbeResult,
+    not_run_result,
+    run_probe_loop,
+)
 from swarmpy.worker.task.error_boundary import error_boundary
+from swarmpy.worker.task.health import HealthFailure
+from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.operations import TaskOperations
 from swarmpy.worker.task.state import Process
 from swarmpy.worker.task.tracked_task import TrackedTask
@@ -38,6 +47,7 @@ _MAX_RETRY_DELAY_S: Final = 600.0
 UNAVAILABLE_RETRY_DELAY_S: Final = 0.5
 """Delay before retrying a probe when the executor was unavailable."""
 
+_MIN_OBSTACLE_S: Final = 10.0
 _QUIET_START_S: Final = 3.0
 """Most checks fail for a moment after the start, which is not worth a report."""
 
@@ -54,12 +64,14 @@ class HealthMonitor:
         clock: Clock,
         poke: Callable[[TrackedTask], None],
         on_health: Callable[[Assignment, HealthState], None],
+        contact: ManagerContact,
     ) -> None:
         self._operations = operations
         self._clock = clock
         self._poke = poke
         self.group: asyncio.TaskGroup | None = None
         self._on_health = on_health
+        self._contact = contact
 
     def watch(self, tracked: TrackedTask, *, again_s: float = RETRY_DELAY_S) -> None:
         """Start probing a running task. A task without checks is healthy and ready immediately.
@@ -85,7 +97,7 @@ class HealthMonitor:
         health.smoke_test = (test, port) if test and (port := plan.tcp_port(test.port)) else None
         health.awaits_smoke_test = health.smoke_test is not None and not (plan.readiness and plan.readiness.inferred)
         if plan.health is not None:
-            self._start_health_check(tracked, plan.health)
+            self._spawn(tracked, self._watch_health(tracked, plan.health, has_readiness=plan.readiness is not None))
         if plan.readiness is not None and plan.readiness.inferred:
             self._start_port_monitor(tracked, plan.readiness)
         elif plan.readiness is not None:
@@ -97,8 +109,9 @@ class HealthMonitor:
             health.port_check = HealthCheckConfig(HealthCheckKind.TCP)
         self._start_port_check_if_due(tracked)
 
-    def _runner(self, tracked: TrackedTask, check: HealthCheckConfig) -> CheckRunner:
-        return CheckRunner(check, partial(self._probe, tracked), lambda: tracked.assignment.check_context)
+    def _runner(self, tracked: TrackedTask, check: HealthCheckConfig, *, is_health: bool = False) -> CheckRunner:
+        probe = partial(self._probe, tracked, is_health=is_health)
+        return CheckRunner(check, probe, lambda: tracked.assignment.check_context)
 
     def _spawn(self, tracked: TrackedTask, monitor: Coroutine[None, None, None]) -> None:
         assert self.group is not None, "monitors run while the runner does"
@@ -115,24 +128,72 @@ class HealthMonitor:
             monitor.cancel()
         tracked.health.monitors, tracked.health.port_check = (), None
 
-    def _start_health_check(self, tracked: TrackedTask, check: HealthCheckConfig) -> None:
-        machine = HealthCheckStateMachine(check, self._clock.monotonic(), passed=tracked.health.has_passed)
-        log = tracked.health.log
-        log.health = machine.verdict
-        runner = self._runner(tracked, check)
+    async def _watch_health(self, tracked: TrackedTask, check: HealthCheckConfig, *, has_readiness: bool) -> None:
+        """Run a task's health check, and act on each result, until the task must stop."""
+        health, clock = tracked.health, self._clock
+        started_s = attended_s = clock.monotonic()
+        machine = HealthCheckStateMachine(check, started_s, passed=health.has_passed)
+        if health.failure is not None:
+            machine.resume_unhealthy()
+        health.log.health = machine.verdict
+        runner, outputs = self._runner(tracked, check, is_health=True), OutputThrottle()
+        while not tracked.stop.failure:
+            if (delay_s := machine.next_probe_s - clock.monotonic()) > 0:
+                await clock.sleep(delay_s)
+            result, now_s = await self._check_health(tracked, check, runner), clock.monotonic()
+            recovery_s = recovery_time_s(tracked.assignment.health, tracked.status.missed_deadlines)
+            is_recovering = not health.has_passed and now_s < started_s + recovery_s
+            machine.is_lenient = is_recovering or tracked.is_in_first_start(clock.now())
+            machine.record(result, now_s)
+            health.log.failures, output = machine.failures, outputs.choose(machine.verdict, machine.output, now_s)
+            if health.failure is None or not self._contact.is_lost:
+                attended_s = now_s
+            if machine.verdict is HealthState.UNHEALTHY:
+                decision = decide_unhealthy(
+                    tracked.assignment.health,
+                    has_passed=health.has_passed and not health.awaits_smoke_test,
+                    has_readiness_check=has_readiness,
+                    unattended_s=now_s - attended_s,
+                    is_stranded=await self._is_stranded(tracked),
+                )
+                self._on_unhealthy(tracked, HealthFailure(output or "the health check failed", decision))
+            self._on_health_verdict(tracked, machine.verdict, output)
 
-        async def run_probe() -> ProbeResult:
-            started_at = self._clock.now()
+    async def _check_health(self, tracked: TrackedTask, check: HealthCheckConfig, runner: CheckRunner) -> ProbeResult:
+        """Return the health check's next result that counts, and add it to the task's health log."""
+        assert self.group is not None, "monitors run while the runner does"
+        # Wait for as long as failed checks would take, so that a restart of containerd moves no traffic.
+        watchdog = self.group.create_task(
+            self._report_obstacle(tracked, check.timeout_s + check.retries * check.interval_s)
+        )
+        started_at = self._clock.now()
+        try:
             result = await runner.run()
-            log.add(CheckResult(started_at, self._clock.now(), result.exit_code, result.output))
-            machine.is_lenient = tracked.is_in_first_start(self._clock.now())
-            return result
+        finally:
+            watchdog.cancel()
+        tracked.health.obstacle = tracked.health.node_fault = ""
+        tracked.health.log.add(CheckResult(started_at, self._clock.now(), result.exit_code, result.output))
+        return result
 
-        def report(verdict: HealthState, output: str) -> None:
-            log.failures = machine.failures
-            self._on_health_verdict(tracked, verdict, output)
+    async def _report_obstacle(self, tracked: TrackedTask, delay_s: float) -> None:
+        """Report that the health check cannot run, unless it has a result within `delay_s`."""
+        await self._clock.sleep(max(delay_s, _MIN_OBSTACLE_S))
+        while tracked.assignment.health is None or (tracked.thawed is not None and not tracked.thawed.is_set()):
+            await self._clock.sleep(delay_s)
+        cause = tracked.health.node_fault or "the runtime does not respond"
+        tracked.health.obstacle = f"its node cannot run its health check: {cause}"
+        self._publish(tracked)
 
-        self._spawn(tracked, run_probe_loop(machine, run_probe, self._clock, report))
+    async def _is_stranded(self, tracked: TrackedTask) -> bool:
+        """Return whether a task that is stopped now would stay down until the managers return."""
+        if tracked.assignment.health is None or not self._contact.is_lost:
+            return False
+        try:
+            with error_boundary(f"inspect the storage of task {tracked.id}"):
+                return bool(await self._operations.find_restart_obstacle(tracked))
+        except SwarmError as error:
+            _log.warning("task_restart_not_assessed", task=tracked.id, error=error.message)
+            return True
 
     def _start_port_monitor(self, tracked: TrackedTask, check: HealthCheckConfig) -> None:
         ports = tuple(dict.fromkeys(port.target_port for port in check.ports))
@@ -222,38 +283,48 @@ class HealthMonitor:
             )
         return result.output
 
-    async def _probe(self, tracked: TrackedTask, check: HealthCheckConfig) -> ProbeResult:
+    async def _probe(self, tracked: TrackedTask, check: HealthCheckConfig, *, is_health: bool = False) -> ProbeResult:
         """Probe the task's host ports, and probe again if it turns out to listen on different ones."""
-        result = await self._probe_with_retry(tracked, with_host_ports(check, tracked.status.host_ports))
+        result = await self._probe_with_retry(tracked, with_host_ports(check, tracked.status.host_ports), is_health)
         if result.ports:
             self._operations.publish(tracked, host_ports=result.ports)
-            result = await self._probe_with_retry(tracked, with_host_ports(check, result.ports))
+            result = await self._probe_with_retry(tracked, with_host_ports(check, result.ports), is_health)
         return result
 
-    async def _probe_with_retry(self, tracked: TrackedTask, check: HealthCheckConfig) -> ProbeResult:
-        """Probe until there is a valid result. Retry if the executor was unavailable or the task was paused."""
+    async def _probe_with_retry(self, tracked: TrackedTask, check: HealthCheckConfig, is_health: bool) -> ProbeResult:
+        """Probe until a result counts. It never does if the executor was unavailable or the task was paused.
+
+        Under a health policy, neither does any health check that the node has kept from running.
+        """
         while True:
             thawed = tracked.thawed
             if thawed is not None:
                 await thawed.wait()
-            result = await _probe_once(self._operations.required_executor(tracked), tracked, check)
-            if result is None:
-                await self._clock.sleep(UNAVAILABLE_RETRY_DELAY_S)
+            result, is_unavailable = await _probe_once(self._operations.required_executor(tracked), tracked, check)
+            is_excused = result.is_nodes_fault and is_health and tracked.assignment.health is not None
+            if is_excused:
+                tracked.health.node_fault = result.output.removeprefix(NOT_RUN_PREFIX)
+            if is_excused or is_unavailable:
+                await self._clock.sleep(UNAVAILABLE_RETRY_DELAY_S if is_unavailable else check.start_interval_s)
             elif result.passed or tracked.thawed is thawed:
                 return result
+
+    def _on_unhealthy(self, tracked: TrackedTask, failure: HealthFailure) -> None:
+        tracked.health.failure = failure
+        if tracked.assignment.local or not failure.decision.stops_task:  # a standalone container is only reported
+            return
+        self._operations.stop_as_unhealthy(tracked, failure.output)
+        if (policy := tracked.assignment.health) is not None and policy.recovery_s and not tracked.health.has_passed:
+            self._operations.publish(tracked, missed_deadlines=tracked.status.missed_deadlines + 1)
 
     def _on_health_verdict(self, tracked: TrackedTask, verdict: HealthState, output: str) -> None:
         health = tracked.health
         before, health.log.health = health.log.health, verdict
         if verdict is HealthState.HEALTHY:
-            health.has_passed = True
-            health.ready |= tracked.assignment.local and before is HealthState.UNHEALTHY
-        elif verdict is HealthState.UNHEALTHY:
-            failure, health.ready = output or "the health check failed", False
-            health.not_ready_reason, health.reason = legacy_messages.UNHEALTHY_PREFIX + failure, Reason.UNHEALTHY
-            if not tracked.assignment.local:  # an unhealthy standalone container is only reported
-                self._operations.stop_as_unhealthy(tracked, failure)
-        else:
+            health.has_passed, health.failure = True, None
+            if tracked.status.missed_deadlines:
+                self._operations.publish(tracked, missed_deadlines=0)
+        elif verdict is HealthState.STARTING:
             health.not_ready_reason, health.reason = f"not healthy yet: {output}", Reason.NOT_HEALTHY_YET
             self._publish_slow_start(tracked)
         self._publish(tracked)
@@ -269,15 +340,19 @@ class HealthMonitor:
             self._operations.publish(tracked, save=False, not_ready_reason=problem, reason=reason)
 
     def _on_readiness(self, tracked: TrackedTask, verdict: HealthState, output: str) -> None:
-        tracked.health.ready = verdict is HealthState.HEALTHY and not tracked.health.is_unhealthy
+        tracked.health.ready = verdict is HealthState.HEALTHY
         tracked.health.not_ready_reason, tracked.health.reason = "" if tracked.health.ready else output, Reason.NONE
         self._publish(tracked)
 
     def _publish(self, tracked: TrackedTask) -> None:
         if tracked.process is not Process.RUNNING:
             return
-        if tracked.status.state == TaskState.RUNNING or (tracked.assignment.local and tracked.health.is_unhealthy):
+        if tracked.status.state == TaskState.RUNNING or (tracked.assignment.local and tracked.health.failure):
             self._operations.publish_running(tracked)
+        elif tracked.health.failure is not None and tracked.assignment.health is not None:
+            self._operations.publish(tracked, **tracked.health.readiness(tracked.status.http_status)._asdict())
+        elif tracked.health.obstacle:
+            self._operations.publish(tracked, not_ready_reason=tracked.health.obstacle)
         self._start_port_check_if_due(tracked)
         self._poke(tracked)
 
@@ -288,12 +363,10 @@ def _due_smoke_test(tracked: TrackedTask, wait: ListeningPortTracker) -> tuple[S
     return test if test and test[1].target_port not in wait.closed else None
 
 
-async def _probe_once(executor: Executor, tracked: TrackedTask, check: HealthCheckConfig) -> ProbeResult | None:
-    """Probe once. Return None if the executor is unavailable; any other error counts as a failed check."""
+async def _probe_once(executor: Executor, tracked: TrackedTask, check: HealthCheckConfig) -> tuple[ProbeResult, bool]:
+    """Probe once. Return the result, and whether the executor was unavailable."""
     try:
         with error_boundary(f"check task {tracked.id}"):
-            return await executor.probe(tracked.assignment, tracked.status.host_ports, check)
+            return await executor.probe(tracked.assignment, tracked.status.host_ports, check), False
     except SwarmError as error:
-        if error.code is Code.UNAVAILABLE:
-            return None
-        return ProbeResult(False, f"the check could not be run: {error.message}")
+        return not_run_result(error.message, is_nodes_fault=True), error.code is Code.UNAVAILABLE

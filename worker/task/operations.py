@@ -17,7 +17,7 @@ from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.model.endpoints import HostPort, PortHistory, Transport
 from swarmpy.model.local_restart import plan_local_restart
 from swarmpy.model.spec import RestartPolicy
-from swarmpy.model.states import Runtime, TaskState, enum_name
+from swarmpy.model.states import HealthAction, Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
@@ -356,6 +356,7 @@ class TaskOperations:
             tracked.stop.signalled_s = self._clock.monotonic()
         else:
             tracked.stop.failure = ""  # the check failed because the process exited; its exit event follows
+            self.publish(tracked, health_action=HealthAction.FAIL)
 
     async def _kill(self, tracked: TrackedTask) -> None:
         await self._send_signal(tracked, signal.SIGKILL)
@@ -457,13 +458,18 @@ class TaskOperations:
         tracked.restart.pending, tracked.restart.exit_reported_s, tracked.acknowledged = pending, now_s, False
         remaining_s = min(pending.due_at - self._clock.now(), backoff_s)  # a clock may be set back
         tracked.restart.backoff_until_s = now_s + remaining_s
-        self.publish(tracked, ready=False, message="exited", exit_code=pending.outcome.exit_code)
+        self.publish(tracked, ready=False, is_last_resort=False, message="exited", exit_code=pending.outcome.exit_code)
         self._reports.put(tracked.id, tracked.status, desired=tracked.status.state)  # at once, even if unchanged
 
+    async def find_restart_obstacle(self, tracked: TrackedTask) -> str:
+        """Return why this node cannot restart a started task in place, whatever its policy; usually empty."""
+        executor = self.required_executor(tracked)
+        return self._restart_obstacle(tracked) or await executor.find_shared_storage(tracked.assignment)
+
     async def _restart(self, tracked: TrackedTask) -> None:
-        executor, pending = self.required_executor(tracked), tracked.restart.pending
+        pending = tracked.restart.pending
         assert pending is not None, "the state machine restarts only such tasks"
-        obstacle = self._restart_obstacle(tracked) or await executor.find_shared_storage(tracked.assignment)
+        obstacle = await self.find_restart_obstacle(tracked)
         if not tracked.awaits_restart:
             return
         if obstacle:
@@ -488,6 +494,7 @@ class TaskOperations:
             ready_since=0.0,
             closed_ports=(),
             oom_kills=0,
+            health_action=HealthAction.FAIL,
             local_restarts=pending.history,
         )
 
@@ -515,6 +522,7 @@ class TaskOperations:
             ready=False,
             not_ready_reason=outcome.error if gave_up else "",
             reason=outcome.reason.value,
+            is_last_resort=False,
             is_initializing=False,
             half_initialized=tracked.first_start.half_initialized,
             oom_kills=max(tracked.status.oom_kills, tracked.ended.oom_kills if tracked.ended else 0),

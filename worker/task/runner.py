@@ -112,25 +112,25 @@ class TaskRunner:
         self.reports = TaskStatusOutbox(timers, self._on_acknowledged)
         self._events, self._is_kept, self._starts = events, is_kept, starts
         self._local_listeners: list[LocalTaskListener] = []
-        self._down_tasks: frozenset[str] = frozenset()
-        self._down_listener: Callable[[frozenset[str]], None] | None = None
+        self._down_tasks = frozenset[str](), frozenset[str]()
+        self._down_listener: Callable[[frozenset[str], frozenset[str]], None] | None = None
         self.recovered, self.has_tasks = asyncio.Event(), asyncio.Event()
         callbacks = self._notify_local, self._notify_service, self._restart_obstacle
         self._operations = TaskOperations(executors, journal, self.reports, clock, *callbacks, keep_log, starts)
-        self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health)
+        self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health, self.contact)
 
     def subscribe(self, listener: LocalTaskListener) -> None:
         """Notify `listener` about the tasks of standalone containers from now on."""
         self._local_listeners.append(listener)
 
-    def follow_down_tasks(self, listener: Callable[[frozenset[str]], None]) -> None:
+    def follow_down_tasks(self, listener: Callable[[frozenset[str], frozenset[str]], None]) -> None:
         """Set the listener that gets the IDs of tasks that are not ready while the node has no managers.
 
         The listener is needed because no manager can then take those tasks out of load balancing. It replaces any
-        earlier listener.
+        earlier listener. Its second argument is the subset that keeps running without passing its health check.
         """
         self._down_listener = listener
-        listener(self._down_tasks)
+        listener(*self._down_tasks)
 
     @property
     def assignments(self) -> Mapping[str, Assignment]:
@@ -261,11 +261,13 @@ class TaskRunner:
         """Start tracking a task that this worker has no record of."""
         if assignment.row_state.is_stopped:
             return
-        tracked = TrackedTask(assignment, TaskStatus(state=TaskState.ASSIGNED), self._boot_id, self._data_addr)
+        missed_deadlines = assignment.health.missed_deadlines if assignment.health else 0
+        status = TaskStatus(state=TaskState.ASSIGNED, missed_deadlines=missed_deadlines)
+        tracked = TrackedTask(assignment, status, self._boot_id, self._data_addr)
         self._tasks[assignment.id] = tracked
         self.has_tasks.set()
         if assignment.row_state >= TaskState.STARTING:
-            tracked.status = TaskStatus(state=assignment.row_state)
+            tracked.status = TaskStatus(state=assignment.row_state, missed_deadlines=missed_deadlines)
             error = no_record_error(assignment.row_state)
             self._operations.handle_failure(TaskOperationKind.START, tracked, error)
         self._on_desired_state_change(tracked)
@@ -381,7 +383,7 @@ class TaskRunner:
             return "its task has ended"
         if tracked.status.state < TaskState.STARTING:
             return "its task has not been started"
-        return self._restart_obstacle(tracked) or await executor.find_shared_storage(tracked.assignment)
+        return await self._operations.find_restart_obstacle(tracked)
 
     def describe_waiting_tasks(self) -> str:
         """Return a message about the tasks that stay down until this node reaches a manager; usually empty.
@@ -498,12 +500,13 @@ class TaskRunner:
             self._events.publish_task_change(task, before, after)
 
     def _announce_down_tasks(self) -> None:
-        unreported = (tracked for tracked in self._tasks.values() if self.contact.is_lost and not tracked.acknowledged)
-        down = frozenset(tracked.id for tracked in unreported if not tracked.status.ready)
+        unreported = [tracked for tracked in self._tasks.values() if self.contact.is_lost and not tracked.acknowledged]
+        unhealthy = frozenset(tracked.id for tracked in unreported if tracked.health.is_tolerated)
+        down = unhealthy.union(tracked.id for tracked in unreported if not tracked.status.ready), unhealthy
         if down != self._down_tasks:
             self._down_tasks = down
             if self._down_listener is not None:
-                self._down_listener(down)
+                self._down_listener(*down)
 
     def _notify_health(self, task: Assignment, health: HealthState) -> None:
         if self._events is not None:

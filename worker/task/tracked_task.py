@@ -10,13 +10,14 @@ from dataclasses import dataclass, field, replace
 import msgspec
 
 from swarmpy import legacy_messages
+from swarmpy.model.health_policy import HealthDecision
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer
 from swarmpy.worker.executor.protocol import TaskExitResult
-from swarmpy.worker.task.health import HealthLog, TaskHealth
+from swarmpy.worker.task.health import HealthFailure, HealthLog, TaskHealth
 from swarmpy.worker.task.journal import PendingRestart, TaskRecord
 from swarmpy.worker.task.outcome import Eviction
 from swarmpy.worker.task.state import Process, TaskStepInputs
@@ -228,11 +229,7 @@ def recover_task(
     tracked.restart.request = UserRequest.STOP if record.is_interrupted else UserRequest.NONE
     tracked.was_discoverable = status.ready or bool(status.closed_ports)
     tracked.withdrawn_s = now_s if tracked.is_withdrawn else None
-    health = tracked.health = TaskHealth(HealthLog(record.checks, record.failed_checks))
-    health.ready, health.closed_ports = status.ready, status.closed_ports
-    health.has_passed = status.state == TaskState.RUNNING and not record.is_restarting
-    if health.has_passed:  # before RUNNING, `not_ready_reason` describes a start delay
-        health.not_ready_reason, health.reason = status.not_ready_reason, Reason.parse(status.reason)
+    tracked.health = _recover_health(record, status)
     if record.status.state.is_stopped:
         tracked.process = Process.EXITED
         tracked.has_ports = False
@@ -250,3 +247,16 @@ def recover_task(
             tracked.stop.failure = f"it listens on {record.data_addr}, but the node's address is now {data_addr}"
             tracked.health = TaskHealth(not_ready_reason=tracked.stop.failure)
     return tracked
+
+
+def _recover_health(record: TaskRecord, status: TaskStatus) -> TaskHealth:
+    log = HealthLog(record.checks, record.failed_checks)
+    health = TaskHealth(log, ready=status.ready, closed_ports=status.closed_ports)
+    health.has_passed = status.state == TaskState.RUNNING and not record.is_restarting
+    if not (decision := HealthDecision(status.health_action, status.is_last_resort)).stops_task:
+        health.failure = HealthFailure(status.not_ready_reason.removeprefix(legacy_messages.UNHEALTHY_PREFIX), decision)
+    elif status.is_last_resort:
+        health.obstacle = status.message
+    elif health.has_passed:  # before RUNNING, `not_ready_reason` describes a start delay
+        health.not_ready_reason, health.reason = status.not_ready_reason, Reason.parse(status.reason)
+    return health

@@ -119,7 +119,7 @@ def _state_reason(task: Task) -> str:
         return task.pending_reason
     if task.is_wanted and not task.ready:
         return task.not_ready_reason
-    return task.desired_reason if task.desired_state > TaskState.RUNNING else task.port_warning
+    return task.desired_reason if task.desired_state > TaskState.RUNNING else task.health_warning or task.port_warning
 
 
 def capitalize_first(text: str) -> str:

@@ -20,10 +20,10 @@ from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import is_out_of_space
 from swarmpy.worker.executor.container.protocols import TasksClient
-from swarmpy.worker.executor.container.start_errors import translate_start_error
+from swarmpy.worker.executor.container.start_errors import is_containers_fault, translate_start_error
 from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree
 from swarmpy.worker.health.checks import HealthCheckConfig
-from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult, timeout_result
+from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult, not_run_result, timeout_result
 from swarmpy.worker.oci.spec import build_exec_process
 
 MAX_CONCURRENT_STARTS: Final = 16
@@ -106,7 +106,7 @@ class ExecProber:
         """
         spec = await asyncio.to_thread(files.spec)
         if spec is None:
-            return ProbeResult(False, "the check could not be run: the container's runtime spec is missing")
+            return not_run_result("the container's runtime spec is missing", is_nodes_fault=True)
         process = build_exec_process(spec, check.argv)
         for _ in range(_MAX_ATTEMPTS - 1):
             with suppress(_RuntimeUnavailableError):
@@ -114,7 +114,7 @@ class ExecProber:
         try:
             return await self._probe(task_id, files, check, process)
         except _RuntimeUnavailableError as error:  # containerd responded between attempts, so the shim is at fault
-            return ProbeResult(False, f"the check could not be run: {error.message}")
+            return not_run_result(error.message, is_nodes_fault=True)
 
     async def _probe(
         self, task_id: str, files: ContainerFiles, check: HealthCheckConfig, process: dict[str, Any]
@@ -154,6 +154,8 @@ class ExecProber:
         except TimeoutError as error:
             if not await self._is_containerd_responding():
                 raise _RuntimeUnavailableError(Code.UNAVAILABLE, "containerd did not respond in time") from error
+            if not await self._is_shim_responding(task_id):
+                return not_run_result("the container's shim does not respond", is_nodes_fault=True)
             return timeout_result(check)
         except SwarmError as error:
             if error.code is Code.UNAVAILABLE:
@@ -163,7 +165,7 @@ class ExecProber:
             translated = translate_start_error(error)
             if translated.reason is Reason.PROGRAM_FAULT:
                 raise translated from error
-            return ProbeResult(False, f"the check could not be run: {translated.message}")
+            return not_run_result(translated.message, is_nodes_fault=not is_containers_fault(error))
         text = f"the check exited with code {exited.status}" if exited.status else ""
         return ProbeResult(exited.status == 0, text, code=exited.status)
 
@@ -193,6 +195,13 @@ class ExecProber:
         except SwarmError as error:
             return error.code is not Code.UNAVAILABLE
         return True
+
+    async def _is_shim_responding(self, task_id: str) -> bool:
+        try:
+            process = await asyncio.wait_for(self._tasks.get(task_id), _PING_TIMEOUT_S)
+        except (SwarmError, TimeoutError):
+            return False
+        return process.status is not ProcessStatus.UNKNOWN  # containerd's response if it gives up on the shim first
 
     async def _clean_up(self, task_id: str, exec_id: str) -> None:
         """Kill the command if it still runs and delete it from the shim. Errors are ignored."""

@@ -58,6 +58,8 @@ _NO_RUNTIME_PATTERN: Final = re.compile(
     rf"(?:{_RUNC_EXEC_PREFIX}executable file not|fork/exec (?P<path>[^\s:]+): no such file)"
 )
 _RUNTIME_ERROR_PATTERN: Final = re.compile(r"OCI runtime \w+ failed")
+# Matches runc's and crun's errors from inside the container, such as its process limit or a missing working directory.
+_IN_CONTAINER_PATTERN: Final = re.compile(r"start(?:ing)? container process|\b(?:chdir|clone|fork)\b(?!/)")
 _INVALID_NETNS: Final = "invalid netns path"
 _BUNDLE: Final = r"/io\.containerd\.runtime\.v2\.task/[^/\s]+/[^/\s:]+"
 # Matches errors about the OCI bundle directory or its direct entries, but not about files in the container's rootfs.
@@ -78,6 +80,12 @@ def is_aborted_start_error(error: SwarmError) -> bool:
 def is_runtime_error(error: SwarmError) -> bool:
     """Return whether the error came from the OCI runtime. If so, containerd was able to start its shim."""
     return _RUNTIME_ERROR_PATTERN.search(error.message) is not None
+
+
+def is_containers_fault(error: SwarmError) -> bool:
+    """Return whether a command failed to start because of the container's files or limits, and not of its node."""
+    is_inside = is_runtime_error(error) and _IN_CONTAINER_PATTERN.search(error.message) is not None
+    return is_inside or translate_start_error(error).code is Code.INVALID_ARGUMENT
 
 
 def translate_start_error(error: SwarmError) -> SwarmError:

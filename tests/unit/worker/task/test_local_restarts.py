@@ -112,7 +112,7 @@ async def test_managers_that_ask_for_rare_heartbeats_get_more_time_until_the_ses
 
 async def test_data_plane_avoids_the_task_only_while_it_is_down(node: RunnerHarness) -> None:
     announced: list[frozenset[str]] = []
-    node.runner.follow_down_tasks(announced.append)
+    node.runner.follow_down_tasks(lambda down, _: announced.append(down))
     await node.put(restartable(delay_s=5.0))
     await lose_managers(node)
     await crash(node)

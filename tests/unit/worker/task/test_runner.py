@@ -76,13 +76,14 @@ async def runner_harness(
     events: TaskEvents | None = None,
     is_kept: Callable[[str], bool] | None = None,
     run_dir: Path | None = None,
+    checks: TaskHealthChecks | None = None,
     **found: ExistingTaskProcess,
 ) -> AsyncIterator[RunnerHarness]:
     clock, executor = FakeClock(), ScriptedExecutor()
     journal = MemoryJournal() if journal is None else journal
     for record in records:
         journal.save(record)
-    executor.found = found
+    executor.found, executor.plan = found, checks or executor.plan
     timers = Timers(clock)
     runner = TaskRunner(
         executors={Runtime.PROCESS: executor},

@@ -251,3 +251,34 @@ async def test_a_timeout_does_not_count_while_containerd_hangs(tmp_path: Path, m
         "one", spec(tmp_path), check
     )
     assert result.passed
+
+
+@pytest.mark.parametrize(
+    ("cause", "is_nodes_fault"),
+    [
+        ('exec failed: unable to start container process: exec: "curl": executable file not found in $PATH', False),
+        ("executable file `curl` not found in $PATH", False),
+        ("exec failed: unable to start container process: error executing setns process: exit status 1", False),
+        ("fork: Resource temporarily unavailable", False),
+        ("fork/exec /usr/sbin/runc: resource temporarily unavailable", True),
+        ("open /tmp/runc-process1: read-only file system", True),
+    ],
+)
+async def test_only_errors_inside_the_container_are_its_fault(tmp_path: Path, cause: str, is_nodes_fault: bool) -> None:
+    class Refusing(BusyTasks):
+        async def start(self, _task: str, exec_id: str) -> int:
+            raise SwarmError(Code.INTERNAL, f"OCI runtime exec failed: {cause}: unknown")
+
+    result = await probed(tmp_path, Refusing(0))
+    assert (result.passed, result.is_nodes_fault) == (False, is_nodes_fault)
+
+
+async def test_timeout_with_an_unresponsive_shim_is_the_nodes_fault(tmp_path: Path) -> None:
+    class HungShim(BusyTasks):
+        async def start(self, _task: str, exec_id: str) -> int:
+            raise TimeoutError
+
+        async def get(self, task: str, exec_id: str = "") -> Process:
+            raise TimeoutError
+
+    assert (await probed(tmp_path, HungShim(0))).is_nodes_fault
