@@ -62,6 +62,7 @@ nav:
           - reference/unsaved-files.md
           - reference/compose.md
           - reference/tasks.md
+          - reference/health-checks.md
           - reference/canaries.md
           - reference/autoscaling.md
           - reference/history.md

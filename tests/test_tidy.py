@@ -250,6 +250,7 @@ PURE: Final = (
     "manager/raft/types.py",
     "manager/raft/waiters.py",
     "manager/policy/autoscaling.py",
+    "manager/policy/health.py",
     "manager/policy/history.py",
     "manager/ping/results.py",
     "manager/policy/pair_advice.py",
