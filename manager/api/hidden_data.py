@@ -113,9 +113,10 @@ def _claims(view: StoreView, spec: ServiceSpec, mount: Mount) -> list[VolumeClai
     only = replace(spec, task=task, mode=replace(spec.mode, replicas=max(spec.mode.replicas, 1)))
     implied = {other.source for other in with_known_volumes(view, only).task.container.mounts} - {mount.source}
     own = [data.claim for data in replica_data(view, only) if data.claim.source not in implied]
-    is_volume = mount.type is MountType.VOLUME
-    stored = claims_by(view, "volume", mount.source) if is_volume else claims_by(view, "service", spec.name.casefold())
-    return own + newest_first(claim for claim in stored if claim.has_data and claim.source == mount.source)
+    # A renamed service has no claims until it runs. Another stack's directory of that name may be on another node.
+    prefix = "" if mount.type is MountType.VOLUME else f"{spec.labels.get(STACK_LABEL)}_".casefold()
+    stored = claims_by(view, "volume", mount.source)
+    return own + newest_first(claim for claim in stored if claim.has_data and claim.service.startswith(prefix))
 
 
 def _unmounted_data(view: StoreView, spec: ServiceSpec, before: Service | None) -> Iterator[Problem]:
