@@ -198,12 +198,12 @@ async def test_a_database_survives_a_power_cut_and_moves_to_a_volume(swarm, tmp_
 async def test_the_nodes_are_asked_for_paths(swarm, tmp_path):
     shared = write_files(tmp_path / "shared", {"data/state": "kept"})
     service = {"image": IMAGE, "network_mode": "none", "stop_signal": "SIGKILL", "command": "sleep 1000"}
-    for directory, volumes in ((shared, ["./data:/data"]), (tmp_path / "files", ["./pg:/a", "/no/such:/b"])):
+    for directory, volumes in ((shared, ["./data:/data"]), (tmp_path / "files", ["./pg.conf:/a", "/no/such:/b"])):
         write_files(directory, {"compose.yaml": json.dumps({"services": {"db": {**service, "volumes": volumes}}})})
     run = await laptop(swarm, tmp_path, "--role=admin")
 
     refused = await run(f"{DEPLOY} compose.yaml wiki", status=1)
-    assert "write `- pg:/a`" in refused and "no node has /no/such" in refused
+    assert "write `- pg-conf:/a`" in refused and "no node has /no/such" in refused
     await run(f"{DEPLOY} {shared}/compose.yaml -d wiki")
     (task,) = await swarm.running("wiki_db", 1)
     assert swarm.run_in(task, "mv", "/data/state", "/data/moved").returncode == 0
