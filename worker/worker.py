@@ -40,7 +40,6 @@ from swarmpy.worker.access.servicer import TaskAccessServicer
 from swarmpy.worker.backup.servicer import NodeBackupsServicer
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.machine.host import NodeEnvironment
-from swarmpy.worker.machine.host_paths import NodePathsServicer
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.local_node import LocalNodeServicer
 from swarmpy.worker.membership.member import ClusterComponents
@@ -51,6 +50,7 @@ from swarmpy.worker.network.peers.ping import NodePingServicer
 from swarmpy.worker.runtime import TaskRuntime, node_key
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 from swarmpy.worker.upgrade.servicer import NodeReleasesServicer
+from swarmpy.worker.volume.host_paths import NodePathsServicer
 
 if TYPE_CHECKING:
     from swarmpy.worker.executor.container.components import ContainerSubsystem

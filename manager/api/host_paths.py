@@ -18,20 +18,20 @@ from swarmpy.manager.node_calls.client import open_node_client
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.access import Role
-from swarmpy.model.host_paths import MAX_PATHS, PathLocations
+from swarmpy.model.host_paths import MAX_PATHS, FoundPaths, PathLocations
 from swarmpy.model.node import Capability
 
 _NODES_AT_ONCE: Final = 32
 _TIMEOUT_S: Final = 4.0
 
-FindPaths = Callable[[str, Sequence[str]], Awaitable[frozenset[str]]]
+FindPaths = Callable[[str, Sequence[str]], Awaitable[FoundPaths]]
 """Takes a node ID and paths, and returns the paths that exist on that node."""
 
 
-async def find_through_tunnel(state_dir: Path, node_id: str, paths: Sequence[str]) -> frozenset[str]:
+async def find_through_tunnel(state_dir: Path, node_id: str, paths: Sequence[str]) -> FoundPaths:
     """Return the paths that exist on a node, asking through the manager that has this state directory."""
     async with open_node_client(state_dir, node_id) as node:
-        return await node.find_paths(paths, timeout_s=_TIMEOUT_S)
+        return await node.examine_paths(paths, timeout_s=_TIMEOUT_S)
 
 
 class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
@@ -53,9 +53,12 @@ class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
         async def query_node(node_id: str) -> None:
             try:
                 async with self._slots:
-                    locations.found[node_id] = await self._find(node_id, paths)
+                    result = await self._find(node_id, paths)
             except SwarmError as error:
                 locations.failed[node_id] = error.message
+            else:
+                locations.found[node_id] = result.found
+                locations.local[node_id], locations.empty[node_id] = result.local, result.empty
 
         async with asyncio.TaskGroup() as group:
             for node in view.all(NODES) if paths else ():

@@ -12,6 +12,7 @@ import msgspec
 from swarmpy.client.call import Caller
 from swarmpy.client.transport import Transport
 from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.model.host_paths import FoundPaths
 from swarmpy.model.ping import PathMeasurement
 from swarmpy.rpc.status import NODE_KEY
 
@@ -130,11 +131,15 @@ class NodeClient:
 
         This call is for managers, and is not a stable API. Use `HostPaths.locate`.
         """
+        return (await self.examine_paths(paths, timeout_s=timeout_s)).found
+
+    async def examine_paths(self, paths: Sequence[str], *, timeout_s: float | None = None) -> FoundPaths:
+        """Return the paths that exist on the node, and what they are. Like `find_paths`, this call is for managers."""
         from swarmpy.api.v1 import host_paths_pb2
 
         request = host_paths_pb2.FindPathsRequest(paths=paths)
         response = await self._call(self._stub(host_paths_pb2, "NodePaths").FindPaths, request, timeout_s)
-        return frozenset(response.found)
+        return FoundPaths(frozenset(response.found), frozenset(response.local), frozenset(response.empty))
 
     async def measure_paths(
         self, source: str, targets: Sequence[tuple[str, bool]], *, timeout_s: float | None = None

@@ -8,6 +8,14 @@ MAX_PATHS: Final = 1000
 """The maximum number of paths in one request."""
 
 
+class FoundPaths(Model, frozen=True):
+    """One node's part of `PathLocations`."""
+
+    found: frozenset[str] = frozenset()
+    local: frozenset[str] = frozenset()
+    empty: frozenset[str] = frozenset()
+
+
 class PathLocations(Model, frozen=True):
     """Which nodes have the requested paths. Nodes that are down, or too old to support the check, are omitted.
 
@@ -15,8 +23,12 @@ class PathLocations(Model, frozen=True):
         found: the paths that exist, by the id of each node that has responded.
         failed: the error of each node that should have responded, by its id.
         forbidden: the paths that the caller may not bind-mount, which no node was asked about.
+        local: the paths that are directories for data on the node's own disks, by node id.
+        empty: the paths that are empty directories, by node id. Releases before 0.8.0 report neither this nor `local`.
     """
 
     found: dict[str, frozenset[str]] = {}
     failed: dict[str, str] = {}
     forbidden: frozenset[str] = frozenset()
+    local: dict[str, frozenset[str]] = {}
+    empty: dict[str, frozenset[str]] = {}

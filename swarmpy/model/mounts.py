@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import posixpath
+from collections.abc import Collection
 from typing import Final
 
 from swarmpy.model.spec import Mount, ServiceSpec, TaskSpec
@@ -25,6 +26,16 @@ PLACEHOLDER_FILES: Final = (
     ".empty",
 )
 """Placeholder files whose only purpose is to keep an empty directory in a repository."""
+_HOST_SETTINGS: Final = (
+    *("/etc/localtime/", "/etc/timezone/", "/etc/hosts/", "/etc/resolv.conf/", "/etc/machine-id/"),
+    *("/etc/passwd/", "/etc/group/", "/etc/ssl/certs/", "/usr/share/zoneinfo/", "/lib/modules/", "/usr/lib/modules/"),
+)
+_SYSTEM_TREES: Final = ("/dev/", "/proc/", "/sys/", "/run/", "/var/run/", "/var/log/", "/var/lib/docker/containers/")
+_SYSTEM_DIRECTORIES: Final = frozenset(
+    {"/", "/boot", "/etc", "/lib", "/usr", "/usr/bin", "/usr/lib", "/var", "/var/lib"}
+    | {"/tmp", "/tmp/.X11-unix", "/var/tmp", "/var/lib/docker", "/var/lib/docker/volumes"}
+)
+"""Directories that belong to the system, although an application may have its data in a directory below them."""
 
 
 def normalize_path(path: str) -> str:
@@ -32,16 +43,34 @@ def normalize_path(path: str) -> str:
     return posixpath.normpath(f"/{path.lstrip('/')}")
 
 
+def normalize_source(source: str) -> str:
+    """Return a mount's source in the form in which claims have it, so that `/srv/db/` and `/srv/db` are the same."""
+    return normalize_path(source) if source.startswith("/") else source
+
+
+def is_host_setting(source: str) -> bool:
+    """Return whether a mount's source is a setting of every node, which containers only read even without `:ro`."""
+    return f"{source}/".startswith(_HOST_SETTINGS)
+
+
+def is_system_path(source: str) -> bool:
+    """Return whether a mount's source belongs to the node's operating system, and so has no application's data."""
+    path = posixpath.normpath(source)
+    is_in_tree = f"{path}/".startswith(_SYSTEM_TREES) and not path.startswith("/run/media/")  # removable disks
+    return is_in_tree or path in _SYSTEM_DIRECTORIES or is_host_setting(path)
+
+
 def writable_mounts(task: TaskSpec) -> list[Mount]:
     """Return the named volumes and bind mounts that a task can write to, wherever their data is.
 
-    Anonymous volumes are private to one task, and sockets hold no data, so neither counts.
+    Anonymous volumes are private to one task, and sockets and the node's settings hold no data, so they do not count.
     """
     return [
         mount
         for mount in task.container.mounts
         if mount.source
         and not mount.read_only
+        and not is_host_setting(mount.source)
         and (mount.type is MountType.VOLUME or (mount.type is MountType.BIND and not mount.source.endswith(".sock")))
     ]
 
@@ -78,12 +107,16 @@ def requires_its_node(task: TaskSpec, mount: Mount, *, has_backups: bool) -> boo
     return setting is VolumeAffinity.REQUIRE or (not setting and (has_backups or is_per_slot(mount)))
 
 
-def is_kept_by_default(spec: ServiceSpec, mount: Mount) -> bool:
+def is_kept_by_default(spec: ServiceSpec, mount: Mount, directories: Collection[str] = ()) -> bool:
     """Return whether swarmpy's safe defaults make a service wait for the node that has this local mount's data.
 
     This is true for a single replica, which has the only copy. With more replicas, the data is assumed to be a cache.
+
+    Args:
+        directories: the bind mount sources that are known to be directories on a node's own disk.
     """
-    return is_single_replica(spec) and mount.type is MountType.VOLUME and not spec.task.placement.volume_affinity
+    has_data = mount.type is MountType.VOLUME or normalize_source(mount.source) in directories
+    return is_single_replica(spec) and has_data and not spec.task.placement.volume_affinity
 
 
 def is_single_replica(spec: ServiceSpec) -> bool:

@@ -49,6 +49,7 @@ from swarmpy.model import features
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.adoption import NodeSurvey
 from swarmpy.model.cluster import Cluster, RootCA
+from swarmpy.model.host_paths import FoundPaths
 from swarmpy.model.service import UpdateStatus
 from swarmpy.model.smoke_test import NO_RESPONSE
 from swarmpy.model.spec import STACK_LABEL
@@ -91,6 +92,7 @@ class AccessHarness:
         self.forwarder = LeaderForwarder(SimpleNamespace(is_leader=True), {}.__getitem__, SystemClock())
         self.on_read_barrier = partial(asyncio.sleep, 0)
         self.node_paths, self.surveys, self.queries = {}, {}, []
+        self.local_paths, self.empty_paths = set(), set()
         self._stack, self._tokens = stack, 0
         stack.push_async_callback(self.admin.aclose)
 
@@ -100,7 +102,8 @@ class AccessHarness:
     async def find_paths(self, node_id, paths):
         if isinstance(present := self.node_paths.get(node_id, ()), Exception):
             raise present
-        return frozenset(paths) & frozenset(present)
+        found = frozenset(paths) & frozenset(present)
+        return FoundPaths(found, found & self.local_paths, found & self.empty_paths)
 
     async def survey(self, node_id, query):
         self.queries.append(query)

@@ -285,7 +285,11 @@ class ClusterComponents:
         in_use = partial(catalog.users.written_by, is_running)
         async with asyncio.TaskGroup() as group:
             group.create_task(inventory.record_running_uses(catalog.local, self._clock, in_use))
-            group.create_task(inventory.report_local_volumes(catalog.local, self._clock, self.session.report_volumes))
+            group.create_task(
+                inventory.report_local_volumes(
+                    catalog.local, self._clock, self.session.report_volumes, catalog.users.written_paths
+                )
+            )
 
     @property
     def problem(self) -> SwarmError | None:

@@ -151,7 +151,9 @@ def local_volumes(report: VolumeReport) -> pb.WorkerMessage:
     if len(report.copies) > MAX_VOLUME_NAMES:
         return pb.WorkerMessage(local_volumes=pb.LocalVolumeNames(too_many=True))
     copies = [cast(pb.VolumeCopy, to_proto(copy)) for copy in report.copies.values()]
-    volumes = pb.LocalVolumeNames(names=report.copies, has_identities=True, copies=copies, removed=report.removed)
+    volumes = pb.LocalVolumeNames(
+        names=report.copies, has_identities=True, copies=copies, removed=report.removed, directories=report.directories
+    )
     return pb.WorkerMessage(local_volumes=volumes)
 
 

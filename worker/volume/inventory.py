@@ -1,4 +1,4 @@
-"""The named volumes whose data is on this node, with their identities. Managers use them for volume affinity."""
+"""The named volumes and the directories whose data is on this node. Managers use them for volume affinity."""
 
 from __future__ import annotations
 
@@ -12,8 +12,9 @@ import structlog
 from swarmpy.aio.cancellation import race
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.model.mounts import NETWORK_FILE_SYSTEMS, is_local_device
+from swarmpy.model.mounts import is_local_device
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.worker.volume.host_paths import examine_directories, is_on_file_server
 from swarmpy.worker.volume.mount_syscalls import mount_points, mount_types
 from swarmpy.worker.volume.store import Volume, VolumeStore
 
@@ -27,15 +28,24 @@ _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 _log = structlog.get_logger()
 
 
-async def report_local_volumes(volumes: VolumeStore, clock: Clock, report: Callable[[VolumeReport], None]) -> None:
-    """Call `report` with all local volumes, now and after each change, until cancelled."""
+async def report_local_volumes(
+    volumes: VolumeStore, clock: Clock, report: Callable[[VolumeReport], None], written_paths: Callable[[], set[str]]
+) -> None:
+    """Call `report` with all local volumes and directories, now and after each change, until cancelled.
+
+    Args:
+        written_paths: returns the bind mount sources that the node's replicas write to. Each is examined when it is new
+            and when a task mounts it, but not in every scan, since a dead file server would block a thread each time.
+    """
     loop, has_changes = asyncio.get_running_loop(), asyncio.Event()
     changed: set[str] = set()
+    mounted: set[str] = set()
+    examined: dict[str, bool | None] = {}
     reported: VolumeReport | None = None
     scan_at_s = 0.0
 
     def add_change(name: str) -> None:
-        changed.add(name)
+        (mounted if name.startswith("/") else changed).add(name)
         has_changes.set()
 
     def listen(name: str) -> None:
@@ -45,8 +55,15 @@ async def report_local_volumes(volumes: VolumeStore, clock: Clock, report: Calla
         while True:
             has_changes.clear()
             names = None if reported is None or clock.monotonic() >= scan_at_s else frozenset(changed)
+            if names is None:
+                written = written_paths()
+                examined = {path: examined[path] for path in written & examined.keys()}
+                mounted.update(written - examined.keys())
+            paths = tuple(mounted)
             changed.clear()
+            mounted.clear()
             try:
+                examined |= await examine_directories(paths)
                 copies = await asyncio.to_thread(_read_copies, volumes, names)
             except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
                 _log.warning("volume_listing_failed", reason=str(error))
@@ -57,7 +74,8 @@ async def report_local_volumes(volumes: VolumeStore, clock: Clock, report: Calla
                 scan_at_s = clock.monotonic() + SCAN_INTERVAL_S
             else:
                 copies |= {name: copy for name, copy in reported.copies.items() if name not in names}
-            if (current := VolumeReport(copies, frozenset(volumes.removals.keys))) != reported:
+            directories = {path: is_local for path, is_local in examined.items() if is_local is not None}
+            if (current := VolumeReport(copies, frozenset(volumes.removals.keys), directories=directories)) != reported:
                 report(reported := current)
             await race(has_changes.wait(), clock.sleep(max(0.0, scan_at_s - clock.monotonic())))
 
@@ -84,12 +102,11 @@ def local_names(volumes: VolumeStore, candidates: Iterable[Volume], mountinfo: s
 
     Accesses no paths, so an unreachable file server cannot block it.
     """
-    mounts = [(f"{point.rstrip('/')}/", kind.removeprefix("fuse.")) for point, kind in mount_types(mountinfo)]
+    mounts = mount_types(mountinfo)
 
     def is_local(volume: Volume) -> bool:
         path = volume.options.get("device", "") if volume.options else str(volumes.data_dir(volume.name))
-        file_system = next((kind for point, kind in mounts if f"{path}/".startswith(point)), "")
-        return is_local_device(volume.options.get("type", ""), path) and file_system not in NETWORK_FILE_SYSTEMS
+        return is_local_device(volume.options.get("type", ""), path) and not is_on_file_server(path, mounts)
 
     return {volume.name for volume in candidates if not volume.driver and not volume.is_anonymous and is_local(volume)}
 

@@ -162,12 +162,20 @@ class VolumeStore:
 
     @contextlib.contextmanager
     def watched(self, listener: Callable[[str], None]) -> Iterator[None]:
-        """Call `listener`, from any thread, with the name of each volume whose data identity may have changed."""
+        """Call `listener`, from any thread, with the name of each volume whose data identity may have changed.
+
+        It is also called with the absolute path of each bind mount source that a replica is about to write to.
+        """
         self._listeners.add(listener)
         try:
             yield
         finally:
             self._listeners.discard(listener)
+
+    def announce_paths(self, paths: Iterable[str]) -> None:
+        """Notify the listeners that a replica is about to write to these bind mount sources."""
+        for path in paths:
+            self._notify(path)
 
     def _notify(self, name: str) -> None:
         for listener in tuple(self._listeners):

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.mounts import local_mounts
+from swarmpy.model.mounts import local_mounts, normalize_source
 from swarmpy.model.states import MountType
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
@@ -64,6 +64,10 @@ class VolumeUsageReader:
         """Return the volumes that running replicas write to. `is_running` takes a task's id."""
         return {name for task in self._tasks() if is_running(task.id) for name in written_volumes(task, self._node())}
 
+    def written_paths(self) -> set[str]:
+        """Return the bind mount sources that the node's replicas write to, whether they run or not."""
+        return {path for task in self._tasks() for path in written_paths(task, self._node())}
+
     async def usage(self) -> VolumeUsage:
         """Return the current usage.
 
@@ -88,6 +92,15 @@ def written_volumes(task: Assignment, node: NodeInfoForTasks) -> set[str]:
     """Return the names of the volumes that hold a service replica's data. Empty if the task is not a replica."""
     mounts = local_mounts(task.version.task) if task.slot and not task.local else ()
     return {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME}
+
+
+def written_paths(task: Assignment, node: NodeInfoForTasks) -> set[str]:
+    """Return the bind mount sources that a replica writes to; none if its templates are invalid, as it cannot run."""
+    mounts = local_mounts(task.version.task) if task.slot and not task.local else ()
+    try:
+        return {normalize_source(expand(mount.source, task, node)) for mount in mounts if mount.type is MountType.BIND}
+    except SwarmError:
+        return set()
 
 
 def _mount_sources(container: Container) -> Collection[str]:

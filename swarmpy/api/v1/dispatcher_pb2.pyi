@@ -664,11 +664,32 @@ class LocalVolumeNames(_message.Message):
 
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class DirectoriesEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.bool
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.bool = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     NAMES_FIELD_NUMBER: _builtins.int
     TOO_MANY_FIELD_NUMBER: _builtins.int
     HAS_IDENTITIES_FIELD_NUMBER: _builtins.int
     COPIES_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
+    DIRECTORIES_FIELD_NUMBER: _builtins.int
     too_many: _builtins.bool
     """there are too many names, so `names` is empty"""
     has_identities: _builtins.bool
@@ -681,6 +702,10 @@ class LocalVolumeNames(_message.Message):
 
     @_builtins.property
     def removed(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def directories(self) -> _containers.ScalarMap[_builtins.str, _builtins.bool]:
+        """for each path that a replica writes to, whether it is a local directory"""
+
     def __init__(
         self,
         *,
@@ -689,10 +714,11 @@ class LocalVolumeNames(_message.Message):
         has_identities: _builtins.bool = ...,
         copies: _abc.Iterable[Global___VolumeCopy] | None = ...,
         removed: _abc.Iterable[_builtins.str] | None = ...,
+        directories: _abc.Mapping[_builtins.str, _builtins.bool] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "has_identities", b"has_identities", "names", b"names", "removed", b"removed", "too_many", b"too_many"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "directories", b"directories", "has_identities", b"has_identities", "names", b"names", "removed", b"removed", "too_many", b"too_many"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fswarmpy/api/v1/host_paths.proto\x12\x0eswarmpy.api.v1\"2\n\x12LocatePathsRequest\x12\r\n\x05stack\x18\x01 \x01(\t\x12\r\n\x05paths\x18\x02 \x03(\t\"(\n\x13LocatePathsResponse\x12\x11\n\tlocations\x18\x01 \x01(\x0c\"!\n\x10\x46indPathsRequest\x12\r\n\x05paths\x18\x01 \x03(\t\"\"\n\x11\x46indPathsResponse\x12\r\n\x05\x66ound\x18\x01 \x03(\t2c\n\tHostPaths\x12V\n\x0bLocatePaths\x12\".swarmpy.api.v1.LocatePathsRequest\x1a#.swarmpy.api.v1.LocatePathsResponse2]\n\tNodePaths\x12P\n\tFindPaths\x12 .swarmpy.api.v1.FindPathsRequest\x1a!.swarmpy.api.v1.FindPathsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fswarmpy/api/v1/host_paths.proto\x12\x0eswarmpy.api.v1\"2\n\x12LocatePathsRequest\x12\r\n\x05stack\x18\x01 \x01(\t\x12\r\n\x05paths\x18\x02 \x03(\t\"(\n\x13LocatePathsResponse\x12\x11\n\tlocations\x18\x01 \x01(\x0c\"!\n\x10\x46indPathsRequest\x12\r\n\x05paths\x18\x01 \x03(\t\"@\n\x11\x46indPathsResponse\x12\r\n\x05\x66ound\x18\x01 \x03(\t\x12\r\n\x05local\x18\x02 \x03(\t\x12\r\n\x05\x65mpty\x18\x03 \x03(\t2c\n\tHostPaths\x12V\n\x0bLocatePaths\x12\".swarmpy.api.v1.LocatePathsRequest\x1a#.swarmpy.api.v1.LocatePathsResponse2]\n\tNodePaths\x12P\n\tFindPaths\x12 .swarmpy.api.v1.FindPathsRequest\x1a!.swarmpy.api.v1.FindPathsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -38,9 +38,9 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_FINDPATHSREQUEST']._serialized_start=145
   _globals['_FINDPATHSREQUEST']._serialized_end=178
   _globals['_FINDPATHSRESPONSE']._serialized_start=180
-  _globals['_FINDPATHSRESPONSE']._serialized_end=214
-  _globals['_HOSTPATHS']._serialized_start=216
-  _globals['_HOSTPATHS']._serialized_end=315
-  _globals['_NODEPATHS']._serialized_start=317
-  _globals['_NODEPATHS']._serialized_end=410
+  _globals['_FINDPATHSRESPONSE']._serialized_end=244
+  _globals['_HOSTPATHS']._serialized_start=246
+  _globals['_HOSTPATHS']._serialized_end=345
+  _globals['_NODEPATHS']._serialized_start=347
+  _globals['_NODEPATHS']._serialized_end=440
 # @@protoc_insertion_point(module_scope)

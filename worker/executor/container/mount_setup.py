@@ -37,7 +37,7 @@ from swarmpy.worker.volume.inventory import find_local
 from swarmpy.worker.volume.mounts import VolumeMounts
 from swarmpy.worker.volume.plugins.mounts import PluginVolumeUse
 from swarmpy.worker.volume.project_volumes import prepare_directory
-from swarmpy.worker.volume.users import written_volumes
+from swarmpy.worker.volume.users import written_paths, written_volumes
 
 SOURCE_TIMEOUT_S: Final = 30.0
 """Timeout for accessing mount sources, which may be on a file server."""
@@ -77,6 +77,7 @@ class ContainerMountPreparer:
             await asyncio.to_thread(self._catalog.local.require_copy, name, copy)
         await self._prepare_project_volumes(assignment, owner)
         mounts = await self._resolve(assignment, image, root, assignment.id, is_new=not assignment.local)
+        self._catalog.local.announce_paths(written_paths(assignment, self._node()))
         if written := written_volumes(assignment, self._node()):
             await asyncio.to_thread(self._record_uses, assignment, written)
         return mounts

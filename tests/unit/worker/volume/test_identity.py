@@ -70,7 +70,7 @@ async def test_disk_that_disappears_and_returns_is_reported(tmp_path):
     store, clock, copy = store_with_data(tmp_path)
     reports = asyncio.Queue()
     async with asyncio.TaskGroup() as group:
-        reporter = group.create_task(report_local_volumes(store, clock, reports.put_nowait))
+        reporter = group.create_task(report_local_volumes(store, clock, reports.put_nowait, set))
         assert (await reports.get()).copies == {"db": copy}
         store.directory().rename(tmp_path / "disk")
         assert_missing(store, copy)

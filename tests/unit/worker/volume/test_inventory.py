@@ -47,11 +47,26 @@ async def test_each_change_is_reported(tmp_path):
     volumes = VolumeStore(tmp_path, clock)
     async with asyncio.TaskGroup() as group:
         reporter = group.create_task(
-            report_local_volumes(volumes, clock, lambda one: reports.put_nowait(set(one.copies)))
+            report_local_volumes(volumes, clock, lambda one: reports.put_nowait(set(one.copies)), set)
         )
         assert await reports.get() == {"old"}
         volumes.ensure("new")
         assert await reports.get() == {"old", "new"}
         volumes.remove("old")
         assert await reports.get() == {"new"}
+        reporter.cancel()
+
+
+async def test_paths_are_examined_at_the_start_and_when_a_task_mounts_them(tmp_path):
+    (tmp_path / "file").touch()
+    expected = {str(tmp_path): True, f"{tmp_path}/file": False, "/dev/null": False, "/var/log": False}
+    volumes, reports, later = VolumeStore(tmp_path, FakeClock()), asyncio.Queue(), tmp_path / "later"
+    async with asyncio.TaskGroup() as group:
+        reporter = group.create_task(
+            report_local_volumes(volumes, FakeClock(), reports.put_nowait, lambda: {*expected, str(later)})
+        )
+        assert (await reports.get()).directories == expected
+        later.mkdir()
+        volumes.announce_paths([str(later)])
+        assert (await reports.get()).directories == expected | {str(later): True}
         reporter.cancel()
