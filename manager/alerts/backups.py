@@ -1,4 +1,4 @@
-"""The issues of backups: failed, overdue and shrunk ones, and failed trial restores. Pure."""
+"""The issues of backups: missing, failed, overdue and shrunk ones, and failed trial restores. Pure."""
 
 from __future__ import annotations
 
@@ -8,10 +8,15 @@ from typing import Any
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, Table
-from swarmpy.manager.store.view import StoreView
-from swarmpy.model.backup import BackupStatus, BackupWork
+from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.volumes.data_moves import replica_data
+from swarmpy.manager.volumes.users import claimed_mount
+from swarmpy.model.backup import DIRECTORY_ADVICE, BackupStatus, BackupWork
 from swarmpy.model.backup_target import Ownership
+from swarmpy.model.engines import database_mounts
 from swarmpy.model.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
+from swarmpy.model.states import MountType
+from swarmpy.model.update_defaults import is_database
 from swarmpy.units import human_duration
 
 
@@ -21,6 +26,7 @@ def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
     An issue with a volume's backup belongs to the volume's service. An issue with a backup of the swarm's state belongs
     to the backup target.
     """
+    yield from _directory_issues(view)
     for status in view.all(BACKUPS):
         kind, name = ("service", status.service) if status.volume else ("target", status.target)
         table: Table[Any] = SERVICES if status.volume else BACKUP_TARGETS
@@ -40,6 +46,28 @@ def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
                 since=since,
                 condition=condition.value,
                 remedies=found.remedies,
+            )
+
+
+def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
+    """Yield an issue for each database whose data is in a node's directory, which no backup can cover."""
+    for service in view.all(SERVICES) if cluster_spec(view).has_safe_defaults else ():
+        has_binds = any(mount.type is MountType.BIND for mount in service.spec.task.container.mounts)
+        if not has_binds or service.spec.mode.kind.is_job or not is_database(service.spec):
+            continue
+        mounts = database_mounts(service.effective_spec)
+        claims = (data.claim for data in replica_data(view, service.spec) if data.claim.is_local)
+        if claim := next((claim for claim in claims if claimed_mount(view, claim) in mounts), None):
+            yield ClusterIssue(
+                key=issue_key(Condition.BACKUP_MISSING, service.id),
+                severity=Severity.WARNING.value,
+                kind="service",
+                object_id=service.id,
+                name=service.name,
+                summary=f"service {service.name} has no backup of its database",
+                cause=f"its data is in {claim.location}, and backups cover only volumes",
+                fix=f"unless you back it up in another way, {DIRECTORY_ADVICE}",
+                condition=Condition.BACKUP_MISSING.value,
             )
 
 

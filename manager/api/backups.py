@@ -46,6 +46,7 @@ from swarmpy.model.backup_target import (
     TargetCredentials,
     check_credentials,
 )
+from swarmpy.model.mounts import is_system_path
 from swarmpy.model.validate.names import check_config_or_secret_name
 from swarmpy.model.volume import is_volume_name
 from swarmpy.rpc.convert import fill, from_proto
@@ -259,7 +260,11 @@ def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
     for service in view.all(SERVICES):
         for claim in {(claim.source, claim.node_id): claim for claim in data_in_use(view, service)}.values():
             name, node, status = claim.source, claim.node_name, statuses.get(claim.source)
-            if not claim.is_void and (status is None or (status.schedule and status.node != node)):
+            if (
+                not claim.is_void
+                and not is_system_path(name)
+                and (status is None or (status.schedule and status.node != node))
+            ):
                 row_id = name if status is None else f"{name}@{node}"  # another node's volume of the same name
                 yield BackupStatus(id=row_id, volume=name, service=service.name, stack=service.stack, node=node)
 

@@ -14,6 +14,7 @@ from swarmpy.manager.api.networks import check_overlap
 from swarmpy.manager.api.rename_checks import rename_conflicts
 from swarmpy.manager.api.rollout_checks import check_canary_endpoints
 from swarmpy.manager.api.routes import edge_port_conflicts, route_conflicts
+from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import variable_problems
 from swarmpy.manager.api.service_checks import port_conflicts
 from swarmpy.manager.images.limits import check_image_exists
@@ -84,6 +85,7 @@ def _service_conflicts(
     if before is None:
         return
     yield from _raised("release", check_canary_endpoints, before, spec)
+    yield from _raised("mode.replicas", check_database_replicas, view, before, spec)
     if (kind := before.spec.mode.kind) is not spec.mode.kind:
         fix = f"keep it, or run `swarmpy service rm {spec.name}` first"
         yield Problem(

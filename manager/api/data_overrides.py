@@ -41,7 +41,7 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
     service = find_service(tx, ref)
     check_feature_level(tx, "released volume claims", features.VOLUME_AFFINITY)
     tasks = tx.find(TASKS, "service_id", service.id)
-    pending = [task for task in tasks if slot in (0, task.slot) and _is_waiting(tx, task)]
+    pending = [task for task in tasks if slot in (0, task.slot) and (_is_waiting(tx, task) or _is_rejected(tx, task))]
     released: list[int] = []
     group = group_of_service(tx, service)
     changes, followed = 0, ""
@@ -50,6 +50,8 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
             continue
         affinity = placement_affinity(tx, task)
         binding = affinity.lacking or list(affinity.binding)
+        if not _is_waiting(tx, task):
+            binding = [claim for claim in binding if claim.is_local]
         if held := next((claim for claim in binding if is_held_by_other(tx, service.name, task, claim)), None):
             followed = f"{service.name}.{task.slot} follows the services that write to {held.label}: release those"
             continue
@@ -116,6 +118,13 @@ def _is_waiting(tx: Transaction, task: Task) -> bool:
     """Return whether a task has no node yet, or is still assigned to a node that is down."""
     node = tx.get(NODES, task.node_id)
     return task.is_wanted and (task.state is TaskState.PENDING or (node is not None and node.is_down))
+
+
+def _is_rejected(tx: Transaction, task: Task) -> bool:
+    """Return whether a node has rejected the latest attempt to start a slot, as it does if a directory is gone."""
+    others = tx.find(TASKS, "slot", task.slot_key) if task.state is TaskState.REJECTED else ()
+    tried = (other for other in others if other.state >= TaskState.RUNNING)
+    return max(tried, key=lambda other: other.created_at, default=None) == task
 
 
 def override_member_wait(ref: str, now_s: float, tx: Transaction) -> Service:

@@ -24,6 +24,7 @@ from swarmpy.manager.api.rollout_checks import (
     update_warnings,
 )
 from swarmpy.manager.api.routes import check_routes
+from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import check_variables
 from swarmpy.manager.api.service_checks import check_ports, resolve_networks
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs
@@ -178,6 +179,7 @@ def restore_spec(
 def _check_update(tx: Transaction, service: Service, spec: ServiceSpec, deploy_id: str, now_s: float) -> list[str]:
     """Check a resolved spec against the service's present one, and return the warnings."""
     check_canary_endpoints(service, spec)
+    check_database_replicas(tx, service, spec)
     check_renames(tx, spec, service, deploy_id, now_s)
     return [
         *update_warnings(service, spec),

@@ -17,7 +17,7 @@ from swarmpy.manager.transfers import claims, requests
 from swarmpy.manager.volumes.companions import party
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.transitions import hand_over
-from swarmpy.manager.volumes.users import active_transfer, current_claims, data_nodes
+from swarmpy.manager.volumes.users import active_transfer, claimed_mount, current_claims, data_nodes, only_copies
 from swarmpy.model import features
 from swarmpy.model.backup import LostData, RestoredBackup
 from swarmpy.model.node import Node
@@ -121,6 +121,10 @@ def check_replicas_stay_whole(view: StoreView, transfer: VolumeTransfer) -> None
         has_backup = (status := view.get(BACKUPS, volume)) is not None and status.latest is not None
         fix = "name it too in the restore command" if has_backup else "it has no backup, so restore in place"
         raise precondition(f"volume {volume} would have to go to node {transfer.node_name} as well: {fix}")
+    owners = {claim.owner for claim in current_claims(view, transfer.volumes)}
+    for claim in only_copies(view, transfer.old_node_id):
+        if claim.is_local and claim.owner in owners and claimed_mount(view, claim):
+            raise precondition(f"{claim.service}.{claim.slot} also has data in {claim.location}: restore in place")
 
 
 def return_to_data(tx: Transaction, found: Sequence[LostData]) -> None:

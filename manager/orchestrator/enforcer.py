@@ -61,7 +61,11 @@ class ConstraintEnforcer:
                 if after is not None and (before is None or _node_inputs(before) != _node_inputs(after)):
                     self._nodes.add(after.id)
             for claim in (change.after for change in commit.changes_to(VOLUME_CLAIMS) if change.after is not None):
-                copies = () if claim.is_directory else claims_by(self._store.view(), "volume", claim.source)
+                copies = (
+                    ()
+                    if claim.is_directory and not claim.is_local
+                    else claims_by(self._store.view(), "volume", claim.source)
+                )
                 self._nodes.update(copy.node_id for copy in copies if copy.node_id != claim.node_id and copy.left_at)
 
     async def _check_node(self, node_id: str) -> None:

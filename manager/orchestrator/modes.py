@@ -61,7 +61,8 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     if excess <= 0:
         return []
     volumes = [mount for mount in local_mounts(context.service.effective_spec.task) if mount.type is MountType.VOLUME]
-    if any(is_per_slot(mount) or context.service.waits_for(mount) for mount in volumes):
+    has_directory = context.service.desired_replicas == 1 and any(map(context.is_held_by_directory, slots[used[0]]))
+    if has_directory or any(is_per_slot(mount) or context.service.waits_for(mount) for mount in volumes):
         return list(reversed(used[-excess:]))
     labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]
     staying: dict[SlotId, tuple[str, ...]] = {}

@@ -242,6 +242,11 @@ class ServiceContext:
     def _need_poll_interval_s(self) -> float:
         return max(_NEED_POLL_INTERVAL_S, len(self.tasks()) / _POLLED_TASKS_PER_S)
 
+    def is_held_by_directory(self, task: Task) -> bool:
+        """Return whether the successor of a task would wait for the node that has its local directory."""
+        affinity = placement_affinity(self._view(), task, self._version(self.service.spec_version))
+        return any(claim.is_local for claim in affinity.binding)
+
     def _slot_data(self, task: Task) -> SlotData:
         """Return whether the successor of a task would need the data on the task's node."""
         if task.id not in self._data:

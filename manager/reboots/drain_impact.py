@@ -12,6 +12,7 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.companions import has_capacity, party
 from swarmpy.manager.volumes.data_moves import bounded, has_no_other_node, node_warnings
+from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.colocation import available_nodes
 from swarmpy.model.image_volumes import with_image_volumes
@@ -47,7 +48,8 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
         f"the volumes of {name} cannot move, because no other node has a place for it" for name in sorted(stuck)
     )
     for service, tasks in tasks_by_service(view, node):
-        if service.name.casefold() not in with_data and not has_no_other_node(view, service, node):
+        waits = any(claim.is_local for task in tasks for claim in placement_affinity(view, task).binding)
+        if service.name.casefold() not in with_data and not waits and not has_no_other_node(view, service, node):
             warnings.append(describe_interruption(view, node, service, tasks))
     others = (other for other in view.all(NODES) if other.id != node.id and other.is_ready)
     if not any(map(can_hold, others)) and (images := describe_last_copies(view, node)):

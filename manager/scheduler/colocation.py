@@ -85,7 +85,7 @@ class GroupPlacer:
             infos = [self._node_set.nodes[node_id] for node_id in sorted(node_ids)]
             has_capacity = any(rejection_reason(self._requirements, info) is None for info in infos)
             if has_capacity or self._blocked_node(node_ids, ()):
-                text = f"the services that share volume {self._group.volume} belong on node {infos[0].node.name}"
+                text = f"the services that share {self._group.label} belong on node {infos[0].node.name}"
                 return dict.fromkeys(self._node_set.nodes.keys() - node_ids, text)
         return {}
 
@@ -159,7 +159,7 @@ class GroupPlacer:
                 planned.count(self._requirements.need, 1)
         obstacle = rejection_reason(self._requirements, planned) or PendingReason("the node is shutting down", ())
         detail = "its swarmpyd is restarting" if info.node.is_restarting else unavailable_reason(info) or obstacle
-        message = f"waits for node {info.node.name}, where it shares volume {self._group.volume}: {detail}"
+        message = f"waits for node {info.node.name}, where it shares {self._group.label}: {detail}"
         return PendingReason(message, (Reason.WAITING_FOR_VOLUME, *obstacle.causes))
 
     def _waiting_for_leader(self) -> PendingReason:

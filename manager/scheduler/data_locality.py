@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import replace
 
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.policy.update_policy import PAUSED
@@ -18,7 +19,7 @@ from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.mounts import is_single_replica
 from swarmpy.model.service import ServiceVersion
-from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL, listed_in, shareable_mounts
+from swarmpy.model.shared_volumes import GROUP_LABEL, MAX_START_NODES, START_NODES_LABEL, listed_in, shareable_mounts
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import DataState, VolumeClaim
@@ -94,12 +95,25 @@ def start_nodes(view: StoreView, version: ServiceVersion) -> frozenset[str]:
     These nodes have the service's bind mount sources, or ran its Compose project. A service with several replicas and
     no bind mount is spread as usual.
     """
-    is_advised = START_NODES_LABEL in version.labels and GROUP_LABEL not in version.labels
-    service = view.get(SERVICES, version.service_id) if is_advised else None
-    if service is None or service.spec.mode.kind.is_global:
+    service = view.get(SERVICES, version.service_id)
+    if service is None or service.spec.mode.kind.is_global or GROUP_LABEL in service.spec.labels:
         return frozenset()
     has_binds = any(mount.type is MountType.BIND for mount in version.task.container.mounts)
     return listed_in(service.spec, START_NODES_LABEL) if has_binds or is_single_replica(service.spec) else frozenset()
+
+
+def within_start_nodes(view: StoreView, version: ServiceVersion, affinity: VolumeNodeAffinity) -> VolumeNodeAffinity:
+    """Drop a task's preference for a node that lacks one of its bind mount sources, unless it has data there."""
+    nodes = start_nodes(view, version)
+    is_complete = 0 < len(nodes) < MAX_START_NODES
+    if not is_complete or affinity.binding:
+        return affinity
+
+    def may_have_data(claim: VolumeClaim) -> bool:
+        return not claim.is_released and (claim.is_local is not False or claim in affinity.reported)
+
+    nodes |= {claim.node_id for claim in affinity.claims if not claim.is_directory or may_have_data(claim)}
+    return replace(affinity, claims=tuple(claim for claim in affinity.claims if claim.node_id in nodes))
 
 
 def predecessor_is_stopping(node_set: NodeSet, requirements: NodeRequirements) -> bool:
@@ -125,7 +139,7 @@ def _way_out(
 
 def _release_advice(view: StoreView, version: ServiceVersion, task: Task, claim: VolumeClaim) -> str:
     if is_held_by_other(view, version.name, task, claim):
-        return "it follows the services that write to that volume"
+        return f"it follows the services that write to that {'directory' if claim.is_directory else 'volume'}"
     return f"to start without that data, run `swarmpy service abandon-data {version.name}.{task.slot}`"
 
 

@@ -23,6 +23,7 @@ from swarmpy.manager.scheduler.data_locality import (
     place_near_data,
     predecessor_is_stopping,
     start_nodes,
+    within_start_nodes,
 )
 from swarmpy.manager.scheduler.explain import explain_nodes
 from swarmpy.manager.scheduler.filters import NodeRequirements
@@ -284,13 +285,19 @@ class Scheduler:
     ) -> tuple[PlacementResult, dict[str, str]]:
         """Return nodes for tasks of one service version and, by task id, warnings about data on other nodes."""
         view = self._store.view()
+        if requirements.version.task.container.mounts and view.get(SERVICES, requirements.version.service_id) is None:
+            # The orchestrator is about to remove these tasks. Without their service, nothing ties them to their data,
+            # and a brief run on another node would make its empty copy the newest.
+            reason = PendingReason("its service was removed", (Reason.WAITING_FOR_VOLUME,))
+            return PlacementResult({}, {reason: [task.id for task in tasks]}), {}
         if sharers is not None:
             affinities = {task.id: sharers.affinity(task) for task in tasks}
             placement = self._place_unless_held(requirements, tasks, affinities, sharers)
             placed = (task for task in tasks if task.id in placement.nodes)
             return placement, {task.id: sharers.warning(task, placement.nodes[task.id]) for task in placed}
         affinities = {task.id: affinity_of(view, task) for task in tasks} if has_affinity(requirements.version) else {}
-        placement = self._place_unless_held(requirements, tasks, affinities, None)
+        usable = {key: within_start_nodes(view, requirements.version, found) for key, found in affinities.items()}
+        placement = self._place_unless_held(requirements, tasks, usable, None)
         chosen = placement.nodes.items() if affinities and can_store_claims(view) else ()
         return placement, {task_id: affinities[task_id].warning(node_id) for task_id, node_id in chosen}
 
@@ -337,12 +344,8 @@ class Scheduler:
         preferred = nodes_with_unclaimed_data(view, requirements.version, self._nodes_with_volume)
         preferred = preferred or set(start_nodes(view, requirements.version))
         if sharers is None and not any(affinity.claims for affinity in affinities.values()):
-            if holders := {
-                node_id: self._node_set.nodes[node_id] for node_id in preferred & self._node_set.nodes.keys()
-            }:
-                placement = place_tasks(requirements, [task.id for task in tasks], holders, self._clock.now())
-                if not placement.waiting:
-                    return placement
+            if (placement := self._place_on(preferred, requirements, tasks)).nodes:
+                return placement
             return self._spread(requirements, tasks, is_whole_group=bool(affinities))
         near = place_near_data(view, self._node_set, requirements, tasks, affinities)
         others = self._take(requirements, tasks, near)
@@ -350,10 +353,21 @@ class Scheduler:
             placer = GroupPlacer(view, self._node_set, requirements, sharers, self._clock.now(), preferred)
             together = placer.place(others, affinities)
             others = self._take(requirements, others, together)
+        elif others:
+            together = self._place_on(start_nodes(view, requirements.version), requirements, others)
+            others = self._take(requirements, others, together)
         spread = self._spread(requirements, others, is_whole_group=True) if others else PlacementResult({})
         return PlacementResult(
             {**near.nodes, **together.nodes, **spread.nodes}, {**near.waiting, **together.waiting, **spread.waiting}
         )
+
+    def _place_on(
+        self, node_ids: Collection[str], requirements: NodeRequirements, tasks: Sequence[Task]
+    ) -> PlacementResult:
+        """Place all the tasks on these nodes or, if they do not all fit, none."""
+        nodes = {node_id: self._node_set.nodes[node_id] for node_id in node_ids if node_id in self._node_set.nodes}
+        placement = place_tasks(requirements, [task.id for task in tasks], nodes, self._clock.now()) if nodes else None
+        return PlacementResult({}) if placement is None or placement.waiting else placement
 
     def _take(self, requirements: NodeRequirements, tasks: Sequence[Task], placement: PlacementResult) -> list[Task]:
         """Reserve capacity for the tasks that `placement` assigns, and return the tasks that it leaves undecided."""

@@ -56,7 +56,7 @@ def plan_rebalance(
     if kept and service.spec.task.placement.volume_affinity is not VolumeAffinity.NONE:
         return RebalancePlan(note=f"its tasks stay with their data, because each node has its own copy of {kept}")
     if (group := volume_group(view, requirements.version)) is not None:
-        return RebalancePlan(note=f"its tasks stay with the services that share the volume {group.volume}")
+        return RebalancePlan(note=f"its tasks stay with the services that share the {group.label}")
     moves = compute_moves(
         requirements, nodes_after_moves(view, node_set), view.find(TASKS, "service_id", service.id), now_s, is_stable
     )

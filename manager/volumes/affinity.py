@@ -14,6 +14,7 @@ whether it may go anywhere else, and what the user is told if it does. Take `db.
     node2 fails        node2, node1           waits for node2
 
 With swarmpy's safe defaults (as opposed to Docker's), a single replica has `require` unless it sets something else.
+For a bind mount, that takes its node's report that the path is a local directory. Any other path is only preferred.
 
 The last row is the exception to `prefer`. Going back to node1 would look like a recovery, but would hide every write
 since the first failure, and each further outage would switch copies again. With `require`, the task already waits in
@@ -34,11 +35,11 @@ from swarmpy.manager.volumes.location import has_one_slot, locate, mounts_by_sou
 from swarmpy.model import features
 from swarmpy.model.desired_slots import is_shutting_down
 from swarmpy.model.hook import is_hook_job, owner_name
-from swarmpy.model.mounts import is_kept_by_default, is_per_slot, local_mounts, requires_its_node
+from swarmpy.model.mounts import is_kept_by_default, is_per_slot, local_mounts, normalize_source, requires_its_node
 from swarmpy.model.node import Node
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import Mount
-from swarmpy.model.states import MountType, TaskState, VolumeAffinity
+from swarmpy.model.states import TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim
 
@@ -74,7 +75,10 @@ class VolumeNodeAffinity:
         Their data is missing, or is on a different node from the slot's newest data. A user has to restore the data or
         release the claim.
         """
-        apart = (claim for claim in self.binding if claim.node_id != self.binding[0].node_id and not claim.is_directory)
+        local = [
+            claim for claim in self.binding if not claim.is_directory or (claim.is_local and claim in self.reported)
+        ]
+        apart = (claim for claim in local if claim.node_id != self.binding[0].node_id)
         return list(dict.fromkeys((*(claim for claim in self.binding if claim.is_missing), *apart)))
 
     def left_behind(self, node_id: str) -> list[VolumeClaim]:
@@ -126,13 +130,15 @@ def affinity_of(
     service = view.get(SERVICES, task.service_id)
     is_single = service is not None and has_one_slot(service)
     has_backups = service is not None and service.spec.backup is not None
-    spec = service.spec if service is not None and cluster_spec(view).has_safe_defaults else None
+    is_safe = cluster_spec(view).has_safe_defaults
+    spec = service.spec if service is not None and is_safe else None
     # Until all managers are upgraded, a user cannot release a claim to end a task's wait. So no task is made to wait.
     can_bind = can_store_claims(view)
 
     def binds(claim: VolumeClaim) -> bool:
         is_required = requires_its_node(version.task, mounts[claim], has_backups=has_backups)
-        is_required |= spec is not None and not setting and is_kept_by_default(spec, mounts[claim])
+        directories = (normalize_source(mounts[claim].source),) if claim.is_local else ()
+        is_required |= spec is not None and not setting and is_kept_by_default(spec, mounts[claim], directories)
         is_rebooted = not ignores_reboots and is_rebooting(view.get(NODES, claim.node_id))
         is_awaited = not claim.is_missing and (is_rebooted or would_flip(claim))
         is_tied = is_required or claim.is_pinned or is_awaited
@@ -147,8 +153,8 @@ def affinity_of(
         return has_moved and (is_single or is_per_slot(mounts[claim])) and _is_away(view.get(NODES, claim.node_id))
 
     def is_reported(claim: VolumeClaim) -> bool:
-        if claim.is_directory and not setting:
-            return False  # a bind-mounted directory may well be on a shared file system
+        if claim.is_directory and not setting and not (claim.is_local and is_safe):
+            return False  # the path may well be on a shared file system
         # Replicas that share a volume's name also share its contents, so only their latest move is of interest.
         return claim in latest or is_single or is_per_slot(mounts[claim])
 
@@ -177,8 +183,11 @@ def _mounted_copies(
     service = owner_name(version.name).casefold()
     slot = _first_slot(view, service) if is_hook_job(version.name) else task.slot
     mounts = mounts_by_source(version, task, Node(id=""))
-    volumes = [source for source, mount in mounts.items() if mount.type is MountType.VOLUME]
-    for source, location in locate(view, service, slot, volumes, as_of=as_of).items():
+    locations = locate(view, service, slot, mounts, as_of=as_of)
+    for stored, location in locations.items():
+        source = normalize_source(stored)  # releases before 0.8.0 stored a path as it was written
+        if source != stored and source in locations and locations[source].history:
+            continue
         for claim in location.copies:
             node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
             if mount := mounts_by_source(version, task, node).get(source):

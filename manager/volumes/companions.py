@@ -123,7 +123,10 @@ def readers_left_behind(view: StoreView, node_id: str) -> Iterator[tuple[Task, s
             continue
         newest, service = group.data[0], group.service
         node = view.get(NODES, newest.node_id)
-        was_here = any(claim.node_id == node_id for claim in claims_by(view, "volume", newest.source))
+        copies = (
+            claim for claim in claims_by(view, "volume", newest.source) if claim.left_at or not claim.is_directory
+        )
+        was_here = any(claim.node_id == node_id for claim in copies)
         is_free = (
             service.spec.restart.condition is not RestartCondition.NONE and not affinity_of(view, task, version).claims
         )

@@ -25,7 +25,7 @@ from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.members import has_members, member_names, missing_members
-from swarmpy.model.mounts import is_kept_by_default, local_mounts, normalize_path
+from swarmpy.model.mounts import is_kept_by_default, is_system_path, local_mounts, normalize_path
 from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volumes
@@ -60,7 +60,9 @@ class ReplicaData:
             return f"{self.replica} will not run, because {where}"
         has_older = any(c.source == self.claim.source and c != self.claim for c in self.affinity.claims)
         copy = "an older copy or no data" if has_older else "no data"
-        unless = " (unless the nodes share that directory)" if self.claim.is_directory else ""
+        unless = (
+            " (unless the nodes share that directory)" if self.claim.is_directory and not self.claim.is_local else ""
+        )
         return f"{self.replica} will start on another node with {copy}, because {where}{unless}"
 
 
@@ -77,7 +79,7 @@ def replica_data(view: StoreView, spec: ServiceSpec) -> Iterator[ReplicaData]:
         affinity = affinity_of(view, task, version)
         binding = affinity.binding if group is None else group.affinity(task).binding
         for claim in affinity.latest:
-            if not claim.is_released:
+            if not claim.is_released and (claim in binding or not is_system_path(claim.source)):
                 yield ReplicaData(f"{spec.name}.{slot}", claim, claim in binding, affinity)
 
 
@@ -245,12 +247,12 @@ def _group_warnings(view: StoreView, service: Service, group: VolumeGroup) -> It
     for name, problem, fix in problems:
         subject = "it" if name == service.name else name
         yield (
-            f"{subject} shares volume {group.volume} with other services, but {problem}, so they will see different "
+            f"{subject} shares {group.label} with other services, but {problem}, so they will see different "
             f"files: {fix}; if that is intended, set volume affinity none"
         )
     if not problems and not is_announced and (count := peak_tasks(service.spec)) > 1 and len(view.all(NODES)) > 1:
         yield (
-            f"all {count} replicas run on one node, because they share volume {group.volume} with other services; to "
+            f"all {count} replicas run on one node, because they share {group.label} with other services; to "
             "spread them, use a volume on a file server"
         )
 

@@ -17,6 +17,8 @@ So a follower never starts on an empty volume unless a leader has done so, which
 The group is *tied* to its node, and no leader leaves, unless all leaders have `prefer`. It is also tied if any of its
 slots must wait for that node, if no other node suits all its services, or if a shared volume has data but no leader
 that runs, as after a job has filled it.
+
+A local directory that services of one stack mount counts as a shared volume. `_shared_directories` has the conditions.
 """
 
 from __future__ import annotations
@@ -28,18 +30,26 @@ from functools import cached_property
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity, is_rebooting
-from swarmpy.manager.volumes.location import claims_by, is_orphaned, newest_claims, newest_first
+from swarmpy.manager.volumes.location import (
+    claims_by,
+    is_from_stack,
+    is_orphaned,
+    may_inherit,
+    newest_claims,
+    newest_first,
+)
 from swarmpy.manager.volumes.users import next_task
 from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
+from swarmpy.model.mounts import is_system_path, normalize_source
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.shared_volumes import GROUP_LABEL, listed_in, shareable_mounts, shareable_volumes
-from swarmpy.model.spec import STACK_LABEL, Mount
-from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.shared_volumes import GROUP_LABEL, listed_in, shareable_mounts, shareable_volumes, stays_spread
+from swarmpy.model.spec import STACK_LABEL, Mount, TaskSpec
+from swarmpy.model.states import MountType, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.volume import OWNER_LABEL
-from swarmpy.model.volume_claim import VolumeClaim, slot_key
+from swarmpy.model.volume_claim import VolumeClaim, slot_key, source_label
 from swarmpy.model.volume_copy import VolumeCopy
 
 
@@ -58,13 +68,13 @@ class VolumeGroup:
         self._view, self._version = view, version
         self.services, self.shared = services, frozenset(shared)
         self.service = services[owner_name(version.name).casefold()]
-        self._own_volumes = sorted(self.shared.intersection(shareable_mounts(version.task)))
+        self._own_volumes = sorted(self.shared.intersection(shareable_mounts(version.task, shared)))
         self._ties: dict[str, bool] = {}
 
     @property
-    def volume(self) -> str:
-        """One of the shared volumes that this service mounts, to be named in messages."""
-        return self._own_volumes[0]
+    def label(self) -> str:
+        """One of the shared volumes or directories that this service mounts, such as `volume media`, for messages."""
+        return source_label(self._own_volumes[0])
 
     @cached_property
     def placed_tasks(self) -> list[Task]:
@@ -72,7 +82,7 @@ class VolumeGroup:
 
         def mounts_one(task: Task) -> bool:
             version = self._view.get(SERVICE_VERSIONS, task.service_version_id)
-            return version is not None and not self.shared.isdisjoint(shareable_mounts(version.task))
+            return version is not None and not self.shared.isdisjoint(shareable_mounts(version.task, self.shared))
 
         return [task for _, task in self._tasks if task.is_wanted and task.node_id and mounts_one(task)]
 
@@ -137,6 +147,7 @@ class VolumeGroup:
         """
         own = affinity_of(self._view, task, self._version)
         claims = tuple(claim for claim in own.latest if not self._is_outdated(claim))
+        claims = tuple(claim for claim in claims if claim in own.binding or not is_system_path(claim.source))
         binding = tuple(claim for claim in claims if claim in own.binding)
         binding = binding or tuple(claim for claim in claims if self._holds_back(claim))
         affinity = VolumeNodeAffinity(claims, binding, own.reported)
@@ -163,7 +174,7 @@ class VolumeGroup:
             claims = self._current(volume)
             is_lacking = claims and all(claim.node_id != node_id for claim in claims)
             if is_lacking and not any(claim.source == volume for claim in own.claims):
-                return f"its shared volume {volume} has its data on node {claims[0].node_name}"
+                return f"its shared {claims[0].label} has its data on node {claims[0].node_name}"
         return ""
 
     def sharing(self, claims: Collection[VolumeClaim]) -> list[VolumeClaim]:
@@ -191,11 +202,12 @@ class VolumeGroup:
     @cached_property
     def claims(self) -> list[VolumeClaim]:
         """Each slot's claim on its newest data in each volume, newest first. Slots of removed services count too."""
-        view, specs = self._view, (service.spec for service in self.services.values())
-        volumes = self.shared.union(*(shareable_mounts(spec.task) for spec in specs))
+        view, tasks = self._view, (service.spec.task for service in self.services.values())
+        volumes = self.shared.union(*(shareable_mounts(task, _bind_sources(task)) for task in tasks))
         stored = (claim for volume in volumes for claim in claims_by(view, "volume", volume))
         slots = [claim.owner for claim in stored if claim.service in self.services or is_orphaned(view, claim)]
-        return newest_claims(view, (*slots, *((name, task.slot) for name, task in self._tasks)), volumes)
+        claims = newest_claims(view, (*slots, *((name, task.slot) for name, task in self._tasks)), volumes)
+        return [claim for claim in claims if may_inherit(view, self.services.get(claim.service, self.service), claim)]
 
     def _current(self, volume: str) -> list[VolumeClaim]:
         return self._current_by_volume.get(volume, [])
@@ -273,9 +285,8 @@ class VolumeGroup:
         """
         node = self._view.get(NODES, claim.node_id)
         is_excluded = node is not None and explain_placement_mismatch(self._version.task.placement, node) is not None
-        return (
-            claim.source in self.shared and not claim.is_released and not is_excluded and self._is_tied(claim.node_id)
-        )
+        is_shared = claim.source in self.shared and (claim.is_local or not claim.is_directory)
+        return is_shared and not claim.is_released and not is_excluded and self._is_tied(claim.node_id)
 
     def _is_tied(self, node_id: str) -> bool:
         if node_id not in self._ties:
@@ -325,11 +336,12 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
     A before-update job has the group of its service. A service is a group by itself while a deploy has yet to create
     the other services, or if it reads data that a removed service or a transfer has left in a volume.
     """
-    mounts = shareable_mounts(version.task)
-    if not mounts or not cluster_spec(view).has_safe_defaults:
+    if not version.task.container.mounts or not cluster_spec(view).has_safe_defaults:
         return None
     service = next(iter(view.find(SERVICES, "name", owner_name(version.name))), None)
     if service is None or service.spec.mode.kind.is_global:
+        return None
+    if not (mounts := _group_mounts(view, service, version.task)):
         return None
     services, users = _connected(view, service, mounts)
     shared = {volume for volume, count in users.items() if count > 1}
@@ -390,8 +402,40 @@ def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: Volu
 
 
 def _writes(service: Service, volume: str) -> bool:
-    mount = shareable_mounts(service.spec.task).get(volume)
+    mount = shareable_mounts(service.spec.task, (volume,)).get(volume)
     return mount is not None and not mount.read_only
+
+
+def _bind_sources(task: TaskSpec) -> set[str]:
+    return {normalize_source(mount.source) for mount in task.container.mounts if mount.type is MountType.BIND}
+
+
+def _group_mounts(view: StoreView, service: Service, task: TaskSpec) -> dict[str, Mount]:
+    """Return the mounts through which a task of a service may join a group, by source."""
+    return shareable_mounts(task, set(_shared_directories(view, service, task)))
+
+
+def _shared_directories(view: StoreView, service: Service, task: TaskSpec) -> Iterator[str]:
+    """Yield the task's bind mount sources that keep the services of its stack together, as a local volume would.
+
+    A node must have reported the path as a local directory: to the deploy, which lists it in the group's label, or for
+    the stack's latest claim on it.
+    """
+    for path in _bind_sources(task) if service.stack else ():
+        claims = (claim for claim in claims_by(view, "volume", path) if is_from_stack(claim, service.stack))
+        latest = max(claims, key=lambda claim: claim.used_at, default=None)
+        if path in listed_in(service.spec, GROUP_LABEL) or (latest is not None and latest.is_local):
+            others = _possible_sharers(view, service, path)
+            if not any(stays_spread(other.spec, view.find(TASKS, "service_id", other.id), path) for other in others):
+                yield path
+
+
+def _possible_sharers(view: StoreView, service: Service, source: str) -> Collection[Service]:
+    """Return the services that mount a volume, or the services of the same stack that mount a directory."""
+    if not source.startswith("/"):
+        return view.find(SERVICES, "volume", source)
+    stack = (other for other in view.find(SERVICES, "stack", service.stack) if other.stack == service.stack)
+    return [other for other in stack if source in shareable_volumes(other.spec, (source,))]
 
 
 def _connected(
@@ -402,31 +446,37 @@ def _connected(
     services, users = {own_name: service}, Counter[str]()
     pending, seen = list(mounts.values()), set()
     label = service.spec.labels.get(GROUP_LABEL)
+
+    def add(other: Service) -> None:
+        services[other.name.casefold()], task = other, other.spec.task
+        pending.extend(
+            (_group_mounts(view, other, task) if other.stack == service.stack else shareable_mounts(task)).values()
+        )
+
     for other in view.find(SERVICES, "stack", service.stack) if label and service.stack else ():
         # Include all services with the same group label, since the service that links them may not exist yet.
         if other.spec.labels.get(GROUP_LABEL) == label and other.id != service.id and _can_join(other):
-            services[other.name.casefold()] = other
-            pending += shareable_mounts(other.spec.task).values()
+            add(other)
     while pending:
         mount = pending.pop()
-        if mount.source in seen:
+        source = normalize_source(mount.source)
+        if source in seen:
             continue
-        seen.add(mount.source)
-        if _is_remote(view, mount.source):
+        seen.add(source)
+        if _is_remote(view, source):
             continue
-        users[mount.source] += mount.source in mounts
-        for other in view.find(SERVICES, "volume", mount.source):
-            name, other_mounts = other.name.casefold(), shareable_mounts(other.spec.task)
-            if name != own_name and _can_join(other) and _is_same_volume(mount, other_mounts[mount.source]):
-                users[mount.source] += 1
+        users[source] += source in mounts
+        for other in _possible_sharers(view, service, source):
+            name, other_mounts = other.name.casefold(), shareable_mounts(other.spec.task, (source,))
+            if name != own_name and _can_join(other) and _is_same_volume(mount, other_mounts[source]):
+                users[source] += 1
                 if name not in services:
-                    services[name] = other
-                    pending += other_mounts.values()
+                    add(other)
     return services, users
 
 
 def _can_join(service: Service) -> bool:
-    return not is_hook_job(service.name) and bool(shareable_volumes(service.spec))
+    return not is_hook_job(service.name) and bool(shareable_volumes(service.spec, _bind_sources(service.spec.task)))
 
 
 def _is_remote(view: StoreView, volume: str) -> bool:

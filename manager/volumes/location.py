@@ -12,14 +12,16 @@ from typing import Final, Literal, TypeAlias
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
 from swarmpy.model import features
+from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.hook import hook_job_name, owner_name
 from swarmpy.model.image_volumes import replica_source
-from swarmpy.model.mounts import is_per_task, local_mounts
+from swarmpy.model.mounts import is_per_task, local_mounts, normalize_source
 from swarmpy.model.node import Node
 from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.service import Service, ServiceVersion
+from swarmpy.model.shared_volumes import START_NODES_LABEL, listed_in
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -65,7 +67,7 @@ def locate(
 
     Args:
         service: the case-folded name. The service need not exist.
-        volumes: the volumes that the replica is about to mount.
+        volumes: the volumes and directories that the replica is about to mount.
         as_of: only tasks created before this wall-clock time count.
     """
     named = view.find(SERVICES, "name", service)
@@ -78,7 +80,7 @@ def locate(
     found = {}
     for source, history in histories.items():
         inherited: list[VolumeClaim] = []
-        is_sought = source in volumes or (bool(named) and not history[0].is_directory)
+        is_sought = source in volumes or (bool(named) and (history[0].is_local or not history[0].is_directory))
         if is_sought and all(claim.used_at < owner.created_at for claim in history for owner in named):
             others = (claim for key in (slot, ANY_SLOT) for claim in claims_by(view, "source", slot_key(source, key)))
             inherited = [claim for claim in others if is_orphaned(view, claim)]
@@ -90,8 +92,30 @@ def locate(
                 inherited = _of_successors(history, inherited) + later
             elif not inherited and any(map(has_one_slot, named)):
                 inherited = [claim for claim in claims_by(view, "service", service) if claim.source == source]
+        inherited = [claim for claim in inherited if may_inherit(view, next(iter(named), None), claim)]
         found[source] = Location(newest_first({claim for claim in (*history, *inherited) if claim.has_data}), history)
     return found
+
+
+def may_inherit(view: StoreView, heir: Service | None, claim: VolumeClaim) -> bool:
+    """Return whether another slot's claim can stand for the data of a service. `heir` is None if it does not exist yet.
+
+    Unrelated stacks use paths such as `/data`, and no command removes a directory's claim. So another stack's directory
+    counts only if the service could start on its node anyway.
+    """
+    if not claim.is_directory:
+        return True
+    if not claim.is_local or not cluster_spec(view).has_safe_defaults:
+        return False
+    if heir is None or is_from_stack(claim, heir.stack) or claim.service == heir.name.casefold():
+        return True
+    node, advised = view.get(NODES, claim.node_id), listed_in(heir.spec, START_NODES_LABEL)
+    fits = node is not None and explain_placement_mismatch(heir.spec.task.placement, node) is None
+    return fits and (not advised or claim.node_id in advised)
+
+
+def is_from_stack(claim: VolumeClaim, stack: str) -> bool:
+    return bool(stack) and claim.service.startswith(f"{stack.casefold()}_")
 
 
 def newest_claims(view: StoreView, slots: Iterable[Slot], sources: Collection[str]) -> list[VolumeClaim]:
@@ -137,8 +161,10 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
     service = owner_name(version.name).casefold()
     image = version.task.container.image if cluster_level(view) >= features.DATA_IMAGES else ""
     for source in mounts_by_source(version, task, node):
+        key = claim_id(service, task.slot, node.id, source)
+        stored = view.get(VOLUME_CLAIMS, key)
         yield VolumeClaim(
-            id=claim_id(service, task.slot, node.id, source),
+            id=key,
             service=service,
             slot=task.slot,
             source=source,
@@ -148,6 +174,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
             used_at=task.created_at,
             hostname=task.hostname,
             image=image,
+            is_local=None if stored is None else stored.is_local,
         )
 
 
@@ -200,7 +227,7 @@ def expand_source(mount: Mount, version: ServiceVersion, task: Task, node: Node)
     """Return a mount's source with its placeholders filled in; empty if the template is invalid or too costly."""
     source = replica_source(mount, task.slot)
     if "{{" not in source:
-        return source
+        return normalize_source(source)
     values = placeholder_values(
         service_id=task.service_id,
         service_name=version.name,
@@ -212,6 +239,6 @@ def expand_source(mount: Mount, version: ServiceVersion, task: Task, node: Node)
         slot_id=task.slot_id,
     )
     try:
-        return expand(source, values, version.labels, steps=TemplateStepBudget(_MAX_TEMPLATE_STEPS))
+        return normalize_source(expand(source, values, version.labels, steps=TemplateStepBudget(_MAX_TEMPLATE_STEPS)))
     except SwarmError:
         return ""

@@ -36,9 +36,9 @@ from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 
 MAX_ORPHANS_PER_NODE: Final = 1000
-"""The maximum number of claims per node that belong to removed services or to the directories of deleted tasks.
+"""The maximum number of claims per node that belong to removed services or to deleted tasks' non-local paths.
 
-Above the limit, the claims on directories are deleted first, and then the oldest claims.
+Above the limit, the claims on non-local paths are deleted first, and then the oldest claims.
 """
 
 
@@ -217,6 +217,14 @@ class VolumeClaimRecorder:
         stored = tx.get(VOLUME_CLAIMS, claim.id)
         if stored is not None and (host := rejoined_host(tx, stored, self._volumes)) is not None:
             transitions.hand_over(tx, claim.source, claim.node_id, host, stored.copy)
+            # A directory has no identity, but the volume proves that this is the same machine.
+            directories = {
+                other.source
+                for other in claims_by(tx, "node_id", claim.node_id)
+                if other.is_local and other.has_data and other.owner == claim.owner
+            }
+            for directory in sorted(directories):
+                transitions.hand_over(tx, directory, claim.node_id, host)
 
     def _with_volume_state(self, claim: VolumeClaim) -> VolumeClaim:
         return with_reports(self._store.view(), claim, self._volumes)
@@ -301,9 +309,12 @@ def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
         claim
         for claim in claims
         if not claim.is_void
-        and (is_orphaned(view, claim) or (claim.is_directory and view.get(TASKS, claim.task_id) is None))
+        and (
+            is_orphaned(view, claim)
+            or (claim.is_directory and not claim.is_local and view.get(TASKS, claim.task_id) is None)
+        )
     ]
-    orphans.sort(key=lambda claim: (not claim.is_directory, claim.used_at))
+    orphans.sort(key=lambda claim: (claim.is_local or not claim.is_directory, claim.used_at))
     return void + orphans[:-MAX_ORPHANS_PER_NODE]
 
 

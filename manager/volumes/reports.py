@@ -9,6 +9,8 @@ A claim records the first copy that its node reports, and from then on compares 
 
 The last row covers a disk that is not mounted, a prune, a node that was rolled back to a snapshot, and a swarm that was
 restored to a time before a move. In a restored swarm, a copy also counts as missing if another node has a later one.
+
+A directory has no identity. Its claim records only whether it is local, and keeps that when no task mounts it any more.
 """
 
 from __future__ import annotations
@@ -36,7 +38,9 @@ def report_from_proto(message: pb.LocalVolumeNames) -> VolumeReport | None:
     if not message.has_identities or len(message.copies) != len(message.names):
         return VolumeReport(dict.fromkeys(message.names, VolumeCopy()), has_identities=False)
     copies = (from_proto(copy, VolumeCopy) for copy in message.copies)
-    return VolumeReport(dict(zip(message.names, copies, strict=True)), frozenset(message.removed))
+    return VolumeReport(
+        dict(zip(message.names, copies, strict=True)), frozenset(message.removed), directories=dict(message.directories)
+    )
 
 
 def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> VolumeClaim:
@@ -48,8 +52,11 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     if claim.is_unchecked and not any(_is_yet_to_report(node, reports) for node in view.all(NODES)):
         claim = replace(claim, is_unchecked=False)
     report = reports.get(claim.node_id)
-    if report is None or claim.is_directory:
+    if report is None:
         return claim
+    if claim.is_directory:
+        is_local = report.directories.get(claim.source, claim.is_local)
+        return replace(claim, is_local=is_local) if cluster_level(view) >= features.LOCAL_DIRECTORIES else claim
     if claim.is_void and report.has_identities and is_orphaned(view, claim):
         # The claim is about to be deleted. Do not revive it: a new volume of that name holds another service's data.
         return claim

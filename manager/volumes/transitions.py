@@ -165,6 +165,7 @@ def repoint(
         known = replace(copy, is_empty=False) if can_store_copy and copy.is_known else None
         used_at = _after_assigned_tasks(old, users)
         origin = named.get(_key(old), old)
+        new = replace(new, is_local=origin.is_local)
         _put(tx, replace(new, used_at=used_at, copy=known, hostname=claimed_hostname(tx, origin), image=origin.image))
 
 

@@ -14,8 +14,8 @@ from swarmpy.model.image_volumes import can_keep_volumes, inherited_paths, unnam
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.service import Service
-from swarmpy.model.shared_volumes import GROUP_LABEL
-from swarmpy.stack.behavior import HEADINGS, ServiceBehavior, describe_service
+from swarmpy.model.shared_volumes import GROUP_LABEL, listed_in
+from swarmpy.stack.behavior import HEADINGS, ServiceBehavior, StackDirectories, describe_service
 from swarmpy.stack.plan import DeployAction, DeployStep
 
 if TYPE_CHECKING:
@@ -49,6 +49,8 @@ class StackBehavior:
         self._policies = {
             service.spec.name: service.pull_policy for service in request.whole or request.desired.services
         }
+        shared = {path for service in request.desired.services for path in listed_in(service.spec, GROUP_LABEL)}
+        self._directories = StackDirectories(request.directories, shared)
         self._nodes: Sequence[Node] = ()
         self._declared: dict[str, tuple[str, ...] | None] = {}  # the VOLUME paths of each service's image
         self._expected: list[Service] = []
@@ -105,7 +107,12 @@ class StackBehavior:
     def _describe(self, services: Sequence[Service]) -> dict[str, ServiceBehavior]:
         return {
             service.name: describe_service(
-                service, services, self._nodes, self._policies[service.name], self._declared[service.name]
+                service,
+                services,
+                self._nodes,
+                self._policies[service.name],
+                self._declared[service.name],
+                self._directories,
             )
             for service in services
             if service.name in self._declared

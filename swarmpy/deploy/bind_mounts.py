@@ -10,10 +10,8 @@ from typing import TYPE_CHECKING
 
 from swarmpy.client import TaskFilter
 from swarmpy.deploy.archives import with_stored_payloads
-from swarmpy.deploy.shared_volumes import with_labels
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
-from swarmpy.model.shared_volumes import START_NODES_LABEL, listed_in
 from swarmpy.shipping.bind_mounts import (
     BindMount,
     Deployed,
@@ -26,7 +24,6 @@ from swarmpy.shipping.bind_mounts import (
 from swarmpy.shipping.project_files import MountSource, Project
 from swarmpy.shipping.uploads import UploadBuilder, ignored_files_note, upload_warnings, with_uploads
 from swarmpy.stack.diagnostics import StackDiagnostics
-from swarmpy.stack.shared_volumes import MAX_START_NODES
 from swarmpy.stack.warning_format import format_warnings
 
 if TYPE_CHECKING:
@@ -73,7 +70,7 @@ async def _resolve_uploads(
         return request
     project = Project(request.images.directory, request.working_directory, Path.home(), request.environ)
     planner = _MountPlanner(client, cluster, request, project, await _fetch_deployed(client, binds, existing))
-    uploaded, start_nodes = [], dict[str, frozenset[str]]()
+    uploaded = []
     notes = StackDiagnostics()  # kept apart so that --strict ignores them: these mounts may work
     for bind, decision in await planner.decide(binds):
         if decision.upload:
@@ -82,11 +79,6 @@ async def _resolve_uploads(
             found.error(bind.node, bind.path, decision.error)
         elif decision.warning:
             notes.warn(bind.node, bind.path, decision.warning)
-        if decision.node_ids:
-            spec = bind.service.spec
-            # Prefer the nodes that an adoption has chosen for the service, if they have the path.
-            node_ids = decision.node_ids & listed_in(spec, START_NODES_LABEL) or decision.node_ids
-            start_nodes[spec.name] = node_ids & start_nodes.get(spec.name, node_ids)
     specs = {service.name: service.effective_spec for service in existing}
     builder = UploadBuilder(request.name, project, request.desired.services, found, specs, refusals)
     built = await asyncio.to_thread(builder.build, uploaded)
@@ -101,8 +93,7 @@ async def _resolve_uploads(
     parts = {part.name: part for _, upload in built for part in upload.parts}
     data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
     services = [with_uploads(service, built, may_write=may_write) for service in request.desired.services]
-    labels = {name: {START_NODES_LABEL: ",".join(sorted(ids)[:MAX_START_NODES])} for name, ids in start_nodes.items()}
-    return replace(request, desired=with_labels(replace(request.desired, services=services), labels), data=data)
+    return replace(request, desired=replace(request.desired, services=services), data=data)
 
 
 async def _fetch_deployed(

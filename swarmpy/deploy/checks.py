@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from swarmpy.deploy.adoption.adopted_specs import apply_adoption, fetch_adoption
 from swarmpy.deploy.adoption.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
+from swarmpy.deploy.directories import locate_directories
 from swarmpy.deploy.discovery import check_discovery
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
@@ -52,6 +53,7 @@ async def check_stack(
         request = await apply_adoption(listener, request, adoption, existing, resolver)
     volumes = await plan_project_volumes(client, cluster, request, existing)
     request = await resolve_bind_mounts(listener, client, cluster, request, existing, found, volumes)
+    request = await locate_directories(listener, client, cluster, request, existing)
     if not request.take_over:
         await check_first_use(client, cluster, request, existing, adoption)
     if cluster.spec.has_safe_defaults:
@@ -60,7 +62,9 @@ async def check_stack(
     _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
     await check_volumes(client, name, request.desired, existing)
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
-    group_labels = await check_shared_volumes(listener, client, cluster, after.services, existing, found)
+    group_labels = await check_shared_volumes(
+        listener, client, cluster, after.services, existing, found, request.directories
+    )
     notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
     # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
     if not existing and not request.take_over:

@@ -87,7 +87,7 @@ def _advised_node(spec: ServiceSpec, nodes: Sequence[Node], placed: Mapping[str,
 
 def _kept_with(observer: ServiceSpec, specs: Sequence[ServiceSpec]) -> Collection[str]:
     """Return the names of the services that run on the same node as the service `observer`, due to shared volumes."""
-    groups = sharing_services(specs) if GROUP_LABEL in observer.labels else []
+    groups = sharing_services(specs, listed_in(observer, GROUP_LABEL)) if GROUP_LABEL in observer.labels else []
     return [spec.name for group in groups if observer in group.specs for spec in group.specs]
 
 

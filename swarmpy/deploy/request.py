@@ -123,6 +123,7 @@ class DeployRequest:
         ticket: marks when the deploy started. It is set only if it had to be taken before the secrets' commands ran.
         takes_new_images: the user has passed `--resolve-image always`.
         take_over: set by `--adopt`. It is called after the checks and the build, and before the first change.
+        directories: the bind mount sources that the checks have found to be directories on the nodes' own disks.
     """
 
     name: str
@@ -147,6 +148,7 @@ class DeployRequest:
     takes_new_images: bool = False
     migration: MigrationOptions = MigrationOptions()
     take_over: Callable[[Client], Awaitable[None]] | None = None
+    directories: frozenset[str] = frozenset()
 
 
 async def read_request(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import cached_property
 from typing import TYPE_CHECKING
 
 from swarmpy.deploy.admission import admit_stack
@@ -46,12 +47,16 @@ class DeployRunner:
         self._listener, self._client, self._request = listener, client, request
         self._cluster = cluster
         self._resolver = request.resolver_factory(client)
-        self._behavior = StackBehavior(client, cluster, request, self._resolver)
         self._databases = UnsavedDatabases(self._listener, client, cluster, request.name)
         self._existing: Sequence[Service] = ()
         self._services: Sequence[StackService] = ()
         self._steps: list[DeployStep] = []
         self._rotated: list[str] = []  # the secrets and configs that got new data
+
+    @cached_property
+    def _behavior(self) -> StackBehavior:
+        """Created on first use, since it needs the request that the checks return."""
+        return StackBehavior(self._client, self._cluster, self._request, self._resolver)
 
     async def run(self) -> None:
         listener, client, cluster = self._listener, self._client, self._cluster

@@ -2,23 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
 import msgspec
 
+from swarmpy.client import TaskFilter
 from swarmpy.deploy.state import task_nodes
 from swarmpy.model import colocation
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.shared_volumes import (
     GROUP_LABEL,
     peak_tasks,
+    shareable_mounts,
     shareable_volumes,
     sharing_services,
+    stays_spread,
     total_reservations,
 )
-from swarmpy.model.spec import NO_RESOURCES, Resources
+from swarmpy.model.spec import NO_RESOURCES, Resources, ServiceSpec
 from swarmpy.stack.shared_volumes import GroupReview, global_readers
 
 if TYPE_CHECKING:
@@ -39,6 +42,7 @@ async def check_shared_volumes(
     services: Sequence[StackService],
     existing: Sequence[Service],
     found: StackDiagnostics,
+    directories: Collection[str],
 ) -> dict[str, dict[str, str]]:
     """Warn about services that share a volume but will not run on the same node.
 
@@ -46,9 +50,11 @@ async def check_shared_volumes(
 
     Args:
         services: the stack's services, with their specs as the managers would store them.
+        directories: the bind mount sources that are directories on the nodes' own disks.
     """
     specs = [service.spec for service in services]
-    groups, readers = sharing_services(specs), list(global_readers(specs))
+    groups = sharing_services(specs, await _shared_directories(client, specs, existing, directories))
+    readers = list(global_readers(specs))
     if not groups and not readers:
         return {}
     nodes = await client.nodes.list()
@@ -89,6 +95,19 @@ def with_labels(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) 
     return replace(stack, services=[labeled(service) for service in stack.services])
 
 
+async def _shared_directories(
+    client: Client, specs: Sequence[ServiceSpec], existing: Sequence[Service], directories: Collection[str]
+) -> set[str]:
+    """Return the directories that a replicated service writes to, and that no service uses on several nodes yet."""
+    mounts = (shareable_mounts(spec.task, directories) for spec in specs if not spec.mode.kind.is_global)
+    written = {path for own in mounts for path, mount in own.items() if path in directories and not mount.read_only}
+    for service in existing:
+        if peak_tasks(service.spec) > 1 and not written.isdisjoint(shareable_volumes(service.spec, written)):
+            tasks = await client.tasks.list(TaskFilter(service_ids=(service.id,)))
+            written = {path for path in written if not stays_spread(service.spec, tasks, path)}
+    return written
+
+
 def _is_new(group: SharingServices, existing: Sequence[Service]) -> bool:
     """Return whether a deploy adds a service or replicas to a group."""
     counts = {service.name: peak_tasks(service.spec) for service in existing if GROUP_LABEL in service.spec.labels}
@@ -102,7 +121,7 @@ def _deployed_members(group: SharingServices, existing: Sequence[Service]) -> li
     return [
         member
         for member in members
-        if local_mounts(member.spec.task) or not volumes.isdisjoint(shareable_volumes(member.spec))
+        if local_mounts(member.spec.task) or not volumes.isdisjoint(shareable_volumes(member.spec, volumes))
     ]
 
 
@@ -111,8 +130,6 @@ async def _reserved_by_others(client: Client, groups: Sequence[SharingServices])
 
     The result is empty if the services in `groups` reserve nothing.
     """
-    from swarmpy.client import TaskFilter
-
     members = [spec for group in groups for spec in group.specs]
     if total_reservations(members) == NO_RESOURCES:
         return {}

@@ -10,6 +10,7 @@ from swarmpy.errors import not_found
 from swarmpy.model.base import Model
 from swarmpy.units import human_bytes
 
+DIRECTORY_ADVICE: Final = 'follow "Move a directory into a volume" in docs/guide/backups.md'
 TRIAL_PARTS: Final = 13
 """The number of parts into which a repository is divided for trial restores.
 

@@ -4,7 +4,7 @@ Every guess about a user's data is here, so that the client, the managers and th
 protection, but never removes any. So there are three tests for a database, from the widest to the narrowest:
 
     `find_engine`       the image may contain a database    it gets more time to stop, and warnings about backups
-    `server_engine`     the service probably runs it        it starts before its clients
+    `server_engine`     the service probably runs it        it starts before its clients, and is not scaled by mistake
     `runs_only_server`  the service runs nothing else       it does not count as a writer of other data
 """
 
@@ -16,7 +16,8 @@ import shlex
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from swarmpy.model.spec import IMAGE_LABEL, ContainerSpec, ServiceSpec
+from swarmpy.model.mounts import is_system_path, local_mounts
+from swarmpy.model.spec import IMAGE_LABEL, ContainerSpec, Mount, ServiceSpec
 from swarmpy.model.swarm_image import is_swarm_image
 
 DATABASE_LABEL: Final = "swarmpy.image.database"
@@ -80,6 +81,8 @@ _SERVERS: Final = frozenset(engine.server for engine in ENGINES if engine.server
 _REDIS_TOOLS: Final = re.compile(r"(redis|valkey)-(cli|sentinel|benchmark|check-aof|check-rdb)|sleep|tail|true|echo")
 _LAUNCHERS: Final = ("exec", "docker-entrypoint.sh")
 _SHELL_OPERATORS: Final = re.compile(r"[;&|\n]")
+_DATABASE_PATHS: Final = ("/var/lib/", "/data/", "/bitnami/")
+_SETTINGS_PATHS: Final = ("/etc/", "/usr/local/etc/", "/docker-entrypoint")
 _SCRATCH_PATHS: Final = ("/tmp/", "/var/tmp/", "/run/", "/var/run/", "/var/cache/", "/var/log/")
 _SYSTEM_PATHS: Final = ("/dev/", "/proc/", "/sys/", "/var/lib/dnf/", "/var/lib/rpm/")
 _DISPOSABLE_DIRECTORIES: Final = frozenset(
@@ -92,6 +95,15 @@ _DISPOSABLE_SUFFIXES: Final = (".log", ".pid", ".pyc", ".tmp", ".cache", "-shm",
 def is_scratch(path: str) -> bool:
     """Return whether a container path is a well-known place for temporary files, so that its volume is disposable."""
     return f"{path}/".startswith(_SCRATCH_PATHS)
+
+
+def database_mounts(spec: ServiceSpec) -> list[Mount]:
+    """Return the local mounts that probably have a database server's data, rather than its settings or its dumps."""
+    mounts = [mount for mount in local_mounts(spec.task) if not is_system_path(mount.source)]
+    mounts = [
+        mount for mount in mounts if not is_scratch(mount.target) and not mount.target.startswith(_SETTINGS_PATHS)
+    ]
+    return [mount for mount in mounts if f"{mount.target}/".startswith(_DATABASE_PATHS)] or mounts
 
 
 def is_disposable_directory(directory: str) -> bool:

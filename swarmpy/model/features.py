@@ -319,6 +319,9 @@ PROJECT_VOLUMES: Final = 12
 HEALTH_POLICIES: Final = 12
 """Minimum feature level at which a failed health check stops a task only where that can help."""
 
+LOCAL_DIRECTORIES: Final = 12
+"""Minimum feature level for recording that a bind mount's source is a directory on its node's own disk."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -69,6 +69,7 @@ class Condition(enum.StrEnum):
     MESH_IN_USERSPACE = "mesh_in_userspace"
     MESH_CONVERSION_STUCK = "mesh_conversion_stuck"
     BACKUP_FAILED = "backup_failed"
+    BACKUP_MISSING = "backup_missing"
     BACKUP_OVERDUE = "backup_overdue"
     BACKUP_SHRUNK = "backup_shrunk"
     BACKUP_UNVERIFIED = "backup_unverified"

@@ -1,5 +1,7 @@
 """The stored service object: its spec, allocated endpoint and update status."""
 
+from collections.abc import Collection
+
 from msgspec.structs import replace
 
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
@@ -279,10 +281,13 @@ class Service(Model, frozen=True):
         policy = self.spec.autoscaling
         return policy is not None and policy.idle_after_s > 0 and self.spec.mode.replicas > 0
 
-    def waits_for(self, mount: Mount) -> bool:
-        """Return whether the replicas wait for the node that has this mount's data, instead of starting elsewhere."""
+    def waits_for(self, mount: Mount, directories: Collection[str] = ()) -> bool:
+        """Return whether the replicas wait for the node that has this mount's data, instead of starting elsewhere.
+
+        `directories` has the bind mount sources that are known to be directories on a node's own disk.
+        """
         spec = with_image_volumes(self.spec, self.image_volumes)
-        is_default = self.has_safe_defaults and is_kept_by_default(spec, mount)
+        is_default = self.has_safe_defaults and is_kept_by_default(spec, mount, directories)
         is_required = is_default or requires_its_node(spec.task, mount, has_backups=spec.backup is not None)
         return is_required and mount in local_mounts(spec.task)
 

@@ -2,22 +2,26 @@
 
 Sharing is transitive: if `app` shares `media` with `nginx`, and `nginx` shares `certs` with `certbot`, all three form
 one group.
+
+Within a stack, a directory of a node counts as a volume that is named by its path. A spec does not show whether a path
+is such a directory, so callers pass the paths that are as `directories`.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.image_volumes import is_image_volume
-from swarmpy.model.mounts import is_on_one_node
+from swarmpy.model.mounts import is_on_one_node, normalize_source
 from swarmpy.model.node import Node
 from swarmpy.model.required_capabilities import explain_missing_capabilities, needed_capabilities
 from swarmpy.model.spec import Mount, Resources, ServiceSpec, TaskSpec
-from swarmpy.model.states import ModeKind, VolumeAffinity
+from swarmpy.model.states import ModeKind, MountType, TaskState, VolumeAffinity
+from swarmpy.model.task import Task
 
 GROUP_LABEL: Final = "swarmpy.shared-volumes"
 """A service label that lists the volumes shared within its group: the services linked by common local volumes.
@@ -33,6 +37,7 @@ The label matters only until the group has data or tasks.
 For a service outside any group, it lists the nodes that have the service's bind mounts, or that have the Compose
 project which the service replaces.
 """
+MAX_START_NODES: Final = 10
 
 
 @dataclass(frozen=True)
@@ -43,7 +48,7 @@ class SharingServices:
     volumes: tuple[str, ...]
 
 
-def shareable_mounts(task: TaskSpec) -> dict[str, Mount]:
+def shareable_mounts(task: TaskSpec, directories: Collection[str] = ()) -> dict[str, Mount]:
     """Return a task's mounts of local volumes that other services could share, by volume name, even if read-only.
 
     A name with a placeholder expands to a separate volume for each slot, node or task, so it is not shared.
@@ -53,22 +58,24 @@ def shareable_mounts(task: TaskSpec) -> dict[str, Mount]:
     mounts = (
         mount
         for mount in task.container.mounts
-        if is_on_one_node(mount) and "{{" not in mount.source and not is_image_volume(mount)
+        if (normalize_source(mount.source) in directories if mount.type is MountType.BIND else is_on_one_node(mount))
+        and "{{" not in mount.source
+        and not is_image_volume(mount)
     )
     by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # a volume's writable mount wins
-    return {mount.source: mount for mount in by_writability}
+    return {normalize_source(mount.source): mount for mount in by_writability}
 
 
-def shareable_volumes(spec: ServiceSpec) -> tuple[str, ...]:
+def shareable_volumes(spec: ServiceSpec, directories: Collection[str] = ()) -> tuple[str, ...]:
     """Return the names of the volumes that could tie a service to another service's node; none for a global service."""
-    return () if spec.mode.kind.is_global else tuple(shareable_mounts(spec.task))
+    return () if spec.mode.kind.is_global else tuple(shareable_mounts(spec.task, directories))
 
 
-def sharing_services(specs: Sequence[ServiceSpec]) -> list[SharingServices]:
+def sharing_services(specs: Sequence[ServiceSpec], directories: Collection[str] = ()) -> list[SharingServices]:
     """Return the groups of two or more services that share local volumes. Each group keeps the order of `specs`."""
     users: defaultdict[str, list[int]] = defaultdict(list)
     for number, spec in enumerate(specs):
-        for volume in shareable_volumes(spec):
+        for volume in shareable_volumes(spec, directories):
             users[volume].append(number)
     shared = {volume: numbers for volume, numbers in users.items() if len(numbers) > 1}
     groups = []
@@ -80,9 +87,21 @@ def sharing_services(specs: Sequence[ServiceSpec]) -> list[SharingServices]:
                 volumes.append(volume)
                 new = set(shared.pop(volume)) - members
                 members |= new
-                pending += (name for number in new for name in shareable_volumes(specs[number]))
+                pending += (name for number in new for name in shareable_volumes(specs[number], directories))
         groups.append(SharingServices(tuple(specs[number] for number in sorted(members)), tuple(sorted(volumes))))
     return groups
+
+
+def stays_spread(spec: ServiceSpec, tasks: Iterable[Task], directory: str) -> bool:
+    """Return whether a deployed service already uses a directory on several nodes, so that it must not form a group.
+
+    Something may synchronize the copies. A service that a deploy has grouped is on several nodes only while it moves.
+    """
+    if directory not in shareable_volumes(spec, (directory,)) or directory in listed_in(spec, GROUP_LABEL):
+        return False
+    placed = (task for task in tasks if task.node_id and task.desired_state is not TaskState.REMOVE)
+    nodes = {task.slot: task.node_id for task in sorted(placed, key=lambda task: task.created_at)}
+    return len(set(nodes.values())) > 1
 
 
 def listed_in(spec: ServiceSpec, label: str) -> frozenset[str]:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from swarmpy.model.endpoints import PublishMode
 from swarmpy.model.engines import DATABASE_LABEL, database_versions, is_scratch, server_engine
 from swarmpy.model.image_volumes import uncovering_paths
-from swarmpy.model.mounts import normalize_path
+from swarmpy.model.mounts import is_host_setting, normalize_path
 from swarmpy.model.network import HOST
 from swarmpy.model.spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, MountType, UpdateOrder
@@ -98,7 +98,8 @@ def _is_stateless(spec: ServiceSpec) -> bool:
         mount for mount in spec.task.container.mounts if not mount.read_only and mount.type is not MountType.TMPFS
     ):
         path = normalize_path(mount.target)
-        if mount.source or not (is_scratch(path) or path in uncovering):
+        is_disposable = is_host_setting(mount.source) if mount.source else is_scratch(path) or path in uncovering
+        if not is_disposable:
             return False
     return True
 

@@ -64,6 +64,8 @@ class VolumeClaim(Model, frozen=True):
         hostname: the name that the replica keeps; empty if its task had the default one.
         image: the image of the slot's latest task, for a deploy after the service was removed; empty below feature
             level 10.
+        is_local: whether `source` is a directory on the node's own disk, rather than a file, a device or a path on a
+            file server; None until the node has reported it. Only such a directory holds its replica by default.
     """
 
     id: str
@@ -86,6 +88,7 @@ class VolumeClaim(Model, frozen=True):
     is_unchecked: bool = False
     hostname: str = ""
     image: str = ""
+    is_local: bool | None = None
 
     @property
     def owner(self) -> tuple[str, int]:
@@ -108,7 +111,7 @@ class VolumeClaim(Model, frozen=True):
     @property
     def label(self) -> str:
         """`volume db` or `directory /srv/db`, for messages."""
-        return f"{'directory' if self.is_directory else 'volume'} {self.source}"
+        return source_label(self.source)
 
     @property
     def location(self) -> str:
@@ -119,6 +122,11 @@ class VolumeClaim(Model, frozen=True):
     def is_left_behind(self) -> bool:
         """Whether the replica now runs without this data, which still exists, and no user has acknowledged that."""
         return bool(self.left_at) and not self.is_void and not self.is_missing
+
+
+def source_label(source: str) -> str:
+    """Return `volume db` or `directory /srv/db`, for messages."""
+    return f"{'directory' if source.startswith('/') else 'volume'} {source}"
 
 
 def slot_key(name: str, slot: int) -> str:

@@ -145,15 +145,13 @@ class MountDecision(NamedTuple):
     """The decision on a bind mount: keep it (the default), upload its source, or report an error.
 
     `may_upload` marks a read-only mount whose path only some nodes have. Updates would fail on the other nodes, so an
-    upload is better, provided that the files can be sent and no other mount changes them. `node_ids` lists the nodes
-    that have the path, if other nodes lack it.
+    upload is better, provided that the files can be sent and no other mount changes them.
     """
 
     upload: bool = False
     may_upload: bool = False
     warning: str = ""
     error: str = ""
-    node_ids: frozenset[str] = frozenset()
 
 
 class NodeCensus(NamedTuple):
@@ -181,7 +179,7 @@ def decide_project_path(
     bind: BindMount, deployed: Deployed, nodes: Collection[Node], locations: PathLocations
 ) -> MountDecision:
     """Decide whether to keep or upload a bind mount of a project path. `locations` says which nodes have the path."""
-    eligible = _eligible_nodes(bind.service.spec, nodes)
+    eligible = eligible_nodes(bind.service.spec, nodes)
     decision = _choose(bind, deployed, nodes, eligible, locations)
     old = sorted(node.name for node in eligible if Capability.PROJECT_FILES not in node.description.capabilities)
     if decision.upload and old and (len(old) == len(eligible) or _is_global(bind.service.spec)):
@@ -202,7 +200,7 @@ def _choose(
     census = NodeCensus.take(bind.source, eligible, locations)
     if census.having and not (census.lacking and _is_global(bind.service.spec)):
         may_upload = bind.mount.read_only and bool(census.lacking) and not census.unknown
-        return _partly_missing(bind, census, locations)._replace(may_upload=may_upload)
+        return _partly_missing(bind, census)._replace(may_upload=may_upload)
     if census.failed:
         fix = "deploy again when it responds, or when `swarmpy node ls` shows it as down"
         return MountDecision(error=f"cannot tell whether {bind.source} is on {census.failed[0]}: {fix}")
@@ -232,11 +230,11 @@ def decide_host_path(
         may_appear: something may create the path after the deploy has been submitted.
     """
     spec = bind.service.spec
-    census = NodeCensus.take(bind.source, _eligible_nodes(spec, nodes), locations)
+    census = NodeCensus.take(bind.source, eligible_nodes(spec, nodes), locations)
     if bind.source in locations.forbidden or census.failed or census.unknown or not census.lacking:
         return MountDecision()
     if census.having:
-        return _partly_missing(bind, census, locations)
+        return _partly_missing(bind, census) if _is_global(spec) else MountDecision()
     starts_now = spec.mode.schedule is None and (spec.mode.kind is not ModeKind.REPLICATED or spec.mode.replicas > 0)
     if may_appear or not starts_now or NodeCensus.take(bind.source, nodes, locations).having:
         return MountDecision(warning=f"cannot start yet: {bind.source} is not on {abbreviate(census.lacking)}")
@@ -244,7 +242,8 @@ def decide_host_path(
     fixes = f"to send it from this machine, copy it into the project and write {bind.edit(f'./{name}', read_only=True)}"
     if not bind.mount.read_only:
         fixes = f"for data, write {volume_edit(bind, slug(name))}; {fixes}"
-    return MountDecision(error=f"no node has {bind.source}: create it on the nodes, or remove the line; {fixes}")
+    where = "every node" if _is_global(spec) else "one node, where the service will then run"
+    return MountDecision(error=f"no node has {bind.source}: create it on {where}, or remove the line; {fixes}")
 
 
 def volume_edit(bind: BindMount, volume: str, target: str = "") -> str:
@@ -259,22 +258,21 @@ def abbreviate(names: Sequence[str]) -> str:
     return join_words([*names[:_MAX_NAMES], f"{rest} more"] if rest > 1 else names)
 
 
-def _partly_missing(bind: BindMount, census: NodeCensus, locations: PathLocations) -> MountDecision:
+def _partly_missing(bind: BindMount, census: NodeCensus) -> MountDecision:
     if not census.lacking:
         return MountDecision()
     warning = (
         f"stays a bind mount, but {bind.source} is not on {abbreviate(census.lacking)}, where tasks will be rejected: "
         f"copy it there, or add `node.hostname=={census.having[0]}` to deploy.placement.constraints"
     )
-    having = (node_id for node_id, paths in locations.found.items() if bind.source in paths)
-    return MountDecision(warning=warning, node_ids=frozenset(having))
+    return MountDecision(warning=warning)
 
 
 def _is_global(spec: ServiceSpec) -> bool:
     return spec.mode.kind in (ModeKind.GLOBAL, ModeKind.GLOBAL_JOB)
 
 
-def _eligible_nodes(spec: ServiceSpec, nodes: Collection[Node]) -> Collection[Node]:
+def eligible_nodes(spec: ServiceSpec, nodes: Collection[Node]) -> Collection[Node]:
     """Return the nodes on which a new task could start now or, if there are none, those on which it might later."""
     rules = [constraints.parse(text) for text in spec.task.placement.constraints]
     matching = [node for node in nodes if all(constraints.matches(rule, node) for rule in rules)] or nodes

@@ -11,13 +11,20 @@ from typing import Final, NamedTuple
 
 from swarmpy.model.absence import JOB_WAIT_S
 from swarmpy.model.image_volumes import can_keep_volumes, unnamed_data_paths
-from swarmpy.model.mounts import is_per_task, local_mounts, normalize_path, writable_mounts
+from swarmpy.model.mounts import (
+    is_per_task,
+    is_system_path,
+    local_mounts,
+    normalize_path,
+    normalize_source,
+    writable_mounts,
+)
 from swarmpy.model.node import Node
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import can_run_on, shareable_mounts, sharing_services
 from swarmpy.model.spec import IMAGE_LABEL, Mount, ServiceSpec
-from swarmpy.model.states import FailureAction, UpdateOrder, VolumeAffinity
+from swarmpy.model.states import FailureAction, MountType, UpdateOrder, VolumeAffinity
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.model.volume import LOCAL
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest
@@ -40,12 +47,20 @@ class ServiceBehavior(NamedTuple):
         return {"Name": self.name, "Data": self.data, "Failover": self.failover, "Update": self.update}
 
 
+class StackDirectories(NamedTuple):
+    """The bind mount sources that are directories on the nodes' own disks, and those that keep services together."""
+
+    local: Collection[str] = ()
+    shared: Collection[str] = ()
+
+
 def describe_service(
     service: Service,
     stack: Sequence[Service],
     nodes: Collection[Node],
     pull_policy: PullPolicy,
     declared: Collection[str] | None,
+    directories: StackDirectories,
 ) -> ServiceBehavior:
     """Describe how a service keeps its data, fails over and is updated. The service need not be deployed yet.
 
@@ -54,13 +69,13 @@ def describe_service(
         declared: the `VOLUME` paths of its image; None if they are unknown.
     """
     data, update = "; ".join(_data(service, declared)), "; ".join(_update(service, pull_policy))
-    return ServiceBehavior(service.name, data, _failover(service, stack, nodes), update)
+    return ServiceBehavior(service.name, data, _failover(service, stack, nodes, directories), update)
 
 
 def _data(service: Service, declared: Collection[str] | None) -> Iterator[str]:
     spec = service.effective_spec
     kept = sorted({normalize_path(mount.target) for mount in _lasting_mounts(spec)})
-    lost = {normalize_path(mount.target) for mount in writable_mounts(spec.task)}
+    lost = {normalize_path(mount.target) for mount in writable_mounts(spec.task) if not is_system_path(mount.source)}
     lost.update(writable_archives(spec.task.container))
     unknown = [_UNKNOWN_VOLUMES] if declared is None else []
     if can_keep_volumes(service.spec):
@@ -74,13 +89,17 @@ def _data(service: Service, declared: Collection[str] | None) -> Iterator[str]:
 
 def _lasting_mounts(spec: ServiceSpec) -> list[Mount]:
     """Return the writable mounts whose files are kept when a task is replaced."""
-    mounts = (mount for mount in writable_mounts(spec.task) if not is_per_task(mount))
+    mounts = (
+        mount for mount in writable_mounts(spec.task) if not is_per_task(mount) and not is_system_path(mount.source)
+    )
     return [mount for mount in mounts if mount.driver_options.get("type") != "tmpfs"]
 
 
-def _failover(service: Service, stack: Sequence[Service], nodes: Collection[Node]) -> str:
+def _failover(
+    service: Service, stack: Sequence[Service], nodes: Collection[Node], directories: StackDirectories
+) -> str:
     spec = service.effective_spec
-    groups = sharing_services([other.spec for other in stack]) if service.has_safe_defaults else []
+    groups = sharing_services([other.spec for other in stack], directories.shared) if service.has_safe_defaults else []
     group = next((group for group in groups if service.spec in group.specs), None)
     members = [service] if group is None else [other for other in stack if other.spec in group.specs]
     if sum(all(can_run_on(member.spec, node) for member in members) for node in nodes) <= 1:
@@ -89,31 +108,38 @@ def _failover(service: Service, stack: Sequence[Service], nodes: Collection[Node
         return "still runs on the others"
     shared = () if group is None else group.volumes
     writers = [member for member in members if _writes_to(member.spec, shared)]
-    if any(_waits(member) or (member in writers and not _may_leave(member.spec)) for member in members):
-        own = [volume for volume in shared if volume in shareable_mounts(spec.task)]
+    if any(
+        _waits(member, directories.local) or (member in writers and not _may_leave(member.spec)) for member in members
+    ):
+        own = [volume for volume in shared if volume in shareable_mounts(spec.task, shared)]
         return f"{_WAITS} (shares {', '.join(own)})" if own else _WAITS
-    moves = f"moves{_describe_moved_data(spec, is_shared=bool(writers))}"
+    moves = f"moves{_describe_moved_data(spec, directories.local, is_shared=bool(writers))}"
     if spec.at_most_one:
         return f"{moves} once the node is known to be off"
     return f"{moves} after {JOB_WAIT_S / 60:.0f} minutes" if spec.mode.kind.is_job else moves
 
 
-def _describe_moved_data(spec: ServiceSpec, *, is_shared: bool) -> str:
+def _describe_moved_data(spec: ServiceSpec, directories: Collection[str], *, is_shared: bool) -> str:
     """Describe what happens to a task's data when the task moves. For a volume plugin, that depends on the plugin."""
     mounts, local = _lasting_mounts(spec), local_mounts(spec.task)
-    if is_shared or any(mount in local for mount in mounts):
+    paths = [
+        mount for mount in mounts if mount.type is MountType.BIND and normalize_source(mount.source) not in directories
+    ]
+    if is_shared or any(mount in local and mount not in paths for mount in mounts):
         return " without its local data"
+    if paths:
+        return f" and uses the new node's {paths[0].source}"
     if any(mount.driver not in ("", LOCAL) for mount in mounts):
         return " with what its plugin provides there"
     return " with its data" if mounts else ""
 
 
-def _waits(service: Service) -> bool:
-    return any(map(service.waits_for, local_mounts(service.effective_spec.task)))
+def _waits(service: Service, directories: Collection[str]) -> bool:
+    return any(service.waits_for(mount, directories) for mount in local_mounts(service.effective_spec.task))
 
 
 def _writes_to(spec: ServiceSpec, volumes: Collection[str]) -> bool:
-    return any(mount.source in volumes for mount in writable_mounts(spec.task))
+    return any(normalize_source(mount.source) in volumes for mount in writable_mounts(spec.task))
 
 
 def _may_leave(spec: ServiceSpec) -> bool:

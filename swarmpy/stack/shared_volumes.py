@@ -12,18 +12,20 @@ from swarmpy.model.mounts import is_on_one_node
 from swarmpy.model.node import Node
 from swarmpy.model.shared_volumes import (
     GROUP_LABEL,
+    MAX_START_NODES,
     START_NODES_LABEL,
     SharingServices,
     covers,
+    listed_in,
     peak_tasks,
     shareable_mounts,
     total_reservations,
 )
 from swarmpy.model.spec import NO_RESOURCES, Resources, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.volume_claim import source_label
 from swarmpy.stack.warning_format import join_words
 
-MAX_START_NODES: Final = 10
 _OPT_OUT: Final = "`x-swarmpy: {volume_affinity: none}`"
 _CONSEQUENCE: Final = "so they will see different files"
 
@@ -94,6 +96,9 @@ class GroupReview:
         """
         specs = self.group.specs
         found = colocation.common_nodes(specs, colocation.available_nodes(self.nodes))
+        for spec in specs:  # a member's own label lists the nodes that have its bind mount sources
+            advised = () if GROUP_LABEL in spec.labels else listed_in(spec, START_NODES_LABEL)
+            found = [node for node in found if node.id in advised] or found
         with_data = colocation.data_nodes(specs, found, self.placed)
         return with_data or [node for node in found if self._has_capacity(node)] or found
 
@@ -104,7 +109,7 @@ class GroupReview:
 
     def _sharing(self, name: str) -> str:
         """Return a phrase such as "shares volume data with web", about the group's volumes that `name` mounts."""
-        mounts = {spec.name: shareable_mounts(spec.task).keys() for spec in self.group.specs}
+        mounts = {spec.name: shareable_mounts(spec.task, self.group.volumes).keys() for spec in self.group.specs}
         volumes = [volume for volume in self.group.volumes if volume in mounts[name]]
         others = [other for other, own in mounts.items() if other != name and not own.isdisjoint(volumes)]
         return f"shares {_describe(volumes)} with {join_words(others)}"
@@ -128,4 +133,6 @@ def global_readers(specs: Sequence[ServiceSpec]) -> Iterator[tuple[ServiceSpec, 
 
 
 def _describe(volumes: Sequence[str]) -> str:
-    return f"{'volume' if len(volumes) == 1 else 'the volumes'} {join_words(volumes)}"
+    if len(volumes) == 1 or any(volume.startswith("/") for volume in volumes):
+        return join_words([source_label(volume) for volume in volumes])
+    return f"the volumes {join_words(volumes)}"

@@ -14,6 +14,7 @@ import pytest
 from tests.sim.production.bugs import BUGS
 from tests.sim.production.exemptions import EXEMPT_METHODS, writing_methods
 from tests.sim.production.simulation import (
+    DIRECTORY_SEEDS,
     FIRST_CUT_SEED,
     FIRST_OUTAGE_SEED,
     FIRST_PROGRAM_SEED,
@@ -32,11 +33,13 @@ FIXED_SEEDS = (
     *range(FIRST_CUT_SEED, FIRST_CUT_SEED + 2),
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 15),
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 6),
+    *DIRECTORY_SEEDS[:4],
     *REGRESSION_SEEDS,
 )
 SOAK_SEEDS = (
     *range(FIRST_CUT_SEED + 100),
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 400),
+    *DIRECTORY_SEEDS[:100],
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 200),
 )
 if "SWARMPY_SEED" in os.environ:

@@ -69,6 +69,12 @@ class Swarm(FakeCluster):
         self.recorder.set_volumes(node, VolumeReport(copies, frozenset(removed)))
         await self.settle()
 
+    async def report_directories(self, directories):
+        """Let every node report whether each of these paths is a local directory."""
+        for node in "abc":
+            self.recorder.set_volumes(node, VolumeReport(directories=directories))
+        await self.settle()
+
     async def set_level(self, level):
         cluster = self.store.view().get(CLUSTERS, "cluster")
         await self.store.update(lambda tx: tx.update(CLUSTERS, replace(cluster, feature_level=level)))

@@ -20,7 +20,7 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.volume.restore import restore
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import Code, SwarmError, not_found, precondition
-from swarmpy.model.backup import BackupPoint, BackupStatus, BackupWork
+from swarmpy.model.backup import DIRECTORY_ADVICE, BackupPoint, BackupStatus, BackupWork
 from swarmpy.model.operation import Operation
 
 if TYPE_CHECKING:
@@ -84,6 +84,8 @@ def ls(session: Session, format_: str, quiet: bool, of_swarm: bool, target_name:
     for status in statuses:
         if status.error:
             session.warn(f"{status.label}: {status.error}")
+    if not quiet and any(status.volume.startswith("/") for status in statuses):
+        session.warn(f"Note: a directory has no backup. For a database, {DIRECTORY_ADVICE}.")
 
 
 @backup.command()

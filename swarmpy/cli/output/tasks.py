@@ -29,7 +29,7 @@ from swarmpy.errors import invalid
 from swarmpy.ids import short_id
 from swarmpy.model.labels import has_labels, parse_label_filters
 from swarmpy.model.members import describe_wait
-from swarmpy.model.mounts import local_mounts
+from swarmpy.model.mounts import is_system_path, local_mounts, normalize_source
 from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import is_canary, is_retired
 from swarmpy.model.service import Service, version_id
@@ -140,7 +140,8 @@ class TaskListing:
             reason = f"waits for node {node.name}, which has its data: the node is down"
             if service.spec.backup is not None:
                 reason += "; to restore it, see `swarmpy alert issues`"
-            if any(map(service.waits_for, mounts)):
+            paths = {normalize_source(mount.source) for mount in mounts if not is_system_path(mount.source)}
+            if any(service.waits_for(mount, paths) for mount in mounts):
                 reason += f"; to start without that data, run `swarmpy service abandon-data {service.name}.{task.slot}`"
             return reason
         is_held = service.member_wait is not None and task.slot in service.member_wait.held

@@ -76,6 +76,8 @@ def upgrade(
             session, list(map(read_archive, paths)) or _assemble(session), snapshot, yes=flags["yes"]
         )
     elif actions:
+        if actions[0] is UpgradeAction.FINALIZE:
+            _show_new_waits(session)
         found, own_snapshot = session.run(lambda client: client.upgrades.control(actions[0])), None
     else:
         _show(session, session.run(lambda client: client.upgrades.get()), as_json=as_json)
@@ -208,6 +210,7 @@ def _report(session: Session, found: Upgrade) -> None:
     if found.state is UpgradeState.UPGRADED:
         if found.nodes_at(UpgradeStep.SKIPPED):
             session.echo("To retry the skipped nodes, run `swarmpy swarm upgrade --resume`.")
+        _show_new_waits(session)
         session.echo("Check your services, then run `swarmpy swarm upgrade --finalize`. Until then, --rollback works.")
 
 
@@ -220,6 +223,15 @@ def _show(session: Session, found: Upgrade | None, *, as_json: bool) -> None:
         return
     session.echo(f"Upgrade {found.summary}\n")
     show_list(session, COLUMNS, [_row(node) for node in found.nodes], format_="table", quiet=False)
+    if found.state is UpgradeState.UPGRADED:
+        _show_new_waits(session)
+
+
+def _show_new_waits(session: Session) -> None:
+    from swarmpy.cli.swarm.upgrade_notes import describe_new_waits
+
+    for line in session.run(describe_new_waits):
+        session.echo(line)
 
 
 def _document(found: Upgrade | None) -> dict[str, Any]:

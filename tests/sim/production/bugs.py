@@ -27,7 +27,7 @@ from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.transfers import plan as transfer_plan
 from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.transfers.sources import MoveSource
-from swarmpy.manager.volumes import recorder, transitions
+from swarmpy.manager.volumes import affinity, groups, recorder, transitions
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.model import absence, run_once
 from swarmpy.model.operation import OperationKind
@@ -325,6 +325,18 @@ BUGS = {
         needed=set(),
         symptom="rule 27: a pruned backend that the proxy needs succeeded",
         seed=20_016,
+    ),
+    "a database leaves its directory": Bug(
+        (Patch(affinity, "is_kept_by_default", always(False)),),
+        needed=set(),
+        symptom="rule 40: site_db.* started on",
+        seed=50_000,
+    ),
+    "services that share a directory start on different nodes": Bug(
+        (Patch(groups, "_shared_directories", always(())),),
+        needed=set(),
+        symptom="rule 40: .*uploads is on",
+        seed=50_000,
     ),
     "an undo leaves a renamed service removed": Bug(
         (Patch(undoing, "_is_one_off", always(True)),),

@@ -16,6 +16,7 @@ from tests.sim.production.cluster import SimulatedCluster, simulated_cluster
 from tests.sim.production.cuts import Cuts
 from tests.sim.production.data_operations import DataOperations
 from tests.sim.production.data_rules import DataObserver
+from tests.sim.production.directories import Directories, DirectoryObserver
 from tests.sim.production.domains import Domains
 from tests.sim.production.ending import Ending, Remedies
 from tests.sim.production.faults import Faults
@@ -45,6 +46,8 @@ OUTAGES = 4
 FIRST_STACK_SEED = 20_000
 """The seeds from this one on deploy the whole stack of `stacks.py` instead."""
 STACK_DEPLOYS = 5
+DIRECTORY_SEEDS = range(50_000, 51_000)
+"""These seeds have the services of `directories.py` instead."""
 FILES = BackupPolicy(schedule="@hourly")
 DUMP = replace(FILES, mode=BackupMode.DUMP, dump_command=("save",), restore_command=("load",))
 
@@ -66,6 +69,8 @@ class Outcome:
 def run_seed(seed: int, needed: Set[str] = frozenset()) -> Outcome:
     """Run a seed, unless it lacks one of the operations with the `needed` names."""
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        if seed in DIRECTORY_SEEDS:
+            return runner.run(_simulate_directories(seed))
         if seed >= FIRST_STACK_SEED:
             return runner.run(_simulate_stacks(seed))
         return runner.run((_simulate_outages if seed >= FIRST_OUTAGE_SEED else _simulate)(seed, needed))
@@ -80,6 +85,19 @@ async def _simulate_stacks(seed: int) -> Outcome:
             for _ in range(STACK_DEPLOYS):
                 await stacks.deploy()
                 assert not model.violations, model.violations[0]
+        except AssertionError as error:
+            failure = "\n".join((str(error), *model.log))
+    return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
+
+
+async def _simulate_directories(seed: int) -> Outcome:
+    model, failure = Model(), ""
+    async with simulated_cluster(DirectoryObserver(model), random.Random(-seed - 1).randbytes) as cluster:
+        directories = Directories(cluster, model, random.Random(seed))
+        try:
+            await directories.start()
+            for _ in range(OUTAGES):
+                await directories.step()
         except AssertionError as error:
             failure = "\n".join((str(error), *model.log))
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))

@@ -35,13 +35,14 @@ from swarmpy.model.firewall import FirewallSettings
 from swarmpy.model.host_programs import ProgramFault, ProgramUse
 from swarmpy.model.image_volumes import unnamed_data_paths
 from swarmpy.model.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
+from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Capability, NodeDescription, Platform
 from swarmpy.model.placeholders import expand, placeholder_values
 from swarmpy.model.route import EdgeSpec, RouteSpec
 from swarmpy.model.service import ServiceVersion, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Resources
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import LocalRestarts, TaskStatus
 from swarmpy.model.volume_claim import slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
@@ -53,6 +54,8 @@ from swarmpy.worker.session.messages import local_volumes
 from swarmpy.worker.volume import inventory
 from tests.sim.production.mesh import MeshDevice
 
+LOCAL_DISK = "/disk/"
+"""Where each node has its local directories."""
 TICK_S = 0.5
 STARTUP_S = 2.0
 USE_SPEEDUP = 75
@@ -301,7 +304,15 @@ class Worker:
         return self.reboot_refusal
 
     def report_volumes(self) -> None:
-        self._send(local_volumes=local_volumes(VolumeReport(self.volumes, frozenset(self.removals))).local_volumes)
+        mounts = (mount for process in self.processes.values() for mount in local_mounts(process.version.task))
+        directories = {
+            mount.source: mount.source.startswith(LOCAL_DISK) for mount in mounts if mount.type is MountType.BIND
+        }
+        self._send(
+            local_volumes=local_volumes(
+                VolumeReport(self.volumes, frozenset(self.removals), directories=directories)
+            ).local_volumes
+        )
 
     def ensure_volume(self, name: str, **changes) -> None:
         """Create a volume if there is none, and change its record."""
@@ -476,7 +487,10 @@ class Worker:
                 return
         use = {"used_at": self._clock.now(), "used_by": slot_key(process.version.name, process.slot)}
         for name, mount in zip(process.volumes, process.version.task.container.mounts, strict=True):
-            self.ensure_volume(name, **({} if mount.read_only else use))
+            if mount.type is MountType.BIND:
+                self.report_volumes()
+            else:
+                self.ensure_volume(name, **({} if mount.read_only else use))
         self._set_status(process, state=TaskState.RUNNING)
         self._observer.started(process)
 

@@ -286,7 +286,8 @@ async def test_a_deploy_from_another_directory_does_not_hide_the_nodes_data(shop
 @pytest.mark.parametrize(
     ("extra", "others", "message"),
     [
-        ("", "", "no node has /srv/data: create it on the nodes, or remove the line; for data, write `- data:/a`"),
+        ("", "", "no node has /srv/data: create it on one node, where the service will then run, or remove"),
+        ("", "", "or remove the line; for data, write `- data:/a`"),
         ("deploy: {replicas: 0}", "", "cannot start yet"),
         ("", "  init: {image: init, volumes: ['/srv:/srv']}", "cannot start yet"),
     ],

@@ -1,0 +1,214 @@
+"""Data in a node's directory, under the real orchestrator, scheduler and claim recorder; workers are simulated."""
+
+from contextlib import asynccontextmanager, nullcontext
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.errors import SwarmError
+from swarmpy.manager.alerts.backups import backup_issues
+from swarmpy.manager.api.data_overrides import release_claims
+from swarmpy.manager.api.scale_checks import check_database_replicas
+from swarmpy.manager.store.tables import NODES, SERVICES
+from swarmpy.manager.volumes.data_moves import node_warnings
+from swarmpy.manager.volumes.location import data_left_behind
+from swarmpy.manager.volumes.users import only_copies
+from swarmpy.model import features
+from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
+from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.states import Availability, Defaults, NodeState, VolumeAffinity
+from tests.support.cluster import TaskBehavior
+from tests.support.volume_swarm import PER_SLOT, database, start_on_c, three_nodes
+from tests.unit.manager.volumes.test_volume_groups import AWAY, BACK, PREFER, user, where
+
+LOCAL, REMOTE = "/srv/db", "/mnt/nfs"
+
+
+@asynccontextmanager
+async def reporting_swarm(level=features.LEVEL, defaults=Defaults.SAFE):
+    async with three_nodes(level, defaults) as swarm:
+        await swarm.report_directories({LOCAL: True, REMOTE: False})
+        yield swarm
+
+
+def member(name, *mounts, labels=None, **fields):
+    """Return a service of the stack that its name starts with."""
+    return replace(user(name, *mounts, **fields), labels={STACK_LABEL: name.partition("_")[0], **(labels or {})})
+
+
+async def abandon(swarm, name):
+    await swarm.store.update(partial(release_claims, name, 0))
+    await swarm.settle()
+
+
+@pytest.mark.parametrize("away", AWAY)
+async def test_a_single_replica_waits_for_its_directory_until_it_is_released(away):
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, database(LOCAL))
+        await swarm.report_directories({})
+        await swarm.deploy(database(f"{LOCAL}/", image="db:2"))
+        assert [claim.source for claim in only_copies(swarm.store.view(), "c")] == [LOCAL]
+        await swarm.set_node("c", **away)
+        assert set(swarm.nodes()) <= {"c"}
+        await swarm.set_node("c", **BACK)
+        assert swarm.nodes() == ["c"]
+        await swarm.set_node("c", **away)
+        await abandon(swarm, "db")
+        assert swarm.newest().node_id == "a" and data_left_behind(swarm.store.view(), "db")
+
+
+@pytest.mark.parametrize(
+    ("spec", "settings"),
+    [
+        (database(REMOTE), {}),
+        (database("/srv/unreported"), {}),
+        (database("/etc/localtime"), {}),
+        (database("/var/run/docker.sock"), {}),
+        (database(LOCAL, **PREFER), {}),
+        (database(LOCAL, volume_affinity=VolumeAffinity.NONE), {}),
+        (database(LOCAL, replicas=2), {}),
+        (database(LOCAL), {"defaults": Defaults.DOCKER}),
+        (database(LOCAL), {"level": features.LOCAL_DIRECTORIES - 1}),
+    ],
+)
+async def test_other_services_still_move(spec, settings):
+    async with reporting_swarm(**settings) as swarm:
+        await start_on_c(swarm, spec)
+        await swarm.set_node("c", state=NodeState.DOWN)
+        assert "a" in swarm.nodes()
+
+
+async def test_finalizing_an_upgrade_holds_a_running_replica_without_a_restart():
+    async with reporting_swarm(features.LOCAL_DIRECTORIES - 1) as swarm:
+        await start_on_c(swarm, database(LOCAL))
+        await swarm.set_level(features.LOCAL_DIRECTORIES)
+        await swarm.set_node("c", state=NodeState.DOWN)
+        assert len(swarm.tasks("db")) == 1
+
+
+@pytest.mark.parametrize(("source", "count"), [(LOCAL, 1), ("/etc/localtime", 0), ("/var/log/app", 0)])
+async def test_only_data_is_named_when_its_node_is_removed(source, count):
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, database(source))
+        view = swarm.store.view()
+        assert len(node_warnings(view, view.get(NODES, "c"), None)) == count
+
+
+@pytest.mark.parametrize(
+    ("heir", "node"),
+    [
+        (member("s_renamed", LOCAL), "c"),
+        (member("other_db", LOCAL), "c"),
+        (member("s_renamed", LOCAL, constraints=("node.hostname==b",)), ""),
+        (member("other_db", LOCAL, constraints=("node.hostname==b",)), "b"),
+        (member("other_db", LOCAL, labels={START_NODES_LABEL: "b"}), "b"),
+    ],
+)
+async def test_a_removed_service_passes_its_directory_on(heir, node):
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, member("s_db", LOCAL))
+        await swarm.remove("s_db")
+        await swarm.deploy(heir)
+        assert where(swarm, heir.name) == [node]
+
+
+async def test_a_directory_that_was_deleted_can_be_abandoned():
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, member("s_db", LOCAL))
+        await swarm.remove("s_db")
+        swarm.workers.script = lambda task: TaskBehavior.REJECT if task.node_id == "c" else TaskBehavior.SERVE
+        await swarm.deploy(member("s_db", LOCAL, labels={START_NODES_LABEL: "b"}), "new")
+        assert not swarm.nodes("new")
+        await abandon(swarm, "new")
+        for _ in range(3):
+            await swarm.clock.advance(60)
+            await swarm.settle()
+        assert swarm.nodes("new") == ["b"]
+
+
+async def test_scaling_down_keeps_the_first_replica():
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, database(LOCAL))
+        await swarm.deploy(database(LOCAL, replicas=2))
+        await swarm.set_node("c", state=NodeState.DOWN)
+        await swarm.deploy(database(LOCAL))
+        assert {task.slot for task in swarm.tasks("db") if task.is_wanted} == {1}
+
+
+async def test_an_update_starts_on_the_node_that_has_its_new_directory():
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, member("s_web", REMOTE))
+        for replicas in (1, 3):
+            await swarm.deploy(member("s_web", REMOTE, LOCAL, replicas=replicas, labels={START_NODES_LABEL: "b"}))
+            assert where(swarm, "s_web") == ["b" * replicas]
+
+
+async def test_services_that_share_a_directory_start_wait_and_leave_together():
+    async with reporting_swarm() as swarm:
+        for name, mount in (("s_nginx", f"{LOCAL}:ro"), ("s_app", LOCAL), ("s_cron", f"{LOCAL}/")):
+            await swarm.create_service(member(name, mount, replicas=2, labels={GROUP_LABEL: LOCAL}), "")
+        await swarm.settle()
+        assert where(swarm, "s_nginx", "s_app", "s_cron") == ["aa"] * 3
+        await swarm.set_node("a", availability=Availability.DRAIN)
+        assert set("".join(where(swarm, "s_nginx", "s_app", "s_cron"))) <= {"a"}
+        await abandon(swarm, "s_app")
+        assert where(swarm, "s_nginx", "s_app", "s_cron") == ["bb"] * 3
+
+
+@pytest.mark.parametrize(("name", "path", "node"), [("s_b", LOCAL, "c"), ("s_b", REMOTE, "a"), ("other_b", LOCAL, "a")])
+async def test_only_a_local_directory_of_the_same_stack_attracts_a_service(name, path, node):
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, member("s_a", path))
+        await swarm.deploy(member(name, path))
+        assert where(swarm, name) == [node]
+
+
+async def test_a_service_on_several_nodes_stays_spread():
+    async with reporting_swarm() as swarm:
+        await swarm.deploy(member("s_nginx", f"{LOCAL}:ro", replicas=3))
+        await swarm.deploy(member("s_app", LOCAL))
+        await swarm.deploy(member("s_nginx", f"{LOCAL}:ro", replicas=3, image="nginx:2"))
+        assert where(swarm, "s_nginx") == ["abc"]
+
+
+@pytest.mark.parametrize(
+    ("source", "fields", "counts", "is_refused"),
+    [
+        (LOCAL, {}, [1], True),
+        ("db", {}, [1], True),
+        ("db", {}, [1, 0], True),
+        ("db", {}, [3, 0], False),
+        ("db", {}, [2], False),
+        ("db", {"image": "app"}, [1], False),
+        ("db", {"max_replicas": 1}, [1], False),
+        ("db", PREFER, [1], False),
+        (PER_SLOT, {}, [1], False),
+        (REMOTE, {}, [1], False),
+    ],
+)
+async def test_a_database_does_not_get_a_second_replica_by_mistake(source, fields, counts, is_refused):
+    postgres = partial(database, source, **{"image": "postgres", **fields})
+    async with reporting_swarm() as swarm:
+        if source == "db":
+            for node in "abc":
+                await swarm.report_volumes(node, "db")
+        for count in counts:
+            await swarm.deploy(postgres(replicas=count))
+        view = swarm.store.view()
+        with pytest.raises(SwarmError, match="max_replicas_per_node") if is_refused else nullcontext():
+            check_database_replicas(view, view.get(SERVICES, "db"), postgres(replicas=3))
+
+
+@pytest.mark.parametrize(
+    ("spec", "conditions"),
+    [
+        (database(LOCAL, image="postgres"), ["backup_missing"]),
+        (database(LOCAL, image="app"), []),
+        (database(REMOTE, image="postgres"), []),
+    ],
+)
+async def test_a_database_in_a_directory_is_reported_to_have_no_backup(spec, conditions):
+    async with reporting_swarm() as swarm:
+        await swarm.deploy(spec)
+        assert [issue.condition for issue in backup_issues(swarm.store.view(), 0.0)] == conditions
