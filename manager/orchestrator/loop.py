@@ -52,9 +52,6 @@ _JUDGED_TASKS_PER_S: Final = 10_000
 """Limits how often the verdict on a large service is computed, since each computation reads all its tasks. A service is
 large if it has more than `_YIELD_EVERY` tasks."""
 
-_MAX_PAUSES: Final = 5
-"""How many times less often a large service is judged while its tasks are starting."""
-
 _log = structlog.get_logger()
 
 
@@ -87,6 +84,7 @@ class Orchestrator:
         self._progress: dict[str, ServiceProgressTracker] = {}
         self._symptoms: dict[str, SymptomLog] = {}
         self._judged_at: dict[str, float] = {}
+        self._task_states: dict[str, Counter[TaskState]] = {}  # of large services, when their judgment was postponed
         self._since = 0.0  # wall-clock time since which the clock has not jumped
 
     async def run(self) -> None:
@@ -99,7 +97,7 @@ class Orchestrator:
         The caller then starts over, as a new leader would, to recompute all timers.
         """
         self._queue = WorkQueue()
-        self._progress, self._symptoms, self._judged_at = {}, {}, {}
+        self._progress, self._symptoms, self._judged_at, self._task_states = {}, {}, {}, {}
         self._since = self._clock.now()
         jump_detector = ClockJumpDetector(self._clock)
         await self._queue_all_services()
@@ -207,7 +205,7 @@ class Orchestrator:
         )
         findings, due_at = None, math.inf
         if needs_findings(context, is_suspect=is_suspect):
-            due_at = self._judgment_due_at(context)
+            due_at = self._schedule_judgment(context)
             if context.now >= due_at:
                 findings = await self._judge_slots(context)
                 due_at = min((finding.due_at for finding in findings), default=math.inf)
@@ -221,18 +219,19 @@ class Orchestrator:
         verdict = verdict and _storable(verdict, level)
         return None if verdict == service.verdict else verdict
 
-    def _judgment_due_at(self, context: ServiceContext) -> float:
+    def _schedule_judgment(self, context: ServiceContext) -> float:
         """Return when a service's slots may be judged again. Only a large service has to wait."""
         verdict, tasks = context.service.current_verdict, context.tasks()
         if len(tasks) <= _YIELD_EVERY or verdict is None or verdict.is_proven:
             return 0.0
-        judged_at, pause_s = self._judged_at.get(context.service.id, 0.0), len(tasks) / _JUDGED_TASKS_PER_S
-        if context.now >= judged_at + pause_s:
-            states = {task.state for task in tasks}
-            # While tasks are starting and none has stopped, a verdict is unlikely, and judging would slow their start.
-            if min(states) < TaskState.RUNNING and not max(states).is_stopped:
-                return min(context.now + pause_s, judged_at + _MAX_PAUSES * pause_s)
-        return judged_at + pause_s
+        service_id, pause_s = context.service.id, len(tasks) / _JUDGED_TASKS_PER_S
+        if context.now >= self._judged_at.get(service_id, 0.0) + pause_s:
+            # While tasks keep starting and none has stopped, a verdict is unlikely, and judging would slow them down.
+            states = Counter(task.state for task in tasks)
+            is_starting = min(states) < TaskState.RUNNING and not max(states).is_stopped
+            if is_starting and states != self._task_states.get(service_id):
+                self._task_states[service_id], self._judged_at[service_id] = states, context.now
+        return self._judged_at.get(service_id, 0.0) + pause_s
 
     async def _judge_slots(self, context: ServiceContext) -> list[Finding]:
         """Judge each slot of a service, and record its symptoms."""
@@ -280,6 +279,7 @@ class Orchestrator:
         self._progress.pop(service_id, None)
         self._symptoms.pop(service_id, None)
         self._judged_at.pop(service_id, None)
+        self._task_states.pop(service_id, None)
         tasks = self._store.view().find(TASKS, "service_id", service_id)
         gone = DesiredSlot(DesiredSlotState.GONE, "its service was removed")
         return ServiceChangePlan(
