@@ -196,6 +196,8 @@ def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> Iss
         if service.spec.restart.condition is RestartCondition.NONE and task.state >= TaskState.STARTING:
             return IssueAdvice(f"{cause} (the restart policy does not replace it)", f"{fix}, or run {restart}")
         return IssueAdvice(cause, f"{fix}, or add a node that can run {name}")
+    if task.is_unhealthy:
+        return _for_unhealthy_task(service, task)
     if task.is_wanted and not task.node_id and (task.pending_reason or service.allocation_problem):
         return for_pending_task(service, task)
     if task.desired_reason and task.desired_state > TaskState.RUNNING:
@@ -220,6 +222,20 @@ def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> Iss
     if task.state in (TaskState.STARTING, TaskState.RUNNING):
         return IssueAdvice(cause, f"read `swarmpy service logs {name}`, and check the service's health check and ports")
     return IssueAdvice(cause, f"run `swarmpy service ps {name}`; check that the node can pull the image")
+
+
+def _for_unhealthy_task(service: Service, task: Task) -> IssueAdvice:
+    cause = f"task {_task_name(service, task)} is {_quote(task.not_ready_reason) or 'unhealthy'}"
+    fate = "it keeps running" + (" until a successor is healthy" if task.awaits_healthy_successor else "")
+    traffic = ", and gets traffic while no replica is healthy" if task.is_last_resort else ""
+    fix = f"read `swarmpy service logs {service.name}`, and check what the health check depends on"
+    if task.awaits_healthy_successor:
+        kill = remedies.kill_unhealthy(service.name)
+        return IssueAdvice(
+            f"{cause} ({fate}{traffic})", f"{fix}; if no successor can run beside it, run {kill.quoted}", (kill,)
+        )
+    restart = remedies.restart(service.name)
+    return IssueAdvice(f"{cause} ({fate}{traffic})", f"{fix}; if the task hangs, run {restart.quoted}", (restart,))
 
 
 def for_pending_task(service: Service, task: Task) -> IssueAdvice:

@@ -27,8 +27,8 @@ _SLOT_THEN_AGE: Final = attrgetter("slot", "pinned_to", "created_at", "restarts"
 class StuckSlot:
     """A slot without a stable, ready task.
 
-    `task` is the slot's newest task. `crashed` is the task that most recently stopped by itself, and may be `task`.
-    `since` is a Unix time, or 0 if unknown.
+    `task` is the slot's unhealthy task, or else its newest. `crashed` is the task that most recently stopped by itself,
+    and may be `task`. `since` is a Unix time, or 0 if unknown.
     """
 
     task: Task
@@ -73,10 +73,11 @@ def count_replicas(service: Service, tasks: Collection[Task], down: Container[st
         task for task in newest if task.desired_state <= running or _was_abandoned(task) or _was_evicted(service, task)
     ]
     completed = sum(task.state is TaskState.COMPLETE and task.is_settled for task in newest)
+    unhealthy = next((StuckSlot(t, None, 0.0) for t in others if t.is_unhealthy and t.node_id not in down), None)
     return ReplicaCount(
         desired=len(stable) + len(needed) if mode.kind.is_global else max(0, replicas - completed),
         ready=len({task.slot or task.pinned_to for task in serving}),
-        stuck=next(filter(None, (_check_slot(task, others, now) for task in needed)), None),
+        stuck=unhealthy or next(filter(None, (_check_slot(task, others, now) for task in needed)), None),
     )
 
 

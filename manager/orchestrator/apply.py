@@ -22,6 +22,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
+from swarmpy.model.failures import MAX_FAILURE_TIMES
 from swarmpy.model.history import MAX_VERSIONS
 from swarmpy.model.image_volumes import add_image_volumes
 from swarmpy.model.job import Run
@@ -286,11 +287,12 @@ def _with_history(tx: Transaction, task: Task) -> Task:
     last = max(earlier, key=lambda other: other.created_at, default=None)
     if last is None or cluster_level(tx) < features.TASK_FAILURES:
         return task
-    restarts = last.total_restarts + exited_on_its_own(last)
+    hangs = [task.created_at] * last.awaits_healthy_successor  # a replica that keeps hanging counts as crashing
+    restarts = last.total_restarts + exited_on_its_own(last) + len(hangs)
     return msgspec.structs.replace(
         task,
         total_restarts=restarts,
-        crash_times=last.crash_times,
+        crash_times=(*last.crash_times, *hangs)[-MAX_FAILURE_TIMES:],
         oom_times=last.oom_times,
         missed_deadlines=last.missed_deadlines,
     )

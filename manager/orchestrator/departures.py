@@ -11,8 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Final
 
+from swarmpy.manager.orchestrator.healing import has_healthy_status
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.successors import must_not_rerun
+from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.model.absence import TaskFate
 from swarmpy.model.node import is_reachable
 from swarmpy.model.states import TaskState
@@ -55,7 +57,7 @@ class Departure:
     deadline: Callable[[ServiceContext, Task, Task], float] = lambda *_: math.inf
 
 
-def _must_stop_when_lost(context: ServiceContext, task: Task) -> bool:
+def _must_stop_out_of_turn(context: ServiceContext, task: Task) -> bool:
     is_stop_first_update = context.is_outdated(task) and context.is_stop_first(task)
     return is_stop_first_update or context.is_job or context.must_not_overlap(task)
 
@@ -73,6 +75,19 @@ def _can_hand_over(context: ServiceContext, task: Task) -> bool:
 def _drain_deadline(context: ServiceContext, _task: Task, successor: Task) -> float:
     is_stuck = (successor.pending_reason and not successor.node_id) or successor.restarts >= MAX_SUCCESSOR_RESTARTS
     return 0.0 if is_stuck else context.deadline(successor.created_at, HANDOVER_TIMEOUT_S)
+
+
+def _is_replaced_as_unhealthy(context: ServiceContext, task: Task) -> bool:
+    is_due = task.awaits_healthy_successor and _can_hand_over(context, task) and not context.is_on_down_node(task)
+    return is_due and context.trial_slot in (None, task.slot_id)
+
+
+def _unhealthy_deadline(context: ServiceContext, task: Task, successor: Task) -> float:
+    """Stop an unhealthy task if that makes capacity for its successor, or lets a healthy standby become ready."""
+    if successor.node_id:
+        return 0.0 if has_healthy_status(successor) and not task.is_last_resort else math.inf
+    frees_capacity = context.is_on_available_node(task) and not context.needs_repair(task.node_id)
+    return 0.0 if frees_capacity and is_blocked_by_predecessor(successor, was_offered=False) else math.inf
 
 
 def _is_in_turn(context: ServiceContext, task: Task, successor: Task) -> bool:
@@ -96,7 +111,7 @@ def _is_updated_by(context: ServiceContext, task: Task, successor: Task) -> bool
 _NODE_LOST: Final = Departure(
     Urgency.LOST,
     applies=ServiceContext.is_lost,
-    stops_first=_must_stop_when_lost,
+    stops_first=_must_stop_out_of_turn,
     reason=ServiceContext.eviction_reason,
     keeps_serving=_could_continue,
 )
@@ -108,6 +123,13 @@ _NODE_CORDONED: Final = Departure(  # it has no deadline, because a reboot can w
     keeps_serving=_can_hand_over,
 )
 _NODE_DRAINED: Final = replace(_NODE_CORDONED, applies=ServiceContext.is_leaving, deadline=_drain_deadline)
+_UNHEALTHY: Final = Departure(
+    Urgency.NOW,
+    applies=_is_replaced_as_unhealthy,
+    stops_first=_must_stop_out_of_turn,
+    reason=lambda _, task: task.not_ready_reason or "unhealthy",
+    deadline=_unhealthy_deadline,
+)
 _OUTDATED: Final = Departure(
     Urgency.IN_TURN,
     applies=ServiceContext.is_outdated,
@@ -119,7 +141,7 @@ _STAYS: Final = Departure(
     Urgency.NEVER, applies=lambda *_: True, stops_first=ServiceContext.is_exclusive, is_cured_by=lambda *_: False
 )
 
-DEPARTURES: Final = (_NODE_LOST, _NODE_CORDONED, _NODE_DRAINED, _REBALANCED, _OUTDATED, _STAYS)
+DEPARTURES: Final = (_NODE_LOST, _NODE_CORDONED, _NODE_DRAINED, _UNHEALTHY, _REBALANCED, _OUTDATED, _STAYS)
 
 
 def find_departure(context: ServiceContext, task: Task) -> Departure:

@@ -16,7 +16,7 @@ import msgspec
 from swarmpy import legacy_messages
 from swarmpy.manager.orchestrator.departures import HANDOVER_TIMEOUT_S, Departure, Urgency, find_departure
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.successors import Succession, find_succession
+from swarmpy.manager.orchestrator.successors import Succession, find_healing_succession, find_succession
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, prefers_start_first
 from swarmpy.manager.volumes.hostnames import effective_hostname
@@ -99,7 +99,8 @@ def read_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotOutlook:
         is_in_the_way = (task.occupies_node and not is_lost) or (task.is_wanted and may_start)
         holds_until = _holds_head_until(context, task, head)
         records.append(TaskOutlook(task, departure.urgency, reason, stops_first, wait, holds_until, is_in_the_way))
-    return SlotOutlook(records, find_succession(context, tasks[-1]), context.now)
+    find = find_healing_succession if head.awaits_healthy_successor else find_succession
+    return SlotOutlook(records, find(context, tasks[-1]), context.now)
 
 
 def _wait_for_head(

@@ -8,6 +8,7 @@ from functools import cached_property
 from typing import Final, NamedTuple
 
 from swarmpy.clock import JUMP_THRESHOLD_S
+from swarmpy.manager.orchestrator.healing import find_trial_slot
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.symptoms import SymptomLog, restarting_until
@@ -33,7 +34,7 @@ from swarmpy.model.states import Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
-"""How often to check whether a service needs replacements for its replicas on nodes that are presumed cut off."""
+"""How often to check on a task whose replacement depends on other slots: it is unhealthy, or presumed cut off."""
 _POLLED_TASKS_PER_S: Final = 500
 """Limits the polling of a large service to this many tasks per second, since each poll plans all its waiting slots."""
 
@@ -230,10 +231,11 @@ class ServiceContext:
         return ruling
 
     def next_ruling(self, tasks: Iterable[Task]) -> tuple[float, bool]:
-        """Return when to decide again about the tasks whose node is down, and whether one waits for its data there."""
+        """Return when to decide again about unhealthy tasks and those on down nodes, and if one waits for data."""
         at, awaits_data = math.inf, False
-        for ruling in (self.ruling(task) for task in tasks if task.occupies_node):
-            is_polled = ruling.fate is TaskFate.AWAITS_NETWORK
+        for task in (task for task in tasks if task.occupies_node):
+            ruling = self.ruling(task)
+            is_polled = ruling.fate is TaskFate.AWAITS_NETWORK or task.awaits_healthy_successor
             at = min(at, ruling.until, self.now + self._need_poll_interval_s if is_polled else math.inf)
             awaits_data |= ruling.fate is TaskFate.AWAITS_DATA
         return at, awaits_data
@@ -301,6 +303,16 @@ class ServiceContext:
             return None
         return min((task.slot_id for task in replicas if self._slot_data(task) is not SlotData.REQUIRED), default=None)
 
+    @cached_property
+    def trial_slot(self) -> SlotId | None:
+        """The only slot whose unhealthy task may get a successor now; None if any may."""
+        replicas = (task for task in self.tasks() if self._holds_slot(task) and self._is_replica(task))
+        can_try = (task for task in replicas if not task.pinned_to or self._takes_tasks(task.pinned_to))
+        return find_trial_slot((task for task in can_try if not self.is_on_down_node(task)), self.now)
+
+    def _takes_tasks(self, node_id: str) -> bool:
+        return (node := self.node(node_id)) is not None and node.takes_tasks
+
     def eviction_reason(self, task: Task) -> str:
         """Return the stop reason for a task whose node is down, removed or being drained."""
         node = self.node(task.node_id)
@@ -321,8 +333,7 @@ class ServiceContext:
 
     def is_moving(self, task: Task) -> bool:
         """Return whether the task is being rebalanced to a node that still accepts tasks."""
-        node = self.node(self._moves.get(task.id, "")) if self._moves else None
-        return node is not None and node.takes_tasks
+        return task.id in self._moves and self._takes_tasks(self._moves[task.id])
 
     @property
     def monitors_new_slots(self) -> bool:

@@ -136,7 +136,7 @@ def _cancel_handover(slot: SlotOutlook, live: Sequence[TaskOutlook], kept: TaskO
 
 def _cannot_wait(slot: SlotOutlook, live: Sequence[TaskOutlook]) -> bool:
     """Return whether the head must leave, and has either not taken over yet or no successor to wait for."""
-    head, has_given_up = live[-1], slot.records[-1].task.is_settled
+    head, has_given_up = live[-1], slot.records[-1].task.is_settled and not slot.succession.is_retry
     return head.urgency is Urgency.NOW and (len(live) > 1 or head.wait.awaited is Awaited.NOTHING or has_given_up)
 
 
@@ -144,7 +144,7 @@ def _plan_succession(slot: SlotOutlook, head: TaskOutlook | None, plan: SlotPlan
     """Return the slot's next task if it needs one, and mark the newest task's exit as handled."""
     newest, succession = slot.records[-1].task, slot.succession
     urgency = head.urgency if head else Urgency.NOW
-    if succession.is_retry and head is None:
+    if succession.is_retry and urgency is Urgency.NOW:
         return succession.successor
     if not exited_on_its_own(newest):
         return succession.successor if urgency is Urgency.NOW else None

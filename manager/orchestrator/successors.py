@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+import msgspec
+
 from swarmpy.manager.orchestrator.actions import StartTask
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.restart import RestartDecision, exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.model.retries import is_retried
 from swarmpy.model.run_once import restart_policy
-from swarmpy.model.states import RestartCondition, TaskState
+from swarmpy.model.states import HealthAction, RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -21,7 +23,7 @@ class Succession(NamedTuple):
     Attributes:
         successor: its restart if it has exited on its own, and otherwise its replacement; None if it gets neither.
         not_before: the end of the restart delay of a task that failed while it was held; 0 for any other.
-        is_retry: the restart policy had given up, and a deploy has asked for new attempts.
+        is_retry: the restart policy had given up, and a deploy or an unhealthy task calls for new attempts.
         has_completed: it has the current version, and has done its work.
     """
 
@@ -44,6 +46,15 @@ def find_succession(context: ServiceContext, newest: Task) -> Succession:
     restart = plan_restart(newest, restart_policy(context.service, newest), context.now)
     successor = None if restart is None else _follow(context, newest, restart)
     return Succession(successor, replacement.hold_until, has_completed=has_completed)
+
+
+def find_healing_succession(context: ServiceContext, newest: Task) -> Succession:
+    """Return the next try to replace an unhealthy task. It has a restart's backoff, but uses up no attempt."""
+    failed = msgspec.structs.replace(newest, state=TaskState.FAILED, health_action=HealthAction.RESTART)
+    if (restart := plan_restart(failed, context.service.spec.restart, context.now)) is None:
+        return Succession(None)
+    not_before = plan_replacement(context, newest).hold_until
+    return Succession(_follow(context, newest, restart), not_before, is_retry=newest.is_settled)
 
 
 def plan_replacement(context: ServiceContext, newest: Task) -> StartTask:

@@ -46,6 +46,15 @@ def confirm_off(view: StoreView, node: Node) -> Remedy:
     return Remedy(("node", "confirm-off", node_ref(view, node)), description)
 
 
+def restart(service: str) -> Remedy:
+    return Remedy(("service", "restart", "--detach", service), "restart the service's tasks")
+
+
+def kill_unhealthy(service: str) -> Remedy:
+    command = ("service", "update", "--detach", "--kill-unhealthy", service)
+    return Remedy(command, "from now on, stop an unhealthy task without waiting for a successor")
+
+
 def proceed(service: str) -> Remedy:
     return Remedy(("service", "proceed", service), "stop members although others are missing, which can cost a quorum")
 

@@ -146,7 +146,7 @@ class FakeWorkers:
             return self._transition(task, _PREPARED[task.state])
         if task.state is TaskState.READY and task.desired_state is TaskState.RUNNING:
             return self._transition(task, TaskState.STARTING)
-        return self._step_running(task) if task.state is TaskState.RUNNING else task
+        return self._step_running(task) if task.state is TaskState.RUNNING and not task.is_unhealthy else task
 
     def _assign(self, task: Task, load: Counter[str]) -> Task:
         eligible = [

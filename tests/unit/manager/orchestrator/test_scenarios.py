@@ -19,6 +19,7 @@ does PLACE.VERSION WHAT               script: serve fail complete reject never-r
 end PLACE[.VERSION] STATE             the running task of a slot, or of a node, ends by itself
 report NODE STATE                     the running task on a node has ended by itself, even if it was asked to stop since
 restarted SLOT VERSION TIMES          its node reports that it has restarted the task in place after early crashes
+health SLOT failing|ok                the health check of the slot's oldest running task fails, or passes again
 wait SECONDS                          time passes
 lead                                  another leader takes over
 tasks                                 what there is
@@ -59,6 +60,7 @@ from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, Placement, 
 from swarmpy.model.states import (
     Availability,
     FailureAction,
+    HealthAction,
     ModeKind,
     MountType,
     NodeState,
@@ -239,6 +241,16 @@ class Story:
             ended = msgspec.structs.replace(ended, local_restarts=restart.history)
         status = msgspec.structs.replace(task.status, at=now, ready_since=now, local_restarts=ended.local_restarts)
         self.planning.tables.update(TASKS, record_status(task, status, now))
+
+    def do_health(self, slot: str, result: str) -> None:
+        task = next(task for task in self.planning.slots()[SlotId(int(slot))] if task.is_wanted)
+        status = TaskStatus(TaskState.RUNNING, task.status_at)
+        if result == "failing":
+            failure = {"health_action": HealthAction.REPLACE, "not_ready_reason": "unhealthy: timed out"}
+            status = msgspec.structs.replace(status, is_last_resort=True, **failure)
+        else:
+            status = msgspec.structs.replace(status, ready=True, ready_since=self.planning.now)
+        self.planning.tables.update(TASKS, task.with_status(status))
 
     def do_wait(self, seconds: str) -> None:
         self.planning.now += float(seconds)

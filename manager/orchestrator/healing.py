@@ -1,0 +1,41 @@
+"""The pace at which a service's unhealthy tasks get successors. Pure.
+
+If no replica is healthy, the cause is often outside the service, such as its database. New tasks would all fail too, so
+one slot tries for the others, which follow once any task is healthy.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from swarmpy.model.slot_id import SlotId
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import Task
+
+_TRIES_PER_NODE: Final = 5
+"""A global service's slots take turns, since a successor may fail only because of the node that it is pinned to."""
+_PREPARATION_S: Final = 60.0
+"""How long the other slots wait for a task that cannot be scheduled or prepared."""
+
+
+def has_healthy_status(task: Task) -> bool:
+    """Return whether a task passes its health check, whether or not it is ready. It is STARTING until it first does."""
+    return task.state is TaskState.RUNNING and not task.is_unhealthy and not task.is_last_resort
+
+
+def find_trial_slot(replicas: Iterable[Task], now: float) -> SlotId | None:
+    """Return the only slot that may try a successor: one that is starting a task, or else the lowest. None means any.
+
+    Args:
+        replicas: the tasks on reachable nodes that are meant to run, or whose exit is still to be handled.
+    """
+    ranks: dict[SlotId, tuple[int, bool]] = {}
+    for task in sorted(replicas, key=lambda task: task.created_at):
+        if has_healthy_status(task):
+            return None
+        is_stuck = task.state < TaskState.READY and now > task.created_at + _PREPARATION_S
+        if task.awaits_healthy_successor or not (is_stuck or task.state is TaskState.RUNNING):
+            turns = task.total_restarts // _TRIES_PER_NODE if task.pinned_to else 0
+            ranks[task.slot_id] = turns, task.awaits_healthy_successor
+    return min(ranks, key=lambda slot: (ranks[slot], slot), default=None)
