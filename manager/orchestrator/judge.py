@@ -42,7 +42,13 @@ from swarmpy.model.failures import all_runs
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.job import Run
 from swarmpy.model.members import describe_wait
-from swarmpy.model.restart import exited_on_its_own, is_blamed_for_exit, plan_restart, ready_duration_s, should_restart
+from swarmpy.model.restart import (
+    exited_on_its_own,
+    is_blamed_for_exit,
+    is_excused_loss,
+    ready_duration_s,
+    should_restart,
+)
 from swarmpy.model.retries import describe_given_up, has_given_up, is_retried
 from swarmpy.model.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.rollout_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
@@ -230,10 +236,10 @@ def _judge_job(context: ServiceContext, findings: Sequence[Finding] | None) -> V
 def _job_keeps_failing(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
     service, run = context.service, _judged_run(context.service)
     last = next((task for task in reversed(tasks) if task.state >= TaskState.STARTING), None)
-    if run is None or last is None or last.has_program_fault:
+    if run is None or last is None or last.has_program_fault or is_excused_loss(last):
         return _PENDING
     lacks_image = _no_node_has_image(context, tasks, last)
-    if last.restarts < MIN_LOOP_RESTARTS and not lacks_image:
+    if context.proof.failed_starts(last) < MIN_LOOP_RESTARTS and not lacks_image:
         return _PENDING
     if last.state in (TaskState.FAILED, TaskState.REJECTED):
         text = f"task {last.slot_id} keeps failing: {last.exit_reason}"
@@ -347,7 +353,7 @@ def _keeps_failing(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     bad = Finding(VerdictState.BAD, Reason.KEEPS_FAILING, f"it keeps failing: {last.exit_reason}", last)
     finding = _once_symptom_lasts(context, bad, last, STEADY_S)
     is_loop = (
-        last.restarts >= MIN_LOOP_RESTARTS
+        context.proof.failed_starts(last) >= MIN_LOOP_RESTARTS
         and not last.was_rejected_transiently
         and _started_at(last) > context.excused_until
     )
@@ -506,10 +512,11 @@ def _exit_counts(context: ServiceContext, task: Task) -> bool:
 
 def _gets_another_try(context: ServiceContext, task: Task) -> bool:
     """Return whether to forgive an exit: it ended a batch, is the slot's first, or a dependency was restarting."""
-    is_restarted = plan_restart(task, restart_policy(context.service, task), context.now) is not None
+    is_restarted = context.plan_restart(task) is not None
     if not context.proof.is_lenient or task.status_reason in COMMAND_REASONS or not is_restarted:
         return False
-    is_first = not task.restarts and task.status_reason != Reason.UNHEALTHY  # a health check has its own retries
+    # A health check has its own retries.
+    is_first = not context.proof.failed_starts(task) and task.status_reason != Reason.UNHEALTHY
     # An earlier leader may have seen a dependency restart.
     is_excused = bool(context.service.stack) and _started_at(task) <= max(context.excused_until, context.since)
     return has_finished_a_batch(context.service, task) or is_first or is_excused
@@ -549,7 +556,7 @@ def _is_finished(service: Service, task: Task) -> bool:
 def _has_failed_early(context: ServiceContext, task: Task) -> bool:
     service = context.service
     is_exit = exited_on_its_own(task) and not _is_finished(service, task) and not has_finished_a_batch(service, task)
-    return is_exit and ready_duration_s(task) <= EARLY_S
+    return is_exit and not is_excused_loss(task) and ready_duration_s(task) <= EARLY_S
 
 
 def _started_at(task: Task) -> float:

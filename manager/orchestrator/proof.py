@@ -26,7 +26,7 @@ from swarmpy.manager.policy.served_ports import required_ports, served_by_task
 from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
 from swarmpy.model.deploys import first_monitor_s
 from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.restart import exited_on_its_own, ready_duration_s
+from swarmpy.model.restart import exited_on_its_own, is_excused_loss, ready_duration_s
 from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.run_once import has_finished_a_batch
 from swarmpy.model.service import Service
@@ -123,6 +123,12 @@ class VersionProof:
         )
         return next(filter(exited_on_its_own, same), None)
 
+    def failed_starts(self, task: Task) -> int:
+        """Return how often a task's slot was restarted in a row before it, other than after a reboot of its node."""
+        earlier = (other for other in self._slot_tasks(task.slot_id) if other.created_at < task.created_at)
+        exits = [other for other in earlier if other.spec_version == task.spec_version and exited_on_its_own(other)]
+        return task.restarts - sum(map(is_excused_loss, exits[::-1][: task.restarts]))
+
     def min_uptime_s(self, task: Task) -> float:
         """Return how long a task must stay up. After a crash, it must stay up much longer than the crashed task did."""
         service, uptime_s = self._service, self._monitor_s
@@ -131,7 +137,12 @@ class VersionProof:
         elif service.stack and service.created_at == service.updated_at:
             uptime_s = first_monitor_s(service.spec)
         last = self.last_exit(task) if task.restarts and (self.is_lenient or not is_update_open(service)) else None
-        if last is None or last.state is not TaskState.FAILED or ready_duration_s(last) > EARLY_S:
+        if (
+            last is None
+            or last.state is not TaskState.FAILED
+            or is_excused_loss(last)
+            or ready_duration_s(last) > EARLY_S
+        ):
             return uptime_s
         return max(uptime_s, _RETRY_UPTIME_S + _LIFETIME_FACTOR * ready_duration_s(last))
 

@@ -11,6 +11,7 @@ from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.orchestrator.healing import find_trial_slot
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.proof import VersionProof
+from swarmpy.manager.orchestrator.reboot_exits import is_caused_by_reboot
 from swarmpy.manager.orchestrator.symptoms import SymptomLog, restarting_until
 from swarmpy.manager.policy import overlap
 from swarmpy.manager.policy.served_ports import previously_served_ports, served_by_task
@@ -25,8 +26,10 @@ from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.required_capabilities import blocking_faults
+from swarmpy.model.restart import RestartDecision, plan_restart
 from swarmpy.model.rollout_progress import is_canary, is_retired, is_update_open, requested_action, rollout_stage
 from swarmpy.model.rollout_status import RolloutAction, RolloutStage
+from swarmpy.model.run_once import restart_policy
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Placement, TaskSpec
@@ -187,6 +190,11 @@ class ServiceContext:
         """
         since = self.service.release.since
         return (since if since <= self.now + JUMP_THRESHOLD_S else self.since) + duration_s
+
+    def plan_restart(self, task: Task) -> RestartDecision | None:
+        """Return the restart of a task that has exited on its own; None if the restart policy gives it none."""
+        is_excused = is_caused_by_reboot(self._view(), self.service, task, self.now, self._is_silent)
+        return plan_restart(task, restart_policy(self.service, task), self.now, is_excused=is_excused)
 
     def is_lost(self, task: Task) -> bool:
         """Return whether the task's node is down or removed, and the swarm has given up the task."""

@@ -11,7 +11,6 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.restart import RestartDecision, exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.model.retries import is_retried
-from swarmpy.model.run_once import restart_policy
 from swarmpy.model.states import HealthAction, RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
@@ -43,7 +42,7 @@ def find_succession(context: ServiceContext, newest: Task) -> Succession:
     if not exited_on_its_own(newest):
         is_last = newest.desired_state is TaskState.REMOVE or must_not_rerun(context, newest)
         return Succession(None if is_last else replacement)
-    restart = plan_restart(newest, restart_policy(context.service, newest), context.now)
+    restart = context.plan_restart(newest)
     successor = None if restart is None else _follow(context, newest, restart)
     return Succession(successor, replacement.hold_until, has_completed=has_completed)
 

@@ -37,13 +37,17 @@ def exited_on_its_own(task: Task) -> bool:
     return task.state.is_stopped and (task.desired_state <= TaskState.RUNNING or not task.desired_reason)
 
 
+def is_excused_loss(task: Task) -> bool:
+    """Return whether a node has lost the task, as in a reboot. If it keeps doing so, the task may be the cause."""
+    return task.status_reason == Reason.TASK_LOST and task.restarts < _MAX_EXCUSED_LOSSES
+
+
 def is_blamed_for_exit(task: Task, policy: RestartPolicy) -> bool:
     """Return whether a task's exit counts against its version. It does not if the task's node has caused it.
 
-    A task that its node has lost still counts if it is not restarted, or if it had been restarted repeatedly. In that
-    case, the version may be what brings the node down.
+    A task that its node has lost still counts if it is not restarted.
     """
-    if task.status_reason == Reason.TASK_LOST and task.restarts < _MAX_EXCUSED_LOSSES:
+    if is_excused_loss(task):
         return exited_on_its_own(task) and plan_restart(task, policy, task.created_at) is None
     return exited_on_its_own(task) and not task.has_program_fault
 
@@ -69,7 +73,7 @@ def should_restart(state: TaskState, condition: RestartCondition) -> bool:
     return condition is RestartCondition.ANY or state is not TaskState.COMPLETE
 
 
-def plan_restart(task: Task, policy: RestartPolicy, now: float) -> RestartDecision | None:
+def plan_restart(task: Task, policy: RestartPolicy, now: float, *, is_excused: bool = False) -> RestartDecision | None:
     """Return the restart of a task that exited on its own, or None if it is not to be restarted.
 
     A task that its node was temporarily unable to prepare does not count as an attempt and is always retried. Nor
@@ -79,13 +83,14 @@ def plan_restart(task: Task, policy: RestartPolicy, now: float) -> RestartDecisi
         task: the stopped task.
         policy: the current policy, which may be newer than the task.
         now: wall-clock seconds.
+        is_excused: the exit does not count as an attempt either, because a reboot has caused it.
     """
     if not task.was_rejected_transiently and not should_restart(task.state, policy.condition):
         return None
     # Also treat the window as expired if it starts far in the future, which means that the clock was set back.
     expired = 0 < policy.window_s < abs(now - task.attempts_since)
     attempts = 0 if expired else task.attempts
-    is_attempt = not task.was_rejected_transiently and task.health_action is not HealthAction.RESTART
+    is_attempt = not (is_excused or task.was_rejected_transiently) and task.health_action is not HealthAction.RESTART
     if policy.max_attempts and attempts >= policy.max_attempts and is_attempt:
         return None
     consecutive = 0 if uptime_s(task, now) >= BACKOFF_RESET_S else task.restarts
