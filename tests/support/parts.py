@@ -57,6 +57,7 @@ TIMED: Final = frozenset(
         "test_recovery.py",
         "test_self_healing.py",
         "test_service_modes.py",
+        "test_unhealthy_tasks.py",
         "test_unreachable_node.py",
         # Grace periods, deadlines and lifetimes
         "test_autoscaling.py",
