@@ -51,7 +51,7 @@ def _check(view: StoreView, service: Service, backup: RestoredBackup) -> None:
     saved = (entry for run in runs if run.restore_point for entry in run.restore_point.services)
     users = DataUsers(view, saved)
     is_old_up = any(
-        task.is_endpoint and task.spec_version < first for task in view.find(TASKS, "service_id", service.id)
+        task.may_be_serving and task.spec_version < first for task in view.find(TASKS, "service_id", service.id)
     )
     was_complete = any(backup.point.id in run.complete_dumps for run in runs)
     if was_complete and not (is_old_up and users.has_running_client(service)):

@@ -141,7 +141,7 @@ class DeployState:
         The jobs and commands of dependent services count only while this service is up. If it is down, they may be
         waiting for this very change.
         """
-        is_up = any(task.is_endpoint for task in self.view.find(TASKS, "service_id", service.id))
+        is_up = any(task.may_be_serving for task in self.view.find(TASKS, "service_id", service.id))
         migrating = [other for other in self._migrating if is_up and service in self.dependencies(other.name)]
         if service in self._migrating and (with_own_hook or service.spec.mode.kind.is_job):
             migrating.append(service)

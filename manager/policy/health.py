@@ -23,7 +23,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.spec import TaskSpec
 from swarmpy.model.states import RestartCondition, Runtime
 from swarmpy.model.task import Task
-from swarmpy.model.update_defaults import _occupies_node_ports
+from swarmpy.model.update_defaults import occupies_node_ports
 from swarmpy.model.verdict import VerdictState
 
 _CLEAN_EXIT_CODES: Final = (0, 128 + signal.SIGTERM)  # a Java server exits with the second after a clean shutdown
@@ -42,7 +42,7 @@ def health_policy(view: StoreView, service: Service, task: Task) -> HealthPolicy
     is_judged = task.spec_version == service.spec_version and is_being_judged(service)
     may_recover = (is_database and _follows_unclean_stop(view, task)) if is_judged else has_data
     is_on_host = version.task.runtime is Runtime.PROCESS and not task.networks
-    holds_ports = _occupies_node_ports(spec) or (is_on_host and (not version.ports or _binds_target_port(task)))
+    holds_ports = occupies_node_ports(spec) or (is_on_host and (not version.ports or _binds_target_port(task)))
     return HealthPolicy(
         is_judged=is_judged,
         is_member=not is_single and has_members(spec),

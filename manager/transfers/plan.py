@@ -97,7 +97,7 @@ def stop_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
         if service is not None and user.task.is_wanted and service.spec.mode.kind.is_job:
             return f"waits for the job {service.name} to finish"
     node = view.get(NODES, transfer.node_id)
-    for user in (user for user in users if user.task.is_endpoint):
+    for user in (user for user in users if user.task.may_be_serving):
         if node is not None and (faults := blocking_faults(node.description.program_faults, user.version.task)):
             return f"waits for the repair of node {node.name}, where {describe_faults(faults)}"
     return Operations(view).wait(holds.of_transfer(view, transfer), now_s)

@@ -371,6 +371,11 @@ class Task(Model, frozen=True):
         return self.health_action in (HealthAction.REPLACE, HealthAction.KEEP) and self.is_wanted
 
     @property
+    def may_be_serving(self) -> bool:
+        """Whether the task is ready, or is unhealthy but may still get traffic, as a busy database does."""
+        return self.is_endpoint or (self.is_unhealthy and self.is_last_resort)
+
+    @property
     def awaits_healthy_successor(self) -> bool:
         """Whether the task is unhealthy, and must stop once a successor is healthy."""
         return self.health_action is HealthAction.REPLACE and self.is_wanted

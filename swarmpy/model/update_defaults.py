@@ -28,7 +28,7 @@ def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
         update = replace(update, failure_action=FailureAction.ROLLBACK)
     # Use start-first only for a service with a route or a published port. Any other service may be a job scheduler, of
     # which two copies must not run at once.
-    if _is_stateless(spec) and _has_entry_point(spec) and not (spec.at_most_one or _occupies_node_ports(spec)):
+    if _is_stateless(spec) and _has_entry_point(spec) and not (spec.at_most_one or occupies_node_ports(spec)):
         if "update.order" in omitted:
             update = replace(update, order=UpdateOrder.START_FIRST)
         # Copy the update's order: if tasks must not overlap in an update, they must not in a rollback either.
@@ -108,7 +108,7 @@ def _has_entry_point(spec: ServiceSpec) -> bool:
     return bool(spec.routes) or any(port.publish and port.mode is PublishMode.INGRESS for port in spec.endpoint.ports)
 
 
-def _occupies_node_ports(spec: ServiceSpec) -> bool:
+def occupies_node_ports(spec: ServiceSpec) -> bool:
     """Return whether a task uses fixed ports of its node, so that its successor cannot start next to it."""
     is_fixed = any(port.mode is PublishMode.HOST and port.published for port in spec.endpoint.ports)
     return is_fixed or any(joined.target == HOST for joined in spec.task.networks)

@@ -17,7 +17,7 @@ from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, OmittedSettings, ServiceMode
-from swarmpy.model.states import ModeKind
+from swarmpy.model.states import HealthAction, ModeKind
 from tests.sim.production.model import ADMIN, OPERATOR
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import APP, Releases, service
@@ -356,6 +356,20 @@ async def test_an_undo_leaves_the_database_alone_until_its_migration_has_ended(w
     await world.cluster.call(ADMIN, "RemoveService", ref="app_migrate")
     await app.finish()
     assert app.numbers == {"db": 1}
+
+
+@scenario
+async def test_a_migration_that_makes_its_database_unhealthy_is_not_interrupted(world):
+    app = await deployed(world, service("db", 1, volume="data"))
+    await app.start(service("db", 1, volume="data"), service("migrate", 2, healthy=["db"], mode=JOB))
+    await world.until(lambda: "app_migrate" in app.running)
+    (task,) = world.tasks_of("app_db")
+    busy = replace(task, ready=False, health_action=HealthAction.KEEP, is_last_resort=True)
+    await world.cluster.store.update(lambda tx: tx.update(TASKS, busy))
+    await app.start(service("db", 2, volume="data"), service("migrate", 2, healthy=["db"], mode=JOB))
+    await world.cluster.wait(10)
+    assert world.cluster.store.view().get(TASKS, task.id).is_unhealthy
+    assert app.numbers["db"] == 1
 
 
 @scenario

@@ -9,6 +9,7 @@ from swarmpy.client.convergence import Convergence
 from swarmpy.manager.orchestrator.judge import unstored_verdict
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
+from swarmpy.manager.policy.health import is_being_judged
 from swarmpy.manager.policy.history import current_entry, earlier_versions
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model import features
@@ -355,3 +356,13 @@ async def test_a_large_service_is_judged_although_one_task_never_starts():
         )
         await world.deploy(stalls(Reason.SMOKE_TEST_FAILED.value), replicas=101)
         assert (await world.decided(within_s=33))[0].reason == Reason.SMOKE_TEST_FAILED
+
+
+async def test_a_first_version_that_was_good_keeps_its_health_policy_when_its_verdict_is_pending_again():
+    async with new_world() as world:
+        await world.deploy(exits(25))
+        assert is_being_judged(world.cluster.service("web"))
+        assert (await world.decided())[0].state is GOOD
+        await world.run(30, lambda: world.verdict().state is PENDING)
+        assert world.verdict().state is PENDING
+        assert not is_being_judged(world.cluster.service("web"))
