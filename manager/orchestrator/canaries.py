@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from heapq import nlargest, nsmallest
 
-from swarmpy.manager.orchestrator.judge import judge_symptom, prepare_grace_s
+from swarmpy.manager.orchestrator.judge import judge_symptom, moves_after_exit, prepare_grace_s
 from swarmpy.manager.orchestrator.lanes import has_canary
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.baseline import loopback_problem
@@ -71,7 +71,7 @@ class CanarySlots:
         task = canaries[-1]
         finding = judge_symptom(context, task)
         context.symptoms.record(finding.symptoms)
-        if (crashed := _first_crash(context.service, canaries)) is not None or finding.state is VerdictState.BAD:
+        if (crashed := _first_crash(context, canaries)) is not None or finding.state is VerdictState.BAD:
             self._crashed[slot_id] = crashed or task
         if context.awaits_repair(task):
             self._unready[slot_id] = _UnreadyCanary(task, math.inf)
@@ -123,14 +123,18 @@ class CanarySlots:
         return ""
 
 
-def _first_crash(service: Service, canaries: Sequence[Task]) -> Task | None:
-    """Return the first canary that exited since the rollout was last updated or resumed, however long it had run."""
+def _first_crash(context: ServiceContext, canaries: Sequence[Task]) -> Task | None:
+    """Return the first canary that exited since the rollout was last updated or resumed, however long it had run.
+
+    A canary that fails at its start is left out if it gets a second try on another node.
+    """
+    service = context.service
     revision = max(service.spec_revision, service.retry_revision)
     # A task that was restarted in place has earlier runs. Their `version` is that of the task's row, which keeps
     # changing, so only their timestamps show whether they ended before the update.
     runs = (run for run in all_runs(canaries) if run in canaries or run.status_at >= service.updated_at)
     exited = (task for task in runs if is_blamed_for_exit(task, service.spec.restart))
-    return next((task for task in exited if task.version >= revision), None)
+    return next((task for task in exited if task.version >= revision and not moves_after_exit(context, task)), None)
 
 
 def _with_detail(text: str, detail: str) -> str:

@@ -14,11 +14,13 @@ from typing import Final
 from swarmpy.manager.orchestrator.healing import has_healthy_status
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.successors import must_not_rerun
+from swarmpy.manager.orchestrator.symptoms import STEADY_PROBE_S
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.model.absence import TaskFate
 from swarmpy.model.node import is_reachable
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
+from swarmpy.reasons import Reason
 
 HANDOVER_TIMEOUT_S: Final = 60.0
 """How long a task on a drained node waits for its successor, and a successor waits beyond a stop grace period."""
@@ -90,6 +92,14 @@ def _unhealthy_deadline(context: ServiceContext, task: Task, successor: Task) ->
     return 0.0 if frees_capacity and is_blocked_by_predecessor(successor, was_offered=False) else math.inf
 
 
+def _keeps_failing_smoke_test(context: ServiceContext, task: Task) -> bool:
+    """Return whether a task has failed its smoke test for so long that only another node could save its version."""
+    if task.status_reason != Reason.SMOKE_TEST_FAILED or task.ready or not context.gets_second_try(task):
+        return False
+    since = context.symptoms.find(task, Reason.SMOKE_TEST_FAILED, context.now).since
+    return context.now >= max(since, context.excused_until) + STEADY_PROBE_S
+
+
 def _is_in_turn(context: ServiceContext, task: Task, successor: Task) -> bool:
     """Return False for an unprepared successor that may date from when the task's node was down.
 
@@ -130,6 +140,13 @@ _UNHEALTHY: Final = Departure(
     reason=lambda _, task: task.not_ready_reason or "unhealthy",
     deadline=_unhealthy_deadline,
 )
+_SMOKE_TEST_FAILED: Final = Departure(
+    Urgency.NOW,
+    applies=_keeps_failing_smoke_test,
+    stops_first=_must_stop_out_of_turn,
+    reason=lambda _, task: f"failed its smoke test: {task.not_ready_reason}",
+    keeps_serving=lambda *_: False,
+)
 _OUTDATED: Final = Departure(
     Urgency.IN_TURN,
     applies=ServiceContext.is_outdated,
@@ -141,7 +158,16 @@ _STAYS: Final = Departure(
     Urgency.NEVER, applies=lambda *_: True, stops_first=ServiceContext.is_exclusive, is_cured_by=lambda *_: False
 )
 
-DEPARTURES: Final = (_NODE_LOST, _NODE_CORDONED, _NODE_DRAINED, _UNHEALTHY, _REBALANCED, _OUTDATED, _STAYS)
+DEPARTURES: Final = (
+    _NODE_LOST,
+    _NODE_CORDONED,
+    _NODE_DRAINED,
+    _UNHEALTHY,
+    _SMOKE_TEST_FAILED,
+    _REBALANCED,
+    _OUTDATED,
+    _STAYS,
+)
 
 
 def find_departure(context: ServiceContext, task: Task) -> Departure:

@@ -15,6 +15,9 @@ crashes 25 s after each start:
      25   pending   it has crashed, so its successor must stay up for longer (`proof.py`)
      75   bad       the third crash, and they have lasted for `STEADY_S`
 
+A slot's first failure may be its node's fault, so it does not count if another node can try the version
+(`ServiceContext.gets_second_try`).
+
 A task that a node cannot start, because one of the node's programs is missing or broken, says nothing about the
 version. Its slot stays pending, without a deadline, until the node is repaired (`ServiceContext.awaits_repair`).
 """
@@ -32,8 +35,9 @@ from msgspec.structs import replace
 from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.lanes import split_slot
 from swarmpy.manager.orchestrator.modes import desired_states
-from swarmpy.manager.orchestrator.proof import DEFAULT_UPTIME_S, EARLY_S, REPORT_WAIT_S
+from swarmpy.manager.orchestrator.proof import DEFAULT_UPTIME_S, REPORT_WAIT_S
 from swarmpy.manager.orchestrator.service_context import ServiceContext
+from swarmpy.manager.orchestrator.symptoms import STEADY_PROBE_S
 from swarmpy.manager.policy.baseline import REGRESSION_HINT, is_taking_over
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.model.desired_slots import DesiredSlotState
@@ -54,6 +58,7 @@ from swarmpy.model.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.rollout_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
 from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.run_once import has_finished_a_batch, may_run_once, must_keep_running, restart_policy
+from swarmpy.model.second_tries import EARLY_S
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState, TaskState, UpdateState
@@ -62,8 +67,6 @@ from swarmpy.model.verdict import RECOVERY_WAIT_S, Symptom, VerdictState, Versio
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.units import human_duration
 
-STEADY_PROBE_S: Final = 30.0
-"""How long the smoke test must keep failing before the version is judged bad. A cache may have to warm up first."""
 STEADY_S: Final = 50.0
 """How long a crash loop, or listening on the wrong port, must last before the version is judged bad. A program may open
 a debug port before its real port."""
@@ -306,7 +309,7 @@ def _is_not_restarted(context: ServiceContext, slot: JudgedSlot) -> Finding | No
 
 def _exits_before_proof(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     for task in slot.tasks:
-        if not (task.is_wanted or _gets_another_try(context, task)):
+        if not (task.is_wanted or _gets_another_try(context, task) or moves_after_exit(context, task)):
             text = _STOPPED_RUNNING if _has_stopped_running(context.service, task) else task.error or task.message
             return Finding(VerdictState.BAD, Reason.parse(task.status_reason) or Reason.EXITED_EARLY, text, task)
     return None
@@ -408,7 +411,7 @@ RULES: Final = (
     Rule(_has_half_initialized_data, outside_update=True),
     Rule(_has_run_once, outside_update=True),
     Rule(_is_not_restarted, outside_update=True),
-    Rule(_exits_before_proof, in_update=True),  # within `min_uptime_s`, unless it gets another try
+    Rule(_exits_before_proof, in_update=True),  # within `min_uptime_s`, unless it gets another try, here or elsewhere
     Rule(_has_finished_a_batch, in_update=True, outside_update=True),
     Rule(_awaits_another_try, in_update=True),
     Rule(_awaits_repair, outside_update=True),
@@ -438,8 +441,7 @@ def _no_node_has_image(context: ServiceContext, tasks: Iterable[Task], last: Tas
         return False
     rejected = (task for task in tasks if task.status_reason == Reason.IMAGE_NOT_FOUND)
     tried = {task.node_id for task in rejected if task.spec_version == last.spec_version}
-    untried = (node for node in context.nodes() if node.id not in tried and last.pinned_to in ("", node.id))
-    return not any(node.takes_tasks and context.fits_placement(node.id) for node in untried)
+    return not any(last.pinned_to in ("", node_id) for node_id in context.eligible_node_ids - tried)
 
 
 def _lacks_listener(context: ServiceContext, task: Task) -> bool:
@@ -481,7 +483,10 @@ def judge_symptom(context: ServiceContext, task: Task) -> Finding:
     is_elsewhere = proof.listens_elsewhere(task)
     reason = Reason.LISTENS_ELSEWHERE if is_elsewhere else Reason.SMOKE_TEST_FAILED
     bad = Finding(VerdictState.BAD, reason, task.readiness_problem or proof.loopback_problem(task), task)
-    return _once_symptom_lasts(context, bad, task, STEADY_S if is_elsewhere else STEADY_PROBE_S)
+    finding = _once_symptom_lasts(context, bad, task, STEADY_S if is_elsewhere else STEADY_PROBE_S)
+    if finding.state is VerdictState.BAD and not is_elsewhere and context.gets_second_try(task):
+        return Finding(VerdictState.PENDING, symptoms=finding.symptoms)  # `departures.py` replaces the task
+    return finding
 
 
 def _once_symptom_lasts(context: ServiceContext, bad: Finding, task: Task, limit_s: float) -> Finding:
@@ -512,14 +517,23 @@ def _exit_counts(context: ServiceContext, task: Task) -> bool:
 
 def _gets_another_try(context: ServiceContext, task: Task) -> bool:
     """Return whether to forgive an exit: it ended a batch, is the slot's first, or a dependency was restarting."""
-    is_restarted = context.plan_restart(task) is not None
-    if not context.proof.is_lenient or task.status_reason in COMMAND_REASONS or not is_restarted:
+    if not context.proof.is_lenient or not _may_start_next_time(context, task):
         return False
-    # A health check has its own retries.
+    # A health check has had its own retries on this node.
     is_first = not context.proof.failed_starts(task) and task.status_reason != Reason.UNHEALTHY
     # An earlier leader may have seen a dependency restart.
     is_excused = bool(context.service.stack) and _started_at(task) <= max(context.excused_until, context.since)
     return has_finished_a_batch(context.service, task) or is_first or is_excused
+
+
+def moves_after_exit(context: ServiceContext, task: Task) -> bool:
+    """Return whether to forgive an exit because it was early, and the slot gets a second try on another node."""
+    is_early = ready_duration_s(task) <= context.proof.min_uptime_s(task)
+    return is_early and _may_start_next_time(context, task) and context.gets_second_try(task)
+
+
+def _may_start_next_time(context: ServiceContext, task: Task) -> bool:
+    return task.status_reason not in COMMAND_REASONS and context.plan_restart(task) is not None
 
 
 def _has_stopped_running(service: Service, task: Task) -> bool:

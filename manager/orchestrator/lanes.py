@@ -18,6 +18,7 @@ from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_progress import is_canary, is_retired
 from swarmpy.model.rollout_status import RolloutStage
+from swarmpy.model.second_tries import has_failed_smoke_test
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
@@ -88,8 +89,9 @@ def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotP
 
 
 def has_canary(canaries: Sequence[Task]) -> bool:
-    """Return whether a slot has a canary, given its canary tasks. A canary that has crashed still counts."""
-    return any(task.is_wanted for task in canaries) or (bool(canaries) and exited_on_its_own(canaries[-1]))
+    """Return whether a slot has a canary, given its canary tasks. A canary that has failed still counts."""
+    has_failed = bool(canaries) and (exited_on_its_own(canaries[-1]) or has_failed_smoke_test(canaries[-1]))
+    return has_failed or any(task.is_wanted for task in canaries)
 
 
 def stop_retired(context: ServiceContext, retired: Sequence[Task]) -> list[StopTask]:

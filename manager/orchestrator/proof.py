@@ -29,6 +29,7 @@ from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.restart import exited_on_its_own, is_excused_loss, ready_duration_s
 from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.run_once import has_finished_a_batch
+from swarmpy.model.second_tries import EARLY_S
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import UpdateConfig
@@ -40,9 +41,6 @@ DEFAULT_UPTIME_S: Final = 10.0
 """The minimum uptime of a new version's task, unless the service sets its own monitor period.
 
 A server can open its port before it loads the application, and fail there after more than the default period."""
-
-EARLY_S: Final = 60.0
-"""A task that exits after being ready for longer than this does not count as a failed start."""
 
 _RETRY_UPTIME_S: Final = 5.0
 _LIFETIME_FACTOR: Final = 1.5

@@ -18,9 +18,10 @@ from swarmpy.manager.policy.served_ports import previously_served_ports, served_
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy, prefers_start_first, trusted_at
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
+from swarmpy.model import features
 from swarmpy.model.absence import UNAFFECTED, FateDecision, SlotData, TaskFate, rule_on_task
 from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.endpoints import TargetPort
@@ -30,6 +31,7 @@ from swarmpy.model.restart import RestartDecision, plan_restart
 from swarmpy.model.rollout_progress import is_canary, is_retired, is_update_open, requested_action, rollout_stage
 from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.run_once import restart_policy
+from swarmpy.model.second_tries import gets_second_tries
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Placement, TaskSpec
@@ -37,7 +39,7 @@ from swarmpy.model.states import Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
-"""How often to check on a task whose replacement depends on other slots: it is unhealthy, or presumed cut off."""
+"""How often to check on a task whose replacement depends on other tasks: it fails a check, or is presumed cut off."""
 _POLLED_TASKS_PER_S: Final = 500
 """Limits the polling of a large service to this many tasks per second, since each poll plans all its waiting slots."""
 
@@ -196,6 +198,18 @@ class ServiceContext:
         is_excused = is_caused_by_reboot(self._view(), self.service, task, self.now, self._is_silent)
         return plan_restart(task, restart_policy(self.service, task), self.now, is_excused=is_excused)
 
+    def gets_second_try(self, task: Task) -> bool:
+        """Return whether a task is its slot's first of the current version, and another node could try after it."""
+        if task.spec_version != self.service.spec_version or not gets_second_tries(self.service):
+            return False
+        is_first = cluster_level(self._view()) >= features.SECOND_TRIES and not self.proof.failed_starts(task)
+        return is_first and any(node_id != task.node_id for node_id in self.eligible_node_ids)
+
+    @cached_property
+    def eligible_node_ids(self) -> frozenset[str]:
+        """The nodes that take new tasks and meet the service's placement, whether or not they have capacity."""
+        return frozenset(node.id for node in self.nodes() if node.takes_tasks and self.fits_placement(node.id))
+
     def is_lost(self, task: Task) -> bool:
         """Return whether the task's node is down or removed, and the swarm has given up the task."""
         return self.ruling(task).is_given_up
@@ -239,11 +253,11 @@ class ServiceContext:
         return ruling
 
     def next_ruling(self, tasks: Iterable[Task]) -> tuple[float, bool]:
-        """Return when to decide again about unhealthy tasks and those on down nodes, and if one waits for data."""
+        """Return when to decide again about failing tasks and those on down nodes, and if one waits for data."""
         at, awaits_data = math.inf, False
         for task in (task for task in tasks if task.occupies_node):
             ruling = self.ruling(task)
-            is_polled = ruling.fate is TaskFate.AWAITS_NETWORK or task.awaits_healthy_successor
+            is_polled = ruling.fate is TaskFate.AWAITS_NETWORK or task.may_need_successor
             at = min(at, ruling.until, self.now + self._need_poll_interval_s if is_polled else math.inf)
             awaits_data |= ruling.fate is TaskFate.AWAITS_DATA
         return at, awaits_data

@@ -11,6 +11,7 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.restart import RestartDecision, exited_on_its_own, plan_restart, restart_delay_end
 from swarmpy.model.retries import is_retried
+from swarmpy.model.second_tries import has_failed_smoke_test
 from swarmpy.model.states import HealthAction, RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
@@ -57,12 +58,14 @@ def find_healing_succession(context: ServiceContext, newest: Task) -> Succession
 
 
 def plan_replacement(context: ServiceContext, newest: Task) -> StartTask:
-    """Return a replacement for a slot's newest task. Unlike a restart, it keeps the restart delay and counters."""
+    """Return a replacement for a slot's newest task. Unlike a restart, it keeps the restart delay and counters.
+
+    A failed smoke test counts as a failed start, so that a slot gets only one second try.
+    """
     is_same = context.replacement_version(newest) == newest.spec_version
     hold_until = restart_delay_end(newest, context.service.spec.restart, context.now) if is_same else 0.0
-    return _follow(
-        context, newest, RestartDecision(hold_until, newest.restarts, newest.attempts, newest.attempts_since)
-    )
+    restarts = newest.restarts + has_failed_smoke_test(newest)
+    return _follow(context, newest, RestartDecision(hold_until, restarts, newest.attempts, newest.attempts_since))
 
 
 def _follow(context: ServiceContext, newest: Task, restart: RestartDecision) -> StartTask:

@@ -20,6 +20,8 @@ from swarmpy.model.task import Task
 from swarmpy.model.verdict import Symptom
 from swarmpy.reasons import Reason
 
+STEADY_PROBE_S: Final = 30.0
+"""How long the smoke test must keep failing before the task counts as failed. A cache may have to warm up first."""
 _MAX_DEPENDENCY_RESTARTS: Final = 1
 """A dependency that has restarted more often than this is itself failing, and no longer excuses other services'
 failures. Otherwise two failing services would excuse each other."""

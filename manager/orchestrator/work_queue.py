@@ -105,7 +105,7 @@ class WorkQueue:
             service_id in self.waiting and task.slot_id in self.waiting[service_id]
         )
         is_late_result = after is not None and after.state is TaskState.COMPLETE and bool(after.desired_reason)
-        needs_task = _vacates_slot(before, after) or task.awaits_healthy_successor
+        needs_task = _vacates_slot(before, after) or task.may_need_successor
         if awaited or service_id in self.awaiting_members or needs_task or is_late_result:
             self.slots[service_id].add(task.slot_id)
         elif service_id in self.judging:

@@ -53,7 +53,9 @@ def explain_nodes(
             is_next=node_id == chosen,
             tasks_of_service=info.of_service[requirements.need.service_id],
             tasks=info.tasks,
-            failures=info.failure_penalty(requirements.version.id, now_s),
+            failures=max(
+                info.failure_penalty(requirements.version.id, now_s), int(node_id in requirements.failing_nodes)
+            ),
         )
         for node_id, info in nodes.items()
     ]

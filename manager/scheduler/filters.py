@@ -29,6 +29,7 @@ class NodeRequirements:
 
     `spread_over` lists the labels over whose values tasks are spread. `neighbours` holds the service
     affinity and anti-affinity constraints. `is_start_first` means that old tasks stop only after these are ready.
+    `failing_nodes` are the nodes on which this version has failed to start, while it is being judged.
     """
 
     version: ServiceVersion
@@ -38,6 +39,7 @@ class NodeRequirements:
     spread_over: tuple[str, ...] = ()
     neighbours: tuple[Constraint, ...] = ()
     is_start_first: bool = False
+    failing_nodes: frozenset[str] = frozenset()
 
     @classmethod
     def from_version(

@@ -52,15 +52,19 @@ from swarmpy.manager.store.tables import (
     VOLUME_TRANSFERS,
 )
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, can_store_claims, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
 from swarmpy.manager.volumes.hostnames import choose_hostname
 from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle
+from swarmpy.model import features
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
+from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_progress import rollout_stage
+from swarmpy.model.second_tries import find_failing_nodes, gets_second_tries, has_failed_smoke_test
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.states import TaskState, UpdateOrder
 from swarmpy.model.task import Task
@@ -119,6 +123,7 @@ class Scheduler:
         self._requirements: dict[str, NodeRequirements] = {}
         self._versions_with_affinity: set[str] = set()  # versions with an affinity for another service
         self._waiting_members: set[str] = set()  # service versions that share local volumes and have unplaced tasks
+        self._exit_nodes: dict[str, set[str]] = {}  # by service version, the nodes where a start may have failed
         self._capacity_freed = False
         self._ranking: _CachedNodeRanking | None = None
 
@@ -158,7 +163,7 @@ class Scheduler:
             {},
             set(),
         )
-        self._ranking = None
+        self._ranking, self._exit_nodes = None, {}
         view = self._store.view()
         for node in view.all(NODES):
             self._node_set.set_node(node)
@@ -166,6 +171,7 @@ class Scheduler:
         failed: list[Task] = []
         now_s = self._clock.now()
         for task in view.all(TASKS):
+            self._note_exit(task)
             if task.occupies_node and task.service_version_id in needs:
                 self._node_set.place(task.id, task.node_id, needs[task.service_version_id])
             elif is_waiting(task):
@@ -174,6 +180,10 @@ class Scheduler:
                 failed.append(task)
         for task in sorted(failed, key=lambda t: t.status_at):
             self._node_set.record_failure(task, min(task.status_at, now_s))
+
+    def _note_exit(self, task: Task) -> None:
+        if exited_on_its_own(task) or (task.http_status and has_failed_smoke_test(task)):
+            self._exit_nodes.setdefault(task.service_version_id, set()).add(task.node_id)
 
     def _add(self, task: Task) -> None:
         key = task.service_version_id
@@ -205,6 +215,7 @@ class Scheduler:
             if version_change.after is None:
                 self._requirements.pop(version_change.id, None)
                 self._versions_with_affinity.discard(version_change.id)
+                self._exit_nodes.pop(version_change.id, None)
                 self._node_set.forget_version(version_change.id)
         for task_change in commit.changes_to(TASKS):
             self._handle_task_change(task_change)
@@ -227,6 +238,8 @@ class Scheduler:
     def _handle_task_change(self, change: RowChange[Task]) -> None:
         before, after = change.before, change.after
         waited = before is not None and is_waiting(before)
+        if after is not None:
+            self._note_exit(after)
         if after is not None and is_waiting(after):
             if not waited:
                 self._add(after)
@@ -450,14 +463,27 @@ class Scheduler:
             known = self._requirements[version_id] = self._build_requirements(version)
             if any(item.sign == "==" for item in known.neighbours):
                 self._versions_with_affinity.add(version_id)
-        is_start_first = self._is_start_first(known.version)
-        if known.is_start_first is not is_start_first:  # the update order can change without a new service version
-            known = self._requirements[version_id] = replace(known, is_start_first=is_start_first)
+        is_start_first, failing = self._is_start_first(known.version), self._failing_nodes(known.version)
+        if (known.is_start_first, known.failing_nodes) != (is_start_first, failing):  # both change within a version
+            known = replace(known, is_start_first=is_start_first, failing_nodes=failing)
+            self._requirements[version_id] = known
         return known
 
     def _build_requirements(self, version: ServiceVersion) -> NodeRequirements:
         needs = required_capabilities_by_network(self._store.view())
-        return NodeRequirements.from_version(version, needs, is_start_first=self._is_start_first(version))
+        requirements = NodeRequirements.from_version(version, needs, is_start_first=self._is_start_first(version))
+        return replace(requirements, failing_nodes=self._failing_nodes(version))
+
+    def _failing_nodes(self, version: ServiceVersion) -> frozenset[str]:
+        """Return the nodes on which a service's current version has failed to start, until the version is good."""
+        view, node_ids = self._store.view(), self._exit_nodes.get(version.id)
+        service = view.get(SERVICES, version.service_id)
+        if not node_ids or service is None or service.spec_version != version.number or not gets_second_tries(service):
+            return frozenset()
+        if cluster_level(view) < features.SECOND_TRIES or ((verdict := service.current_verdict) and verdict.is_proven):
+            return frozenset()
+        tasks = (task for node_id in node_ids for task in view.find(TASKS, "node_id", node_id))
+        return frozenset(find_failing_nodes(service, tasks))
 
     def _is_start_first(self, version: ServiceVersion) -> bool:
         """Return whether a service's new tasks start before its old tasks stop.

@@ -38,9 +38,9 @@ class TaskPlacer:
 
     A task goes to the node with the fewest tasks of its template, since an update is about to remove the tasks of other
     templates. Ties go to the fewest tasks of the service, then the fewest tasks overall, then the lowest id. Nodes
-    where this version is rejected or keeps failing come last. With placement preferences, the same order first selects
-    a group of nodes that share a label value. With binpack, a task goes to the node with the least free CPU and memory,
-    then the most tasks.
+    where this version is rejected, keeps failing or has failed to start come last. With placement preferences, the same
+    order first selects a group of nodes that share a label value. With binpack, a task goes to the node with the least
+    free CPU and memory, then the most tasks.
 
     Ranking all nodes takes longer than placing a thousand tasks, so an instance is reused. It stays valid as long as
     the nodes change only through the tasks that it placed.
@@ -54,6 +54,7 @@ class TaskPlacer:
         self._requirements = requirements
         self._rejections: Counter[PendingReason] = Counter()
         ranked: list[tuple[RankedNode, tuple[str, ...]]] = []
+        avoided = _avoided_nodes(requirements, nodes)
         for info in nodes.values():
             reason = rejection_reason(requirements, info)
             if reason is not None:
@@ -61,7 +62,8 @@ class TaskPlacer:
                 if not requirements.spread_over:
                     continue
             left = remaining_capacity(requirements, info, sys.maxsize) if reason is None else 0
-            ranked.append((rank_node(requirements, info, left, now_s), spread_values(requirements, info)))
+            candidate = rank_node(requirements, info, left, now_s, is_avoided=info.node.id in avoided)
+            ranked.append((candidate, spread_values(requirements, info)))
         self._open = [candidate for candidate, _ in ranked if not candidate.is_full]
         self._group = build_spread_tree(ranked)
 
@@ -77,11 +79,25 @@ class TaskPlacer:
         return PlacementResult(chosen, {format_pending_reason(rejections): [t for t in task_ids if t not in chosen]})
 
 
-def rank_node(requirements: NodeRequirements, info: NodeInfo, left: int, now_s: float) -> RankedNode:
+def _avoided_nodes(requirements: NodeRequirements, nodes: Mapping[str, NodeInfo]) -> frozenset[str]:
+    """Return the nodes on which the version has failed to start, unless they are most of the suitable nodes.
+
+    The cause is then probably elsewhere, such as a database that is starting, and all replicas would end up together.
+    """
+    if not requirements.failing_nodes:
+        return frozenset()
+    suitable = {node_id for node_id, info in nodes.items() if rejection_reason(requirements, info) is None}
+    failing = requirements.failing_nodes & suitable
+    return failing if 2 * len(failing) <= len(suitable) else frozenset()
+
+
+def rank_node(
+    requirements: NodeRequirements, info: NodeInfo, left: int, now_s: float, *, is_avoided: bool = False
+) -> RankedNode:
     """Return the ranking entry of a node that has capacity for `left` more tasks."""
     footprint, node_id = requirements.need, info.node.id
     load = (info.of_template[footprint.template], info.of_service[footprint.service_id], info.tasks)
-    penalty = info.failure_penalty(requirements.version.id, now_s)
+    penalty = info.failure_penalty(requirements.version.id, now_s) + is_avoided
     if requirements.version.task.placement.strategy is PlacementStrategy.BINPACK:
         reserved = footprint.reservations
         step = (-reserved.nano_cpus, -reserved.memory_bytes, -1)

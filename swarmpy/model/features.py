@@ -322,6 +322,9 @@ HEALTH_POLICIES: Final = 12
 LOCAL_DIRECTORIES: Final = 12
 """Minimum feature level for recording that a bind mount's source is a directory on its node's own disk."""
 
+SECOND_TRIES: Final = 12
+"""Minimum feature level at which a new task that fails gets its second try on another node."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

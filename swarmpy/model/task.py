@@ -381,6 +381,11 @@ class Task(Model, frozen=True):
         return self.health_action is HealthAction.REPLACE and self.is_wanted
 
     @property
+    def may_need_successor(self) -> bool:
+        """Whether the task keeps running, but may be replaced because it fails its health check or its smoke test."""
+        return self.awaits_healthy_successor or (self.status_reason == Reason.SMOKE_TEST_FAILED and self.is_wanted)
+
+    @property
     def is_discoverable(self) -> bool:
         """Whether DNS names resolve to the task: it is ready, waits only for its ports, or is a last resort."""
         running = self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING

@@ -1,4 +1,4 @@
-"""The warnings after a rollout that has not failed: an unfinished update, and problems of ports and tasks."""
+"""The warnings after a rollout that has not failed: an unfinished update, and problems of ports, tasks and nodes."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.deploy.rollout.port_errors import port_errors_by_node
+from swarmpy.model.second_tries import find_moved_starts
 from swarmpy.model.states import TaskState, enum_name
 
 if TYPE_CHECKING:
@@ -13,6 +14,7 @@ if TYPE_CHECKING:
     from swarmpy.client.progress import Progress
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.model.service import Service
+    from swarmpy.model.task import Task
 
 
 def report_next_step(listener: MessageListener, progress: Progress) -> None:
@@ -26,9 +28,14 @@ def report_next_step(listener: MessageListener, progress: Progress) -> None:
 
 
 async def report_warnings(listener: MessageListener, client: Client, services: Sequence[Service]) -> None:
-    """Report warnings about the ports and tasks of services that have converged."""
+    """Report warnings about the ports, tasks and nodes of services that have converged."""
+    from swarmpy.client import TaskFilter
+
     await _warn_about_ports(listener, client, services)
-    await _warn_about_tasks(listener, client, services)
+    service_ids = tuple(service.id for service in services)
+    tasks = await client.tasks.list(TaskFilter(service_ids=service_ids)) if services else []
+    _warn_about_tasks(listener, services, tasks)
+    await _warn_about_nodes(listener, client, services, tasks)
 
 
 async def _warn_about_ports(listener: MessageListener, client: Client, services: Sequence[Service]) -> None:
@@ -42,17 +49,33 @@ async def _warn_about_ports(listener: MessageListener, client: Client, services:
             listener.warn(f"Warning: {current.name}: {problem}")
 
 
-async def _warn_about_tasks(listener: MessageListener, client: Client, services: Sequence[Service]) -> None:
+async def _warn_about_nodes(
+    listener: MessageListener, client: Client, services: Sequence[Service], tasks: Sequence[Task]
+) -> None:
+    """Name the nodes on which a new task has failed, although its second try works on another node."""
+    moved = [
+        (service.name, *pair)
+        for service in services
+        for pair in find_moved_starts(service, [task for task in tasks if task.service_id == service.id])
+    ]
+    names = {node.id: node.name for node in await client.nodes.list()} if moved else {}
+    for name, failed, retry in moved:
+        node, other = (names.get(task.node_id, task.node_id) for task in (failed, retry))
+        cause = failed.desired_reason or failed.exit_reason
+        listener.warn(
+            f"Warning: {name} failed on node {node}, but works on {other}: {cause}\n"
+            f"Check {node}, and then spread the tasks again with `swarmpy service rebalance {name}`."
+        )
+
+
+def _warn_about_tasks(listener: MessageListener, services: Sequence[Service], tasks: Sequence[Task]) -> None:
     """Report the tasks' data, port and smoke test warnings, and warn about removed tasks that may still be running."""
-    from swarmpy.client import TaskFilter
     from swarmpy.client.rollout import is_stopping
 
     by_id = {service.id: service for service in services}
-    tasks = await client.tasks.list(TaskFilter(service_ids=tuple(by_id))) if by_id else []
-    tasks.sort(key=lambda task: (by_id[task.service_id].name, task.slot))
     in_use = {task.slot_key for task in tasks if task.is_wanted}
     warnings = []
-    for task in tasks:
+    for task in sorted(tasks, key=lambda task: (by_id[task.service_id].name, task.slot)):
         name = by_id[task.service_id].name
         if task.is_wanted and task.data_warning:
             warnings.append(f"Warning: {name}.{task.slot_id}: {task.data_warning}")

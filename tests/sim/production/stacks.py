@@ -3,6 +3,8 @@
 26. A good deploy succeeds, however awkward it is.
 27. A deploy that stops a task, a listener or a response does not succeed, and ends in time.
 28. After either, one whole release runs: each service serves its image, and the stack's own proxy responds.
+
+In some deploys, one node fails every new task of the services without data. The rules hold all the same.
 """
 
 from __future__ import annotations
@@ -20,7 +22,7 @@ from swarmpy.model.states import RestartCondition
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.model import Model, image
 from tests.sim.production.stack_releases import APP, Releases, service
-from tests.sim.production.worker import SLOW_START_S
+from tests.sim.production.worker import SLOW_START_S, START_FAULTS
 
 PROXY_PORT = 8081
 DEADLINE_S = 2 * SLOW_START_S + 120
@@ -119,6 +121,7 @@ class Stacks:
         name, changes = self._rng.choice([*good.items(), *mistakes.items()])
         release = base._replace(**changes)
         self._model.log.append(f"-- {self._cluster.clock.now():.1f} {name}")
+        self._choose_failing_node(release)
         await self._app.start(*self._rng.sample(release.services, len(release.services)), prune=True)
         await self._follow()
         deploy = await self._app.finish()
@@ -129,6 +132,16 @@ class Stacks:
         else:
             assert deploy.result is not DeployResult.SUCCEEDED, f"rule 27: {name} succeeded"
         await self._check_running()
+
+    def _choose_failing_node(self, release: Release) -> None:
+        workers = self._cluster.workers.values()
+        for node in workers:
+            node.start_faults = {}
+        if self._rng.random() < 0.4:
+            emptiest = min(workers, key=lambda node: sum(process.is_running for process in node.processes.values()))
+            fault = self._rng.choice(START_FAULTS)
+            self._model.log.append(f"   new tasks on {emptiest.name} fail: {fault}")
+            emptiest.start_faults = {f"{APP}_{name}": fault for name in (release.api, "proxy", "worker")}
 
     async def _follow(self) -> None:
         cluster, deadline = self._cluster, self._cluster.clock.now() + DEADLINE_S

@@ -65,6 +65,7 @@ LATE_CRASH_S = 7.0
 SLOW_STOP_S = 3.0
 SLOW_START_S = 70.0
 DEBUG_PORT = 9229
+START_FAULTS = ("crash", "health check", "smoke test")
 DESCRIPTION = NodeDescription(
     capabilities=tuple(map(str, Capability)),
     engine_version=__version__,
@@ -185,6 +186,7 @@ class Worker:
         self.boots, self.boot_time_s, self.reboot_refusal = 1, 30.0, ""
         self.ignores_reboots = self.fails_new_tasks = False
         self.refused_versions: set[tuple[str, str]] = set()  # a service and an image whose new tasks fail
+        self.start_faults: dict[str, str] = {}  # by service, how its new tasks fail here: one of `START_FAULTS`
         self.returns_at: float | None = None
         self.has_runtime = True
         self.pull_time_s = 0.0
@@ -386,6 +388,8 @@ class Worker:
         if process.stops_at is not None:
             if now_s >= process.stops_at:
                 self._set_status(process, state=TaskState.SHUTDOWN, exit_code=0)
+        elif not status.ready and (fault := self.start_faults.get(process.version.name)):
+            self._fail_start(process, fault, uptime_s)
         elif fails_late and zlib.crc32(process.image.encode()) % 2:  # half of these versions leak, and are evicted
             eviction = {"exit_code": 137, "error": "out of memory: evicted", "reason": Reason.OUT_OF_MEMORY.value}
             self._exit(process, state=TaskState.FAILED, **eviction)
@@ -402,6 +406,15 @@ class Worker:
             ports = (DEBUG_PORT if is_starting else process.port,)
             if (listens, ports) != (status.has_listened, status.listening_ports):
                 self._set_status(process, has_listened=listens, listening_ports=ports)
+
+    def _fail_start(self, process: Process, fault: str, uptime_s: float) -> None:
+        if fault == "crash":
+            self.crash(process)
+        elif fault == "health check" and uptime_s >= LATE_CRASH_S:
+            self._exit(process, state=TaskState.FAILED, error="unhealthy: no database", reason=Reason.UNHEALTHY.value)
+        elif fault == "smoke test" and not process.status.http_status:
+            reason = Reason.SMOKE_TEST_FAILED.value
+            self._set_status(process, http_status=500, not_ready_reason="GET /: status 500", reason=reason)
 
     def peer(self) -> str:
         return "unix:"
