@@ -107,6 +107,7 @@ PURE: Final = (
     "swarmpy/shipping/platforms.py",
     "swarmpy/spec_diff",
     "swarmpy/stack/docker_addresses.py",
+    "swarmpy/stack/removals.py",
     "swarmpy/stack/vanished_images.py",
     "swarmpy/template",
     "swarmpy/restic/errors.py",

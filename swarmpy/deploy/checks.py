@@ -18,9 +18,11 @@ from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.model.verdict import check_regressions_can_be_allowed
 from swarmpy.stack.compose_defaults import reject_essential_keys
-from swarmpy.stack.diagnostics import StackDiagnostics
+from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.stack.docker_addresses import stale_address_warnings
+from swarmpy.stack.protection import keep_protection
 from swarmpy.stack.refusals import deploy_error
+from swarmpy.stack.removals import find_removals, refuse_removals
 from swarmpy.stack.warning_format import format_warnings
 
 if TYPE_CHECKING:
@@ -59,6 +61,7 @@ async def check_stack(
     if cluster.spec.has_safe_defaults:
         reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
     review = await review_request(listener, client, cluster, request, existing, resolver)
+    review.errors += _check_misplaced_keys(request, existing)
     _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
     await check_volumes(client, name, request.desired, existing)
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
@@ -77,6 +80,14 @@ async def check_stack(
     for warning in (*volumes.warnings, *format_warnings(found.warnings)):
         listener.warn(f"Warning: {warning}")
     return replace(request, desired=with_labels(request.desired, group_labels))
+
+
+def _check_misplaced_keys(request: DeployRequest, existing: Sequence[Service]) -> list[StackDiagnostic]:
+    if not request.misplaced_keys:
+        return []
+    desired = [service.spec for service in keep_protection(request.desired, existing)[0].services]
+    removals = find_removals([service.spec for service in existing], desired, prune=request.prune)
+    return list(refuse_removals(request.misplaced_keys, removals))
 
 
 def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> None:

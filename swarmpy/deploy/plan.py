@@ -21,7 +21,12 @@ from swarmpy.deploy.networks import (
     unused_networks,
     with_network_ids,
 )
-from swarmpy.deploy.preparation import data_warnings, drop_disallowed_settings, keep_deployed_protection
+from swarmpy.deploy.preparation import (
+    data_warnings,
+    drop_disallowed_settings,
+    keep_deployed_protection,
+    report_removals,
+)
 from swarmpy.deploy.state import fetch_stack_state
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
@@ -94,6 +99,7 @@ async def plan_stack(
         ]
         removed += sorted(await unused_data(client, checked))
     steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=prune, tasks=tasks))
+    report_removals(listener, services, existing, prune=prune)
     for warning in await data_warnings(client, steps):
         listener.warn(f"Warning: {warning}")
     databases = UnsavedDatabases(listener, client, cluster, name)

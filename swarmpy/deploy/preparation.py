@@ -13,6 +13,7 @@ from swarmpy.stack.convert import ConvertedStack
 from swarmpy.stack.permissions import drop_forbidden_privileges
 from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.protection import keep_protection
+from swarmpy.stack.removals import find_removals
 from swarmpy.stack.volume_switch import check_no_switch
 from swarmpy.stack.warning_format import join_words
 
@@ -62,6 +63,15 @@ def keep_deployed_protection(
     for note in notes:
         listener.warn(f"Note: {note}")
     return kept
+
+
+def report_removals(
+    listener: MessageListener, desired: Sequence[StackService], existing: Sequence[Service], *, prune: bool
+) -> None:
+    """Warn about the routes, route restrictions, published ports and backups that a deploy removes."""
+    deployed = [service.spec for service in existing]
+    for removal in find_removals(deployed, [service.spec for service in desired], prune=prune):
+        listener.warn(f"Warning: this deploy removes {removal}")
 
 
 async def check_volumes(client: Client, name: str, desired: ConvertedStack, existing: Sequence[Service]) -> None:

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from swarmpy.stack.builds import StackImage
     from swarmpy.stack.configs_secrets import StackConfigOrSecret
     from swarmpy.stack.convert import ConvertedStack
+    from swarmpy.stack.diagnostics import StackDiagnostic
     from swarmpy.stack.files.load import LoadedStack
     from swarmpy.stack.order import StackService
 
@@ -119,6 +120,7 @@ class DeployRequest:
         started_at: the Unix time before the files were read.
         has_resolve_flag: the user has passed `--resolve-image`, which overrides each service's `pull_policy`.
         unset_variables: the variables that the files use but that are not set, and so became empty strings.
+        misplaced_keys: the warnings about misplaced or misspelled `x-swarmpy` keys, which have been reported.
         whole: all services of the files if only some were chosen, and otherwise empty.
         ticket: marks when the deploy started. It is set only if it had to be taken before the secrets' commands ran.
         takes_new_images: the user has passed `--resolve-image always`.
@@ -141,6 +143,7 @@ class DeployRequest:
     detach: bool = False
     quiet: bool = False
     unset_variables: tuple[str, ...] = ()
+    misplaced_keys: Sequence[StackDiagnostic] = ()
     whole: Sequence[StackService] = ()
     ticket: DeployTicket | None = None
     no_backup: bool = False
@@ -204,6 +207,7 @@ async def read_request(
         detach=options.detach,
         quiet=listener.is_quiet,
         unset_variables=tuple(dict.fromkeys(diagnostic.variable for diagnostic in loaded.found if diagnostic.variable)),
+        misplaced_keys=loaded.misplaced_keys,
         whole=whole,
         ticket=ticket,
         no_backup=options.no_backup,

@@ -15,7 +15,7 @@ from swarmpy.deploy.databases import UnsavedDatabases, check_data_directories
 from swarmpy.deploy.follower import DeployFollower
 from swarmpy.deploy.kept_images import KeptImages
 from swarmpy.deploy.networks import create_networks, drop_unsupported_ipv6, list_stack_networks, unused_networks
-from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection
+from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection, report_removals
 from swarmpy.deploy.report import DeployOrigin, DeployOutcome, conclude, repeat_unset_variables, report_next_runs
 from swarmpy.deploy.rollout.urls import await_released_ports
 from swarmpy.deploy.state import fetch_stack_state, take_ticket
@@ -165,6 +165,7 @@ class DeployRunner:
         services = self._with_dependencies([with_payloads(service, payloads) for service in joined], existing)
         self._services, self._existing = services, existing
         self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
+        report_removals(listener, services, existing, prune=request.prune)
         await self._databases.inspect_before(self._steps)
         if not request.quiet:
             report_behaviors(listener, request.name, await self._behavior.changes(self._steps, existing))

@@ -2,7 +2,8 @@
 
 Keys that have no meaning in a swarm are ignored, as in Docker. Unknown keys, and keys that would be harmful to ignore,
 are rejected with a reason. `x-*` (except `x-swarmpy`, `x-pre_deploy` and a secret's `x-command`), `version` and `name`
-are accepted and have no effect. The keys of spec fields come from `swarmpy/model/spec_fields.py`.
+are accepted and have no effect; `files/misplaced_keys.py` warns about a stray `x-swarmpy`. The keys of spec fields come
+from `swarmpy/model/spec_fields.py`.
 """
 
 from __future__ import annotations
@@ -297,7 +298,7 @@ def _valid_parents(name: str, keys: Keys) -> Iterator[tuple[str, ...]]:
     """Yield the key paths within a service under which `name` is a valid key, shallowest first."""
     if name in keys:
         yield ()
-    for key in ("deploy", "placement", "resources"):
+    for key in ("deploy", "placement", "resources", "x-swarmpy"):
         rule = keys.get(key)
         if isinstance(rule, Mapping):
             yield from ((key, *rest) for rest in _valid_parents(name, rule))

@@ -22,6 +22,7 @@ from swarmpy.stack.files.interpolate import (
 )
 from swarmpy.stack.files.limits import MAX_DEPTH, MAX_FILE_BYTES, MAX_FILES, LimitError, YamlExpansionBudget
 from swarmpy.stack.files.merge import merge
+from swarmpy.stack.files.misplaced_keys import find_misplaced_keys
 from swarmpy.stack.files.overrides import merge_files
 from swarmpy.stack.files.paths import with_absolute_paths, with_default_contexts
 from swarmpy.stack.files.profiles import active_profiles, apply_profiles
@@ -36,7 +37,8 @@ class LoadedStack:
 
     `found` holds the errors and warnings from loading. `compose_volumes` holds each volume declaration that a later
     file replaced, as Compose would have merged it. `variable_warnings` holds, by variable, the warnings about `.env`
-    values that are not reported yet, because no interpolation has used the variable.
+    values that are not reported yet, because no interpolation has used the variable. `misplaced_keys` repeats the
+    warnings in `found` that are about a misplaced or misspelled `x-swarmpy`.
     """
 
     document: YamlNode
@@ -45,6 +47,7 @@ class LoadedStack:
     found: tuple[StackDiagnostic, ...] = ()
     compose_volumes: Mapping[str, YamlNode] = field(default_factory=dict)
     variable_warnings: Mapping[str, StackDiagnostic] = field(default_factory=dict)
+    misplaced_keys: tuple[StackDiagnostic, ...] = ()
 
 
 def load(
@@ -76,8 +79,9 @@ def load(
     documents = [reader.load_document(_StackFile(file, cwd / file), directory, variables) for file in files]
     merged = merge_files(documents, variables, environ)
     document, errors = apply_profiles(merged.document, active_profiles(profiles, variables))
-    found = (*missing.found.values(), *reader.found, *merged.remarks, *errors)
-    return LoadedStack(document, directory, variables, found, merged.compose_volumes, reader.dotenv_warnings)
+    misplaced = tuple(reader.misplaced_keys)
+    found = (*missing.found.values(), *reader.found, *misplaced, *merged.remarks, *errors)
+    return LoadedStack(document, directory, variables, found, merged.compose_volumes, reader.dotenv_warnings, misplaced)
 
 
 def project_directory(first_file: str, cwd: Path) -> Path:
@@ -111,6 +115,7 @@ class _StackLoader:
         self._stdin = stdin
         self._skip_interpolation = skip_interpolation
         self.found: list[StackDiagnostic] = []
+        self.misplaced_keys: list[StackDiagnostic] = []
         self.dotenv_warnings: dict[str, StackDiagnostic] = {}
         self._budget = YamlExpansionBudget()
         self._source = YamlExpansionBudget()  # limits raw input, including comments and whitespace
@@ -182,6 +187,7 @@ class _StackLoader:
             raise invalid(f"{document.location.file}: the file is empty")
         if not isinstance(document.value, dict):
             raise invalid(f"{document.location}: a Compose file must be a mapping")
+        self.misplaced_keys += find_misplaced_keys(document)
         if not self._skip_interpolation:
             document = self._with_variables(document, variables)
         services = document.mapping.get("services")

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import codecs
 import re
+from bisect import bisect_left
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 
 import yaml
@@ -39,7 +40,8 @@ class YamlNode:
     `tag` is `OVERRIDE` or `RESET` if the value replaces or removes that of earlier files. `written` is the
     source text of a number or boolean (`1.10`, `0755`), or of a string that other parsers may read as a number.
     `relative_path` is the source of a bind mount as it was written, if that has been made absolute.
-    `is_interpolated` marks a string that variables have changed.
+    `is_interpolated` marks a string that variables have changed. `defines_anchor` marks the value of a key that has an
+    anchor on it or inside it; an alias does not count.
     """
 
     value: Scalar | list[YamlNode] | dict[str, YamlNode]
@@ -48,6 +50,7 @@ class YamlNode:
     written: str = ""
     relative_path: str = ""
     is_interpolated: bool = False
+    defines_anchor: bool = False
 
     @property
     def mapping(self) -> dict[str, YamlNode]:
@@ -143,6 +146,7 @@ class _Loader(yaml.SafeLoader):
         super().__init__(text)
         self._file = file
         self._depth = 0
+        self._anchor_offsets: list[int] = []
         self._budget = YamlExpansionBudget()
 
     def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node | None:
@@ -152,6 +156,8 @@ class _Loader(yaml.SafeLoader):
         event = self.peek_event()  # type: ignore[no-untyped-call]  # stubs lack it
         if not self.check_event(yaml.AliasEvent):
             self.anchors.pop(event.anchor, None)
+            if event.anchor is not None:
+                self._anchor_offsets.append(event.start_mark.index)
         location = SourceLocation(self._file, event.start_mark.line + 1)
         _check_depth(self._depth, location)
         is_key = index is None and parent is not None
@@ -160,6 +166,11 @@ class _Loader(yaml.SafeLoader):
         node = super().compose_node(parent, index)
         self._depth -= 1
         return node
+
+    def defines_anchor(self, key: yaml.Node, value: yaml.Node) -> bool:
+        """Return whether the text of a mapping's entry has an anchor. The value of an alias ends before its key."""
+        offsets = self._anchor_offsets
+        return bisect_left(offsets, key.end_mark.index) < bisect_left(offsets, value.end_mark.index)
 
     def first_document(self) -> yaml.Node | None:
         """Return the first document that is not empty."""
@@ -401,7 +412,9 @@ class _TreeBuilder:
             if key.value in entries:
                 first = entries[key.value].location.line
                 self._on_error(location, "", f'duplicate key "{key.value}" (first on line {first}): remove one')
-            entries[key.value] = self.build(value, location)
+            child = self.build(value, location)
+            has_anchor = self._loader.defines_anchor(key, value)
+            entries[key.value] = replace(child, defines_anchor=True) if has_anchor else child
         return {name: child for source in (*reversed(merged), entries) for name, child in source.items()}
 
     def _resolve_merge_key(self, value: yaml.Node, location: SourceLocation) -> dict[str, YamlNode]:

@@ -1,0 +1,126 @@
+"""Misplaced `x-swarmpy` keys, and what a deploy says about the routes, ports and backups that it removes."""
+
+import pytest
+
+from swarmpy.stack.files.misplaced_keys import find_misplaced_keys
+from swarmpy.stack.files.tree import parse
+
+ROUTED = """\
+services:
+  web:
+    image: web
+    deploy:
+      replicas: 1
+    x-swarmpy: {routes: ["a.example:80,tls=off,allow=10.0.0.0/8"]}
+"""
+INDENTED = ROUTED.replace("    x-swarmpy", "      x-swarmpy")
+BACKED_UP = """\
+services:
+  db: {image: db, volumes: ["data:/data"], x-swarmpy: {backup: {schedule: "@daily"}}}
+volumes: {data: }
+"""
+
+
+@pytest.mark.parametrize(
+    ("text", "path"),
+    [
+        ("services: {web: {deploy: {x-swarmpy: {a: 1}}}}", "services.web.deploy.x-swarmpy"),
+        ("services: {web: {build: {x-swarmpy: {a: 1}}}}", "services.web.build.x-swarmpy"),
+        ("services: {web: {ports: [{x-swarmpy: {a: 1}}]}}", "services.web.ports[0].x-swarmpy"),
+        ("services: {web: {x-other: {x-swarmpy: {a: 1}}}}", "services.web.x-other.x-swarmpy"),
+        ("services: {web: {x-swarmpy: {x-swarmpy: {a: 1}}}}", "services.web.x-swarmpy.x-swarmpy"),
+        ("services: {web: {deploy: {x-swarmpy: &shared {a: 1}}}}", "services.web.deploy.x-swarmpy"),
+        ("x-base: &base {a: 1}\nservices: {web: {x-swarmpy-base: *base}}", "services.web.x-swarmpy-base"),
+        ("x-base: &base {x-swarmpy: {a: 1}}\nservices: {web: {deploy: *base}}", "services.web.deploy.x-swarmpy"),
+        ("volumes: {data: {x-swarmpy: {a: 1}}}", "volumes.data.x-swarmpy"),
+        ("x-swarmy: {runtime: process}", "x-swarmy"),
+        *(
+            (f"services: {{web: {{{name}: {{a: 1}}}}}}", f"services.web.{name}")
+            for name in ("x-swarmy", "x-swarm", "x-sawrmpy", "x-SwarmPy", "x-swarm-py", "x-swarmpy.routes")
+        ),
+    ],
+)
+def test_a_misplaced_or_misspelled_key_is_found(text, path):
+    assert [warning.path for warning in find_misplaced_keys(parse(text, "compose.yaml"))] == [path]
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        ROUTED,
+        "x-swarmpy: {runtime: process}",
+        "x-swarmpy-base: &base\n  a: 1\nservices: {web: {x-swarmpy: *base}}",
+        "x-swarmpy-templates:\n  one: &one {a: 1}",
+        "x-swarm: &base {a: 1}",
+        "x-base: &base {x-swarmpy: {a: 1}}\nservices: {web: {<<: *base}}",
+        "services: {web: {x-swarmpy-base: &base {a: 1}, x-swarm-deploy: {a: 1}, x-casaos: {a: 1}}}",
+        "services: {x-swarm: {labels: {x-swarmpy: text}}}",
+    ],
+)
+def test_templates_and_the_keys_of_other_tools_are_left_alone(text):
+    assert not list(find_misplaced_keys(parse(text, "compose.yaml")))
+
+
+async def test_a_misplaced_key_is_a_warning_while_nothing_is_removed(project):
+    project.write(INDENTED)
+    warning = "Warning: compose.yaml:6: services.web.deploy.x-swarmpy is ignored: put it directly below the service"
+    assert warning in (await project.run("stack config")).err
+    await project.deploy("--strict shop", status=1)
+    assert warning in (await project.deploy()).err
+
+
+@pytest.mark.parametrize("command", ["deploy -d", "plan"])
+async def test_a_misplaced_key_cannot_remove_a_route(project, command):
+    project.write(ROUTED)
+    await project.deploy()
+    project.write(INDENTED)
+    revision = project.api.store.revision
+    error = (await project.run(f"stack {command} --resolve-image never shop", status=1)).err.partition("Error:")[2]
+    assert "compose.yaml:6" in error and "would remove route a.example of shop_web" in error
+    assert project.api.store.revision == revision
+
+
+async def test_a_misspelled_key_in_a_second_file_cannot_remove_a_restriction(project):
+    project.write(ROUTED.replace(",allow=10.0.0.0/8", ""))
+    project.write(ROUTED, "prod.yaml")
+    await project.deploy("-c compose.yaml -c prod.yaml shop")
+    project.write(ROUTED.replace("x-swarmpy", "x-swarmy"), "prod.yaml")
+    error = (await project.deploy("-c compose.yaml -c prod.yaml shop", status=1)).err
+    assert "prod.yaml:6" in error and "would remove `allow` from route a.example" in error
+
+
+async def test_a_misspelled_key_keeps_the_backups_or_is_refused(project):
+    project.write(BACKED_UP)
+    await project.deploy()
+    project.write(BACKED_UP.replace("x-swarmpy", "x-swarmy"))
+    assert "keeps its backups" in (await project.deploy()).err
+    project.write("services: {web: {image: web, x-swarmy: {}}}")
+    assert "would remove the backup schedule of shop_db" in (await project.deploy("--prune shop", status=1)).err
+    assert project.specs["shop_db"].backup is not None
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "flags", "removed"),
+    [
+        (ROUTED, "services: {web: {image: web}}", "", "route a.example of shop_web"),
+        (ROUTED, ROUTED.replace(",allow=10.0.0.0/8", ""), "-q", "`allow` from route a.example of shop_web"),
+        (ROUTED, "services: {api: {image: api}}", "--prune", "route a.example of shop_web"),
+        (ROUTED, "services: {api: {image: api}}", "", None),
+        (ROUTED, ROUTED.replace("  web:", "  api:"), "--prune", None),
+        (BACKED_UP, BACKED_UP.replace('"@daily"', "none"), "", "the backup schedule of shop_db"),
+        (
+            "services: {web: {image: a, ports: ['8080:80', '8081:81']}}",
+            "services: {web: {image: a, ports: ['8081:80'], deploy: {x-swarmpy: {}}}}",
+            "",
+            "port 8080/tcp of shop_web",
+        ),
+    ],
+)
+async def test_a_deploy_and_its_plan_name_what_is_removed(project, before, after, flags, removed):
+    project.write(before)
+    await project.deploy()
+    project.write(after)
+    plan = await project.run(f"stack plan --resolve-image never {flags.replace('-q', '')} shop", status=2)
+    for output in (plan.err, (await project.deploy(f"{flags} shop")).err):
+        lines = [line for line in output.splitlines() if "this deploy removes" in line]
+        assert lines == ([f"Warning: this deploy removes {removed}"] if removed else [])
