@@ -252,7 +252,7 @@ class Manager:
         sources = (self._stats.reports, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
         probes = (self._stats.peer_faults, self._stats.clock_offsets, self._logins.denied_pulls)
         delivery = AlertDelivery(store, clock, NetworkSender(os.environ), self._raft.read_barrier, failures)
-        outcomes = (self._logins.vanished_images, delivery.errors)
+        outcomes = (self._logins.vanished_images, delivery.errors, self._stats.server_errors)
         return AlertLoop(store, clock, self._random_bytes, *sources, failures, *probes, *outcomes), delivery
 
     @cached_property

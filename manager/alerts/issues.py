@@ -13,6 +13,7 @@ from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.clocks import clock_issues
 from swarmpy.manager.alerts.deploys import adoption_issues, deploy_issues
 from swarmpy.manager.alerts.dns_zones import zone_issues
+from swarmpy.manager.alerts.error_streaks import ServerErrors
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.mesh import mesh_issues
 from swarmpy.manager.alerts.missing_data import for_missing_data, waits_for_missing_data
@@ -29,6 +30,7 @@ from swarmpy.manager.alerts.outages import (
 )
 from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
+from swarmpy.manager.alerts.server_errors import for_server_errors, is_explained, still_served
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
 from swarmpy.manager.alerts.subnets import subnet_issues
 from swarmpy.manager.alerts.swarm_images import image_issues
@@ -119,6 +121,7 @@ def find_issues(
     denied_pulls: Mapping[str, bool | None] | None = None,
     vanished_images: Mapping[str, bool | None] | None = None,
     delivery_errors: Mapping[str, DeliveryFailure] | None = None,
+    server_errors: Mapping[str, Sequence[ServerErrors]] | None = None,
 ) -> DetectedIssues:
     """Return the cluster's issues at the Unix time `now`, in one pass over its nodes, services and tasks.
 
@@ -130,14 +133,12 @@ def find_issues(
         peer_faults, clock_offsets: each node's broken network paths, and how many seconds its clock is ahead.
         denied_pulls, vanished_images: see `RegistryLoginMonitor`'s methods of these names.
         delivery_errors: why the last attempt to send to an alert receiver failed, by receiver id.
+        server_errors: see `ServerErrorTracker.by_service`.
     """
     loops = loop_failures or {}
     findings = DetectedIssues(loop_issues(view, loops), {loop.issue_key for loop in loops if loops[loop] is None})
     down = {node.id: node for node in view.all(NODES) if node.is_down}
-    for node in view.all(NODES):
-        _record(findings, "node", node, _check_node(view, node, reports.get(node.id), now))
-        if silent_nodes and node.id in silent_nodes and node.id not in down:
-            _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
+    _record_nodes(findings, view, reports, silent_nodes or {}, now)
     _record_pairs(findings, view, peer_faults or {}, now)
     _record_paused_upgrade(findings, view, view.get(UPGRADES, UPGRADE_ID))
     settings, certificates = edge_settings(view), HostCertificates(view)
@@ -156,6 +157,7 @@ def find_issues(
             _record(findings, "service", service, _check_routes(certificates, service, has_edge, now))
         waits += (own_waits := waits_of(view, service, now) if down else [])
         _record(findings, "service", service, _check_tasks(view, service, down, own_waits, now))
+    _record_server_errors(findings, view, server_errors or {}, now)
     _record_unsaved_files(findings, view, reports)
     findings.issues += (*network_issues(view, waits), *adoption_issues(view), *subnet_issues(view))
     findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
@@ -167,6 +169,19 @@ def find_issues(
     _record_outages(findings, view, down)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return findings
+
+
+def _record_nodes(
+    findings: DetectedIssues,
+    view: StoreView,
+    reports: Mapping[str, StatsReport],
+    silent_nodes: Mapping[str, float],
+    now: float,
+) -> None:
+    for node in view.all(NODES):
+        _record(findings, "node", node, _check_node(view, node, reports.get(node.id), now))
+        if node.id in silent_nodes and not node.is_down:
+            _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
 
 
 def _record_receivers(
@@ -246,6 +261,19 @@ def _record_pairs(findings: DetectedIssues, view: StoreView, faults: Mapping[str
     broken_pairs, undecided_pairs = pair_issues(view, faults, now)
     findings.issues += broken_pairs
     findings.undecided |= undecided_pairs
+
+
+def _record_server_errors(
+    findings: DetectedIssues, view: StoreView, errors: Mapping[str, Sequence[ServerErrors]], now: float
+) -> None:
+    for service in filter(None, (view.get(SERVICES, service_id) for service_id in errors)):
+        failing = still_served(service, errors[service.id]) if errors[service.id] else []
+        if failing and not is_explained(service, findings.issues):
+            found, since = for_server_errors(service, failing), now - max(row.duration_s for row in failing)
+            details = _IssueDetails(Condition.SERVER_ERRORS, Severity.CRITICAL, "fails most requests", found, since)
+            _record(findings, "service", service, iter([details]))
+        elif failing or not errors[service.id]:
+            findings.undecided.add(issue_key(Condition.SERVER_ERRORS, service.id))
 
 
 def _record_unsaved_files(findings: DetectedIssues, view: StoreView, reports: Mapping[str, StatsReport]) -> None:

@@ -11,6 +11,7 @@ import structlog
 
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.alerts.error_streaks import ServerErrors
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
 from swarmpy.manager.alerts.pairs import FaultReport
@@ -36,7 +37,7 @@ class AlertLoop:
 
     Args:
         reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets, denied_pulls,
-            vanished_images, delivery_errors: see `find_issues`.
+            vanished_images, delivery_errors, server_errors: see `find_issues`.
     """
 
     def __init__(
@@ -53,12 +54,13 @@ class AlertLoop:
         denied_pulls: Callable[[], Mapping[str, bool | None]],
         vanished_images: Callable[[], Mapping[str, bool | None]],
         delivery_errors: Callable[[], Mapping[str, DeliveryFailure]],
+        server_errors: Callable[[], Mapping[str, Sequence[ServerErrors]]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._reports, self._route_problems, self._silent_nodes = reports, route_problems, silent_nodes
         self._loop_failures, self._peer_faults, self._clock_offsets = loop_failures, peer_faults, clock_offsets
         self._denied_pulls, self._vanished_images = denied_pulls, vanished_images
-        self._delivery_errors = delivery_errors
+        self._delivery_errors, self._server_errors = delivery_errors, server_errors
 
     def list_issues(self) -> list[ClusterIssue]:
         """Return the current issues.
@@ -93,7 +95,7 @@ class AlertLoop:
         view, now = self._store.view(), self._clock.now()
         sources = (self._route_problems(), self._silent_nodes(), self._loop_failures, self._peer_faults())
         probes = (self._clock_offsets(), self._denied_pulls(), self._vanished_images(), self._delivery_errors())
-        return self._with_mutes(find_issues(view, self._reports(), now, *sources, *probes))
+        return self._with_mutes(find_issues(view, self._reports(), now, *sources, *probes, self._server_errors()))
 
     def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:
         return dataclasses.replace(findings, issues=apply_mutes(self._store.view(), findings, self._clock.now()))

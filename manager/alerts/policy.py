@@ -21,6 +21,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.CONFIRMATION_AWAITED: 30.0,  # a brief network outage should not alert an admin
     Condition.REPEATED_CRASHES: 0.0,
     Condition.REPEATED_OOM_KILLS: 0.0,
+    Condition.SERVER_ERRORS: 0.0,
     Condition.UPDATE_FAILED: 0.0,
     Condition.ADOPTION_UNFINISHED: 0.0,
     Condition.UPDATE_WAITING: 0.0,

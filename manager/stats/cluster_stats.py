@@ -11,6 +11,7 @@ import msgspec
 import structlog
 
 from swarmpy.clock import Clock
+from swarmpy.manager.alerts.error_streaks import ServerErrors, ServerErrorTracker
 from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.stats.history import UsageHistory
 from swarmpy.manager.stats.overload import LOOKBACK_S, is_failing
@@ -49,6 +50,7 @@ class ClusterStats:
     def _reset(self) -> None:
         self.period_s = MIN_PERIOD_S
         self._table = NodeStatsTable()
+        self._errors = ServerErrorTracker()
         self._service_history = UsageHistory(SERVICE_HISTORY_BYTES)
         self._node_history = UsageHistory(NODE_HISTORY_BYTES)
         self._services: dict[str, ServiceStats] = {}
@@ -73,13 +75,16 @@ class ClusterStats:
             if self._table.reject(node_id):
                 log.warning("stats_report_invalid", node=node_id, reason=str(error))
             return
-        self._table.record(self._store.view(), node_id, report, self._clock.monotonic())
+        now_s = self._clock.monotonic()
+        sample = self._table.record(self._store.view(), node_id, report, now_s)
+        self._errors.record(sample.service_traffic, report.routes.rows if report.routes else (), now_s)
 
     async def record_history(self) -> None:
         """Add the current usage to the history, and adapt the period to the size of the reports."""
         self._table.prune(self._store.view(), self._clock.monotonic())
         rows = sum(size + ROWS_PER_MESSAGE for size in self._table.report_sizes())
         self.period_s = round_period_s(rows / MAX_ROWS_PER_S)
+        self._errors.judge(self._clock.monotonic(), self.period_s)
         services = {
             stats.id: (stats.usage, stats.measured_tasks < stats.running_tasks) for stats in await self.services()
         }
@@ -116,6 +121,11 @@ class ClusterStats:
             for node_id, sample in self.samples().items()
             if sample.report.peer_faults is not None
         }
+
+    def server_errors(self) -> dict[str, list[ServerErrors]]:
+        """Return the routes and ports whose requests mostly fail; see `ServerErrorTracker.by_service`."""
+        service_ids = (service.id for service in self._store.view().all(SERVICES))
+        return self._errors.by_service(service_ids, self._clock.monotonic())
 
     def clock_offsets(self) -> dict[str, float]:
         """Return how many seconds each node's clock is ahead of the leader's clock, by node id.

@@ -104,8 +104,8 @@ class NodeStatsTable:
         self._task_totals: dict[str, _TrafficCounters] = {}
         self._route_totals = RouteTotals()
 
-    def record(self, view: StoreView, node_id: str, report: StatsReport, now_s: float) -> None:
-        """Replace a node's sample, and add its traffic to the totals."""
+    def record(self, view: StoreView, node_id: str, report: StatsReport, now_s: float) -> NodeStatsSample:
+        """Replace a node's sample, add its traffic to the totals, and return it."""
         services: list[Traffic] = []
         tasks: list[Traffic] = []
         for row in report.traffic or ():
@@ -120,6 +120,7 @@ class NodeStatsTable:
             self._route_totals.record(view, report.routes)
         self._samples[node_id] = NodeStatsSample(report, now_s, services, tasks)
         self._invalid.discard(node_id)
+        return self._samples[node_id]
 
     def reject(self, node_id: str) -> bool:
         """Forget the sample of a node that sent an invalid report. Return False if the one before was invalid too."""

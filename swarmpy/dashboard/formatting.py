@@ -126,7 +126,6 @@ GLOBALS: Final[dict[str, Any]] = {
     "roles": tuple(Role),
     "node_badge": status.node_badge,
     "run_badge": status.run_badge,
-    "service_badge": status.service_badge,
     "task_badge": status.task_badge,
     "task_waits": status.task_waits,
     "version_badge": status.version_badge,

@@ -10,6 +10,7 @@ from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.failures import PATTERN_COUNT, SEPARATE_AFTER_S, recent_failures
 from swarmpy.model.history import HistoryEntry, VersionOutcome
+from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.job import Run
 from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import awaited_action, awaits_promotion, rollout_stage
@@ -121,14 +122,19 @@ def run_badge(run: Run) -> Badge:
     return _RUN_BADGES[run.state]
 
 
-def service_badge(mirror: ClusterMirror, service: Service, now: float) -> Badge:
+def service_badge(mirror: ClusterMirror, service: Service, now: float, issues: Iterable[ClusterIssue]) -> Badge:
+    """Return the badge of a service, given its own `issues`. An update in progress hides no outage."""
     if service.spec.mode.kind.is_job:
         if task_waits(mirror, service, now):
             return Badge(BadgeColor.WARN, "Waiting for a node")
         return run_badge(service.runs[-1]) if service.runs else Badge(BadgeColor.IDLE, "Scheduled")
-    if (update := update_badge(service)) is not None:
+    update, counts = update_badge(service), mirror.counts(service)
+    if update is not None and not update.is_problem and counts.desired and not counts.ready:
+        return Badge(BadgeColor.BAD, f"Down, {update.label.lower()}")
+    if counts.ready and any(issue.condition == Condition.SERVER_ERRORS for issue in issues):
+        return Badge(BadgeColor.BAD, "Failing requests")
+    if update is not None:
         return update
-    counts = mirror.counts(service)
     if counts.desired and counts.ready and (failing := _failure_badge(mirror.tasks_of(service.id), now)):
         return failing
     if counts.ready >= counts.desired:

@@ -89,12 +89,16 @@ class Traffic(Model, frozen=True, array_like=True):
 
 
 class RouteCounts(Model, frozen=True, array_like=True):
-    """The responses of a route's tasks since the previous report, for the status classes 1xx to 5xx."""
+    """The responses of a route's tasks since the previous report, for the status classes 1xx to 5xx.
+
+    `failures` counts the requests that got no response from a task. Nodes before 0.8 do not report it.
+    """
 
     service_id: str
     address: str
     responses: tuple[Count, Count, Count, Count, Count]
     latency_s: Amount = 0.0
+    failures: Count = 0
 
 
 class RouteSample(Model, frozen=True):

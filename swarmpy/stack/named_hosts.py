@@ -7,6 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from swarmpy.model.spec import ServiceSpec
 from swarmpy.stack.order import StackService, find_cycle
 
 _HOST_VARIABLE: Final = re.compile("HOST|SERVER|ADDR", re.IGNORECASE)
@@ -18,15 +19,16 @@ def with_named_hosts(services: Sequence[StackService], names: Collection[str]) -
     """Make each service in `names` depend on the services that its environment names as hosts, avoiding cycles."""
     after = {service.short: service.after for service in services}
     for service in (service for service in services if service.spec.name in names):
-        for host in _named_hosts(service):
+        for host in named_hosts(service.spec):
             if host in after and host not in after[service.short]:
                 extended = after | {service.short: (*after[service.short], host)}
                 after = after if find_cycle(extended) else extended
     return [replace(service, after=after[service.short]) for service in services]
 
 
-def _named_hosts(service: StackService) -> Iterator[str]:
-    for entry in service.spec.task.container.env:
+def named_hosts(spec: ServiceSpec) -> Iterator[str]:
+    """Yield the values in a service's environment that look like host names."""
+    for entry in spec.task.container.env:
         name, _, value = entry.partition("=")
         if _HOST_VARIABLE.search(name):
             yield value

@@ -34,23 +34,24 @@ def traffic_between(before: Mapping[Server, ServerStats], now: Mapping[Server, S
 def route_counts_between(
     before: Mapping[Server, ServerStats], now: Mapping[Server, ServerStats], addresses: Mapping[str, str]
 ) -> tuple[RouteCounts, ...]:
-    """Return each route's response counts and mean latency between two readings of HAProxy's counters.
+    """Return each route's response counts, failures and mean latency between two readings of HAProxy's counters.
 
     `addresses` maps the ID of each current route to its host and path.
     """
     responses: defaultdict[tuple[str, str], list[tuple[int, ...]]] = defaultdict(list)
     total_latency_s: defaultdict[tuple[str, str], float] = defaultdict(float)
     for server, stats in _changed(before, now):
-        increments = _increments(before.get(server, ServerStats()).responses, stats.responses)
+        earlier = before.get(server, ServerStats())
+        increments = _increments((*earlier.responses, earlier.failures), (*stats.responses, stats.failures))
         if any(increments) and server.route_id in addresses:
             key = (server.service_id, addresses[server.route_id])
             responses[key].append(increments)
-            total_latency_s[key] += stats.latency_s * sum(increments)
+            total_latency_s[key] += stats.latency_s * sum(increments[:-1])
     rows = []
     for key, counts in responses.items():
-        informational, success, redirect, client_error, server_error = sums = tuple(map(sum, zip(*counts, strict=True)))
+        informational, success, redirect, client_error, server_error, failures = map(sum, zip(*counts, strict=True))
         by_class = (informational, success, redirect, client_error, server_error)
-        rows.append(RouteCounts(*key, by_class, total_latency_s[key] / sum(sums)))
+        rows.append(RouteCounts(*key, by_class, total_latency_s[key] / max(sum(by_class), 1), failures))
     return tuple(rows)
 
 

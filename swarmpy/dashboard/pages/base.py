@@ -16,8 +16,10 @@ from swarmpy.client import Client
 from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.state import ClusterState
+from swarmpy.dashboard.status import Badge, service_badge
 from swarmpy.model.access import Role, is_granted
 from swarmpy.model.issues import ClusterIssue
+from swarmpy.model.service import Service
 from swarmpy.units import is_whole_number
 
 PAGE_SIZE: Final = 50
@@ -127,6 +129,16 @@ class PageContext:
 
     def issues_of(self, *object_ids: str) -> list[ClusterIssue]:
         return [issue for issue in self.issues().value or () if issue.object_id in object_ids]
+
+    def service_badge(self, service: Service) -> Badge:
+        return service_badge(self.mirror, service, self.now, self._issues_by_object.get(service.id, ()))
+
+    @functools.cached_property
+    def _issues_by_object(self) -> dict[str, list[ClusterIssue]]:
+        found: dict[str, list[ClusterIssue]] = {}
+        for issue in self.issues().value or ():
+            found.setdefault(issue.object_id, []).append(issue)
+        return found
 
 
 def contains_words(text: str, words: str) -> bool:

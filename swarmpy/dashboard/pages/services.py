@@ -15,7 +15,7 @@ from swarmpy.dashboard.pages.resources import route_listing, stack_volumes
 from swarmpy.dashboard.pages.timeline import service_versions, timeline_values
 from swarmpy.dashboard.service_forms import SETTINGS, environment_text
 from swarmpy.dashboard.spec_changes import spec_changes
-from swarmpy.dashboard.status import Badge, deploy_badge, service_badge, stack_badge, update_badge, update_controls
+from swarmpy.dashboard.status import Badge, deploy_badge, stack_badge, update_badge, update_controls
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.failures import count_restarts
 from swarmpy.model.restrictions import keep_restrictions
@@ -70,7 +70,7 @@ def service_rows(view: PageContext, services: Iterable[Service]) -> list[Service
     rows = [
         ServiceRow(
             service,
-            service_badge(mirror, service, view.now),
+            view.service_badge(service),
             mirror.counts(service),
             count_restarts(mirror.tasks_of(service.id)),
         )

@@ -59,6 +59,7 @@ class Rig:
             dict,
             dict,
             self.delivery.errors,
+            dict,
         )
         self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.delivery.last_outcome)
 

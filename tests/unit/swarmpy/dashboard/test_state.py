@@ -11,9 +11,10 @@ from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.queries import MAX_AGE_S, MIN_AGE_S
 from swarmpy.dashboard.state import NO_LEADER, PROBE_INTERVAL_S, RETRY_PAUSE_S, ClusterState
 from swarmpy.dashboard.status import service_badge
+from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.states import NodeState
+from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.states import NodeState, UpdateState
 from swarmpy.model.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.unit.swarmpy.dashboard.fakes import FakeClient
@@ -52,8 +53,24 @@ def test_badge_follows_tasks_and_nodes():
     pending = replace(NEW, state=TaskState.PENDING, pending_reason="no suitable node")
     for row in (NEW, pending, READY, Node("n1", state=NodeState.DOWN)):
         apply(mirror, WEB, row)
-        labels.append(service_badge(mirror, WEB, 0.0).label)
+        labels.append(service_badge(mirror, WEB, 0.0, ()).label)
     assert labels == ["Starting", "Down", "Healthy", "Down"]
+
+
+def test_neither_ready_tasks_nor_an_update_hide_an_outage():
+    mirror, updating = ClusterMirror(), replace(WEB, update_status=UpdateStatus(state=UpdateState.UPDATING))
+    errors = [ClusterIssue("key", "critical", "service", "s1", "web", "", condition=Condition.SERVER_ERRORS)]
+    apply(mirror, updating, NEW)
+    badges = [service_badge(mirror, updating, 0.0, ())]
+    apply(mirror, READY)
+    badges += (service_badge(mirror, row, 0.0, issues) for row in (updating, WEB) for issues in ((), errors))
+    assert [(badge.label, badge.is_problem) for badge in badges] == [
+        ("Down, updating", True),
+        ("Updating", False),
+        ("Failing requests", True),
+        ("Healthy", False),
+        ("Failing requests", True),
+    ]
 
 
 async def test_watch_updates_the_mirror_and_notifies():

@@ -167,3 +167,9 @@ def test_servers_in_the_mesh_have_no_source_that_a_switch_of_the_data_address_wo
     )
     assert source.options_for(inside) == ()
     assert source.options_for(inside._replace(address="192.0.2.2")) == ("source", "192.0.2.1:0")
+
+
+def test_a_route_counts_the_requests_that_got_no_response():
+    server = Server("route", "service", "task", "10.0.0.1", 80)
+    (row,) = route_counts_between({server: ServerStats(failures=1)}, {server: ServerStats(failures=4)}, {"route": "a"})
+    assert (row.responses, row.failures, row.latency_s) == ((0, 0, 0, 0, 0), 3, 0)
