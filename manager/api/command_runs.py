@@ -19,11 +19,13 @@ from swarmpy.manager.volumes.users import active_transfer, mounted_volumes, next
 from swarmpy.model import constraints
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.node import Node
+from swarmpy.model.secret_variables import variable_name
 from swarmpy.model.service import Service, version_id
 from swarmpy.model.spec import LogDriver, ServiceSpec
 from swarmpy.model.states import MountType, TaskState, VolumeAffinity
 from swarmpy.model.task import Task
 from swarmpy.model.validate.names import MAX_NAME
+from swarmpy.parsing.pairs import merge_env
 
 _PROXY_LABELS: Final = ("traefik.", "caddy")
 """The prefixes of the labels by which reverse proxies find their backends."""
@@ -69,6 +71,14 @@ def run_spec(view: StoreView, service: Service, slot: int, command: Sequence[str
     container = replace(container, labels=_without_proxy_labels(container.labels), tty=False, open_stdin=False)
     task = replace(spec.task, container=container, log_driver=_LOG_DRIVER)
     return replace(spec, labels=_without_proxy_labels(spec.labels), task=task)
+
+
+def with_variables(spec: ServiceSpec, env: Sequence[str]) -> ServiceSpec:
+    """Return a job's spec with `KEY=value` entries, which also replace variables that come from secrets."""
+    container, names = spec.task.container, {entry.partition("=")[0] for entry in env}
+    secrets = tuple(secret for secret in container.secrets if not (name := variable_name(secret)) or name not in names)
+    container = replace(container, env=merge_env(container.env, env), secrets=secrets)
+    return replace(spec, task=replace(spec.task, container=container))
 
 
 def waiting_for_exec(spec: ServiceSpec) -> ServiceSpec:

@@ -22,7 +22,7 @@ from swarmpy.manager.alerts.clocks import with_client_clock_issue
 from swarmpy.manager.alerts.unsaved_files import unsaved_databases
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.api.cluster_keys import ClusterKeysApi
-from swarmpy.manager.api.command_runs import run_spec, waiting_for_exec
+from swarmpy.manager.api.command_runs import run_spec, waiting_for_exec, with_variables
 from swarmpy.manager.api.configs_secrets import CONFIG, SECRET, ConfigOrSecretApi, without_data
 from swarmpy.manager.api.data_overrides import acknowledge_data, override_member_wait, release_claims
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
@@ -231,6 +231,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def RunCommand(self, request: pb.RunCommandRequest, context: Any) -> pb.CreateServiceResponse:
         service = self._services.get(request.ref)
         spec = run_spec(unfiltered(self._store.view()), service, request.slot, request.command)
+        spec = with_variables(spec, request.env)
         if request.waits_for_exec:
             spec = waiting_for_exec(spec)
         job, _ = await self._services.create(

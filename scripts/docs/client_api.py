@@ -41,9 +41,10 @@ def render() -> str:
 
 
 def _describe_deploy() -> Iterator[str]:
-    call, options = swarmpy.deploy.deploy_stack, swarmpy.deploy.DeployOptions
+    call = swarmpy.deploy.deploy_stack
     yield from ("## swarmpy.deploy", "### deploy_stack", _code(_signature(call.__name__, call, {})), *_docstring(call))
-    yield from ("### DeployOptions", _code(_definition(options)), *_docstring(options))
+    for cls in (swarmpy.deploy.DeployOptions, swarmpy.deploy.DeploySummary):
+        yield from (f"### {cls.__name__}", _code(_definition(cls)), *_docstring(cls))
     yield from _describe_calls("DeployListener", swarmpy.deploy.DeployListener)
 
 

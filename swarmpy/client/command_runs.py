@@ -16,6 +16,7 @@ from swarmpy.client.running_tasks import RunningTask, is_running
 from swarmpy.client.selection import TaskFilter
 from swarmpy.client.tasks import Tasks
 from swarmpy.errors import Code, precondition
+from swarmpy.model import features
 from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.service import Service
 from swarmpy.model.states import Runtime, TaskState
@@ -34,19 +35,26 @@ _SIGNAL_BASE: Final = 128
 
 
 class CommandRuns:
-    """Implements `Services.run` and `Services.run_attached`."""
+    """Implements `Services.run`, `Services.run_attached` and `Services.run_detached`."""
 
     def __init__(self, stub: ControlAsyncStub, call: Caller, on_node: Callable[[str], NodeClient]) -> None:
         self._stub, self._call, self._on_node = stub, call, on_node
 
-    async def run(self, ref: str, command: Sequence[str], slot: int, on_output: Callable[[LogBatch], None]) -> int:
+    async def run(
+        self,
+        ref: str,
+        command: Sequence[str],
+        slot: int,
+        on_output: Callable[[LogBatch], None],
+        env: Sequence[str] = (),
+    ) -> int:
         """Run a command in a one-off job, pass its log to `on_output`, and return its exit code.
 
         The log is polled, because a streamed log does not show when it is complete.
         """
         cursors: defaultdict[str, LogCursor] = defaultdict(LogCursor)
         async with (
-            self._job(pb.RunCommandRequest(ref=ref, command=command, slot=slot)) as job_id,
+            self._job(pb.RunCommandRequest(ref=ref, command=command, slot=slot, env=env)) as job_id,
             aclosing(self._poll(job_id, lambda reason: on_output(LogBatch(warnings=(reason,))))) as states,
         ):
             while True:
@@ -73,9 +81,11 @@ class CommandRuns:
         tty: bool,
         size: tuple[int, int] | None,
         on_wait: Callable[[str], None],
+        env: Sequence[str] = (),
     ) -> AsyncIterator[TaskSession]:
         template = (await self._get(ref)).spec.task
-        async with self._job(pb.RunCommandRequest(ref=ref, command=command, slot=slot, waits_for_exec=True)) as job_id:
+        request = pb.RunCommandRequest(ref=ref, command=command, slot=slot, env=env, waits_for_exec=True)
+        async with self._job(request) as job_id:
             target = await self._wait_until_running(job_id, on_wait)
             node = self._on_node(target.task.node_id)
             if template.runtime is Runtime.CONTAINER:
@@ -100,11 +110,21 @@ class CommandRuns:
                     )
                 raise precondition(f"the command did not start: {_cause(job, task)}")
 
+    async def create_job(self, request: pb.RunCommandRequest) -> Service:
+        if request.env:
+            cluster = (await self._call(self._stub.GetCluster, pb.GetClusterRequest())).cluster
+            if cluster.feature_level < features.RUN_VARIABLES:
+                raise precondition(
+                    "a manager of this swarm would ignore the environment variables: finish the upgrade, or run "
+                    "`env KEY=value COMMAND`"
+                )
+        request.request_id = self._call.request_id()
+        return from_proto((await self._call(self._stub.RunCommand, request)).service, Service)
+
     @asynccontextmanager
     async def _job(self, request: pb.RunCommandRequest) -> AsyncIterator[str]:
         """Create a job and yield its id. The job is removed when the block ends."""
-        request.request_id = self._call.request_id()
-        job_id = (await self._call(self._stub.RunCommand, request)).service.id
+        job_id = (await self.create_job(request)).id
         try:
             yield job_id
         finally:

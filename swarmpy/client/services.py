@@ -340,6 +340,7 @@ class Services:
         *,
         slot: int = 0,
         on_output: Callable[[LogBatch], None] = lambda batch: None,
+        env: Sequence[str] = (),
     ) -> int:
         """Run a command in a one-off job with a service's image, secrets, networks and volumes; return its exit code.
 
@@ -349,11 +350,12 @@ class Services:
         Args:
             command: replaces the service's arguments; its entrypoint is kept.
             slot: the replica whose volumes it mounts; 0 for the first.
+            env: `KEY=value` entries that replace or add to the service's environment variables.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the command did not start, or its outcome is unknown.
         """
-        return await self._command_runs().run(ref, command, slot, on_output)
+        return await self._command_runs().run(ref, command, slot, on_output, env)
 
     def run_attached(
         self,
@@ -364,6 +366,7 @@ class Services:
         tty: bool = False,
         size: tuple[int, int] | None = None,
         on_wait: Callable[[str], None] = lambda reason: None,
+        env: Sequence[str] = (),
     ) -> AbstractAsyncContextManager[TaskSession]:
         """Like `run`, but with a session for the command's input and output, as from `exec`. Use `async with`.
 
@@ -372,7 +375,13 @@ class Services:
         Args:
             on_wait: called with each new reason why the job's task has no node.
         """
-        return self._command_runs().run_attached(ref, command, slot, tty=tty, size=size, on_wait=on_wait)
+        return self._command_runs().run_attached(ref, command, slot, tty=tty, size=size, on_wait=on_wait, env=env)
+
+    async def run_detached(
+        self, ref: str, command: Sequence[str], *, slot: int = 0, env: Sequence[str] = ()
+    ) -> Service:
+        """Like `run`, but return the job as soon as it is created. It stays, with its log, until it is removed."""
+        return await self._command_runs().create_job(pb.RunCommandRequest(ref=ref, command=command, slot=slot, env=env))
 
     def _command_runs(self) -> CommandRuns:
         from swarmpy.client.command_runs import CommandRuns

@@ -13,11 +13,17 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from swarmpy.deploy.entry import deploy_stack
     from swarmpy.deploy.listener import DeployListener
+    from swarmpy.deploy.outcome import DeploySummary
     from swarmpy.deploy.request import DeployOptions
 
-__all__ = ["DeployListener", "DeployOptions", "deploy_stack"]
+__all__ = ["DeployListener", "DeployOptions", "DeploySummary", "deploy_stack"]
 
-_MODULES: Final = {"DeployListener": "listener", "DeployOptions": "request", "deploy_stack": "entry"}
+_MODULES: Final = {
+    "DeployListener": "listener",
+    "DeployOptions": "request",
+    "DeploySummary": "outcome",
+    "deploy_stack": "entry",
+}
 
 if not TYPE_CHECKING:  # type checkers use the imports above
 

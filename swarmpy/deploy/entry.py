@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarmpy.deploy.listener import DeployListener
+from swarmpy.deploy.outcome import DeploySummary
 from swarmpy.deploy.request import DeployOptions, DeployRequest, read_request
 from swarmpy.deploy.runner import DeployRunner
 from swarmpy.errors import invalid
@@ -14,8 +15,8 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
 
 
-async def deploy_stack(client: Client, options: DeployOptions, listener: DeployListener | None = None) -> None:
-    """Deploy a stack from its Compose files, as `swarmpy stack deploy` does, and wait for the result.
+async def deploy_stack(client: Client, options: DeployOptions, listener: DeployListener | None = None) -> DeploySummary:
+    """Deploy a stack from its Compose files, as `swarmpy stack deploy` does, wait, and return the outcome.
 
     Once the managers have the deploy, they continue it even if this call is cancelled.
 
@@ -30,7 +31,7 @@ async def deploy_stack(client: Client, options: DeployOptions, listener: DeployL
     try:
         request = await read_request(listener, client, options, upload=True)
         listener.start()
-        await run_deploy(listener, client, request)
+        return await run_deploy(listener, client, request)
     except OSError as error:
         if error.filename is None:  # not about a file of the project; the listener may have failed to write
             raise
@@ -41,10 +42,10 @@ async def deploy_stack(client: Client, options: DeployOptions, listener: DeployL
         raise invalid(f"{error.object[:60]!r} is not valid UTF-8") from error
 
 
-async def run_deploy(listener: DeployListener, client: Client, request: DeployRequest) -> None:
+async def run_deploy(listener: DeployListener, client: Client, request: DeployRequest) -> DeploySummary:
     cluster, runner_type = (await client.cluster.get()).cluster, DeployRunner
     if cluster.feature_level < features.LEADER_DEPLOYS:
         from swarmpy.legacy.deploy import ClientDeploy
 
         runner_type = ClientDeploy
-    await runner_type(listener, client, cluster, request).run()
+    return await runner_type(listener, client, cluster, request).run()

@@ -44,6 +44,8 @@ async def load_project(
     files: Sequence[str],
     profiles: Sequence[str],
     *,
+    env_files: Sequence[str],
+    project_name: str,
     skip_interpolation: bool = False,
 ) -> tuple[LoadedStack, SourceRevision | None]:
     """Load the files of `-c` or else the default file, and return them with the Git commit of their directory."""
@@ -57,6 +59,8 @@ async def load_project(
         skip_interpolation=skip_interpolation,
         profiles=profiles,
         cwd=cwd,
+        env_files=env_files,
+        project_name=project_name,
     )
     loaded = await listener.console.run_blocking(read)
     if not files:

@@ -32,6 +32,10 @@ class DeployOutcome(NamedTuple):
     reachable: Sequence[Service] = ()
     results: Sequence[Progress] = ()
 
+    @property
+    def awaits_user(self) -> bool:
+        return any(progress.awaits for progress in self.results)
+
 
 class DeployOrigin(NamedTuple):
     """The directory and the environment in which Git finds a deploy's commit, and the Unix time of its start."""
@@ -43,8 +47,8 @@ class DeployOrigin(NamedTuple):
 
 async def conclude(
     listener: DeployListener, client: Client, stack: str, outcome: DeployOutcome, origin: DeployOrigin
-) -> tuple[str, list[str]]:
-    """Report a deploy's warnings. Return its summary line, and the warnings about its routes.
+) -> tuple[str, list[str], list[str]]:
+    """Report a deploy's warnings. Return its summary line, the warnings about its routes, and its URLs.
 
     The summary is empty in quiet mode, or if an update waits for the user.
     """
@@ -53,13 +57,14 @@ async def conclude(
         report_next_step(listener, progress)
     listener.activity = "checking the routes"
     warnings = await route_warnings(listener.console, client, outcome.reachable)
-    if listener.is_quiet or any(progress.awaits for progress in outcome.results):
-        return "", warnings
-    return await _summarize(listener, client, stack, outcome, origin), warnings
+    if outcome.awaits_user:
+        return "", warnings, []
+    urls = await find_urls(listener.console, client, outcome.reachable)
+    return "" if listener.is_quiet else await _summarize(listener, stack, outcome, origin, urls), warnings, urls
 
 
 async def _summarize(
-    listener: DeployListener, client: Client, stack: str, outcome: DeployOutcome, origin: DeployOrigin
+    listener: DeployListener, stack: str, outcome: DeployOutcome, origin: DeployOrigin, urls: Sequence[str]
 ) -> str:
     """Return the line that ends a successful deploy, such as `Deployed 3f2a1c9 "Fix it" in 9 s: https://example.com`.
 
@@ -75,7 +80,6 @@ async def _summarize(
         (source,) = sources
         subject = await read_commit_field(origin.directory, source.commit, origin.environ, SUBJECT)
         what = f'{source.short} "{subject}"' if subject else source.short
-    urls = await find_urls(listener.console, client, outcome.reachable)
     shown = [*urls[:_MAX_URLS], f"and {len(urls) - _MAX_URLS} more"] if len(urls) > _MAX_URLS else urls
     line = f"Deployed {what} in {format_seconds(max(0.0, listener.console.now() - origin.started_at))}"
     return f"{line}: {' '.join(shown)}" if shown else line

@@ -13,17 +13,20 @@ from typing import TYPE_CHECKING
 from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.deploy.images import StackImages
 from swarmpy.deploy.project import OptionsError, convert_project, load_project
+from swarmpy.deploy.project_name import choose_project_name
 from swarmpy.deploy.secret_commands import run_secret_commands
 from swarmpy.deploy.state import take_ticket
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.stack.configs_secrets import load_data
+from swarmpy.stack.files.load import PROJECT_NAME_VARIABLE
 from swarmpy.stack.selection import select_services
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.model.deploys import DeployTicket
+    from swarmpy.model.service import SourceRevision
     from swarmpy.stack.builds import StackImage
     from swarmpy.stack.configs_secrets import StackConfigOrSecret
     from swarmpy.stack.convert import ConvertedStack
@@ -42,6 +45,7 @@ class DeployOptions:
         environ: the environment variables for interpolation, the builder, Git and the secrets' commands. They also
             locate the Docker config that has the registry credentials.
         files: the Compose files, as for `-c`.
+        env_files: the files to read in place of `.env`, as for `--env-file`.
         services: if not empty, only these services are built and changed.
         allow_commands: run the commands of the files' secrets (`x-command`). Otherwise, such files are refused.
     """
@@ -67,11 +71,12 @@ class DeployOptions:
     allow_regressions: bool = False
     start_empty: bool = False
     share_data: bool = False
+    env_files: Sequence[Path | str] = ()
 
     def __post_init__(self) -> None:
-        for names in (self.files, self.services, self.profiles):
+        for names in (self.files, self.env_files, self.services, self.profiles):
             if isinstance(names, str) or not isinstance(names, Collection):
-                raise OptionsError("files, services and profiles are lists: put a single name in a list too")
+                raise OptionsError("files, env_files, services and profiles are lists: put a single name in a list too")
         for variable, text in self.environ.items():
             if not isinstance(text, str):
                 raise OptionsError(f"the value of the variable {variable} must be a string: convert it with str()")
@@ -171,22 +176,12 @@ async def read_request(
         adoption: the flags that only `--adopt` has.
     """
     name, environ, cwd, started_at = options.name, options.environ, _directory(options), listener.console.now()
-    loaded, source = await load_project(listener, cwd, environ, list(map(str, options.files)), options.profiles)
+    loaded, source = await _load(listener, client, options)
     stack = await convert_project(listener, environ, loaded, name, strict=options.strict, build=options.build)
     desired = _selected_stack(stack, options)
     whole = stack.services if len(desired.services) < len(stack.services) else []
-    images = StackImages(
-        listener,
-        environ,
-        name,
-        loaded.directory,
-        options.build,
-        options.builder,
-        upload,
-        listener.is_quiet,
-        source,
-        whole,
-    )
+    building = (options.build, options.builder, upload, listener.is_quiet)
+    images = StackImages(listener, environ, name, loaded.directory, *building, source, whole)
     policy = parse_choice(options.resolve_image or "always", ResolveImagePolicy)
     # Record the start first: a secret's command may wait minutes for a password, and a later deploy must still win.
     ticket = await _take_ticket(client) if upload and any(item.command for item in desired.data) else None
@@ -217,6 +212,21 @@ async def read_request(
     )
 
 
+async def _load(
+    listener: DeployListener, client: Client, options: DeployOptions
+) -> tuple[LoadedStack, SourceRevision | None]:
+    loaded, source = await load_project(
+        listener,
+        _directory(options),
+        options.environ,
+        list(map(str, options.files)),
+        options.profiles,
+        env_files=list(map(str, options.env_files)),
+        project_name=options.name,
+    )
+    return await choose_project_name(listener, client, loaded, options.name), source
+
+
 def _directory(options: DeployOptions) -> Path:
     return Path(options.directory).absolute()
 
@@ -230,7 +240,8 @@ def _selected_stack(stack: ConvertedStack, options: DeployOptions) -> ConvertedS
 def _file_flags(options: DeployOptions) -> list[str]:
     """Return the flags that make another command read the same files, with the same profiles."""
     files = (word for file in options.files for word in ("-c", str(file)))
-    return [*files, *(word for profile in options.profiles for word in ("--profile", profile))]
+    env_files = (word for file in options.env_files for word in ("--env-file", str(file)))
+    return [*files, *env_files, *(word for profile in options.profiles for word in ("--profile", profile))]
 
 
 def _upgrade_command(options: DeployOptions, service: str) -> str:
@@ -242,7 +253,7 @@ def _upgrade_command(options: DeployOptions, service: str) -> str:
 
 def _migration_options(options: DeployOptions, loaded: LoadedStack, adoption: MigrationOptions) -> MigrationOptions:
     named = loaded.document.mapping.get("name")
-    derived = loaded.variables.get("COMPOSE_PROJECT_NAME") or (named and named.value) or loaded.directory.name
+    derived = loaded.variables.get(PROJECT_NAME_VARIABLE) or (named and named.value) or loaded.directory.name
     projects = (options.name.lower(), re.sub(r"[^-_a-z0-9]", "", str(derived).lower()).lstrip("-_"))
     words = _file_flags(options)
     if adoption.project:

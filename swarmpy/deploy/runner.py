@@ -15,6 +15,7 @@ from swarmpy.deploy.databases import UnsavedDatabases, check_data_directories
 from swarmpy.deploy.follower import DeployFollower
 from swarmpy.deploy.kept_images import KeptImages
 from swarmpy.deploy.networks import create_networks, drop_unsupported_ipv6, list_stack_networks, unused_networks
+from swarmpy.deploy.outcome import DeploySummary
 from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection, report_removals
 from swarmpy.deploy.report import DeployOrigin, DeployOutcome, conclude, repeat_unset_variables, report_next_runs
 from swarmpy.deploy.rollout.urls import await_released_ports
@@ -58,7 +59,7 @@ class DeployRunner:
         """Created on first use, since it needs the request that the checks return."""
         return StackBehavior(self._client, self._cluster, self._request, self._resolver)
 
-    async def run(self) -> None:
+    async def run(self) -> DeploySummary:
         listener, client, cluster = self._listener, self._client, self._cluster
         ticket = self._request.ticket or await take_ticket(client, cluster)
         request = self._request = await check_stack(listener, client, cluster, self._request, self._resolver)
@@ -66,17 +67,17 @@ class DeployRunner:
         if request.take_over is not None:
             await request.take_over(client)
         self._listener.activity = "looking up the images, and storing networks, secrets and configs"
-        summary, warnings = "", list[str]()
+        summary, warnings, urls = "", list[str](), list[str]()
         try:
             outcome = await self._carry_out(ticket, built)
             if not request.detach:
                 if not request.quiet:
                     report_behaviors(listener, request.name, await self._behavior.corrections())
-                if not any(progress.awaits for progress in outcome.results):
+                if not outcome.awaits_user:
                     self._listener.activity = "checking the routes"
                     await await_released_ports(listener.console, client, request.name, self._existing)
                 origin = DeployOrigin(request.images.directory, request.environ, request.started_at)
-                summary, warnings = await conclude(listener, client, request.name, outcome, origin)
+                summary, warnings, urls = await conclude(listener, client, request.name, outcome, origin)
                 await self._databases.inspect_after()
         except SwarmError:
             self._listener.close()
@@ -92,6 +93,18 @@ class DeployRunner:
         for warning in warnings:
             listener.warn(warning)
         self._databases.report_warnings()
+        return DeploySummary(
+            request.name,
+            is_complete=not (request.detach or outcome.awaits_user),
+            created=self._names(DeployAction.CREATE),
+            updated=self._names(DeployAction.UPDATE, DeployAction.RETRY),
+            unchanged=self._names(DeployAction.KEEP),
+            removed=self._names(DeployAction.REMOVE),
+            urls=tuple(urls),
+        )
+
+    def _names(self, *actions: DeployAction) -> tuple[str, ...]:
+        return tuple(sorted(step.name for step in self._steps if step.action in actions))
 
     async def _carry_out(self, ticket: DeployTicket | None, built: ConvertedStack) -> DeployOutcome:
         assert ticket is not None, "managers that carry out deploys issue tickets"

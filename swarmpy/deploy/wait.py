@@ -29,7 +29,7 @@ async def wait_for_deploy(listener: DeployListener, client: Client, name: str, o
         return
     follower = DeployFollower(listener, client, (await client.cluster.get()).cluster, name)
     outcome = await follower.follow(lambda show: client.deploys.follow(deploy, show=show))
-    summary, warnings = await conclude(listener, client, name, outcome, origin)
+    summary, warnings, _ = await conclude(listener, client, name, outcome, origin)
     listener.close()
     if summary:
         listener.note(summary)

@@ -325,6 +325,9 @@ LOCAL_DIRECTORIES: Final = 12
 SECOND_TRIES: Final = 12
 """Minimum feature level at which a new task that fails gets its second try on another node."""
 
+RUN_VARIABLES: Final = 12
+"""Minimum feature level for the environment variables of `service run`."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

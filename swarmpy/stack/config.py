@@ -10,6 +10,7 @@ from typing import Final
 from swarmpy.model.secret_variables import REFERENCE_PREFIX, reference_texts, secret_variables
 from swarmpy.model.spec import ContainerSpec
 from swarmpy.stack.files.interpolate import escape_dollars
+from swarmpy.stack.files.load import PROJECT_NAME_VARIABLE
 from swarmpy.stack.files.tree import YamlNode, map_text
 from swarmpy.stack.order import StackService
 from swarmpy.stack.service.secret_variables import written_references
@@ -17,6 +18,8 @@ from swarmpy.stack.unquoted_scalars import quote_numbers
 
 TypedKeys = Mapping[str, "TypedKeys"]
 
+PROJECT_NAME_PLACEHOLDER: Final = "unknown-project-7q"
+"""Stands for an unset `COMPOSE_PROJECT_NAME` while the files are checked, since `stack config` has no stack's name."""
 _WILDCARD: Final = "*"
 _EMPTY_VARIABLE: Final = "${_:+}"
 """An expression that always expands to nothing.
@@ -60,7 +63,26 @@ def resolved_config(document: YamlNode, services: Iterable[StackService]) -> Yam
     if (kept := document.mapping.get("services")) is not None:
         keys = {name: _with_environment(node, known[name], declared) for name, node in kept.mapping.items()}
         document = replace(document, value={**document.mapping, "services": replace(kept, value=keys)})
-    return _with_types(document, _TYPED)
+    return map_text(
+        _without_placeholder_keys(_with_types(document, _TYPED)), lambda text, _: with_project_variable(text)
+    )
+
+
+def with_project_variable(text: str) -> str:
+    """Replace the placeholder for the project's name with the variable, which the deploy then expands."""
+    return text.replace(PROJECT_NAME_PLACEHOLDER, f"${{{PROJECT_NAME_VARIABLE}}}")
+
+
+def _without_placeholder_keys(node: YamlNode) -> YamlNode:
+    """Write labels and variables as `KEY=value` items if a key has the project's name, since keys are not expanded."""
+    if not isinstance(node.value, dict):
+        return node
+    if not any(PROJECT_NAME_PLACEHOLDER in key for key in node.value):
+        return replace(node, value={key: _without_placeholder_keys(child) for key, child in node.value.items()})
+    pairs = (
+        key if child.value is None else f"{key}={child.written or child.value}" for key, child in node.value.items()
+    )
+    return replace(node, value=[YamlNode(pair, node.location) for pair in pairs])
 
 
 def _with_environment(service: YamlNode, container: ContainerSpec, secrets: Collection[str]) -> YamlNode:

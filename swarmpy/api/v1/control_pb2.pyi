@@ -1267,6 +1267,7 @@ class RunCommandRequest(_message.Message):
     COMMAND_FIELD_NUMBER: _builtins.int
     SLOT_FIELD_NUMBER: _builtins.int
     WAITS_FOR_EXEC_FIELD_NUMBER: _builtins.int
+    ENV_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     ref: _builtins.str
     slot: _builtins.int
@@ -1275,6 +1276,10 @@ class RunCommandRequest(_message.Message):
     """the task idles instead, and the caller runs the command in it with TaskAccess.Exec"""
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def env(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """KEY=value entries that replace or add to the service's"""
+
     def __init__(
         self,
         *,
@@ -1283,10 +1288,11 @@ class RunCommandRequest(_message.Message):
         command: _abc.Iterable[_builtins.str] | None = ...,
         slot: _builtins.int = ...,
         waits_for_exec: _builtins.bool = ...,
+        env: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "ref", b"ref", "request_id", b"request_id", "slot", b"slot", "waits_for_exec", b"waits_for_exec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "env", b"env", "ref", b"ref", "request_id", b"request_id", "slot", b"slot", "waits_for_exec", b"waits_for_exec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -43,6 +43,9 @@ _compose_file_option: Final = click.option(
     metavar="FILE",
     help="Path to a Compose file, or `-` for standard input (default: compose.yaml or docker-compose.yml).",
 )
+_env_file_option: Final = click.option(
+    "--env-file", "env_files", multiple=True, metavar="FILE", help="Read variables from this file in place of `.env`."
+)
 _profile_option: Final = click.option(
     "--profile", "profiles", multiple=True, metavar="NAME", help="Enable the services of a profile; `*` enables all."
 )
@@ -90,6 +93,7 @@ stack.add_command(stack_outdated)
 @stack.command()
 @_orchestrator_option
 @_compose_file_option
+@_env_file_option
 @_profile_option
 @click.option("--adopt", is_flag=True, help="Take over the Compose project on a node, with its data and images.")
 @click.option("--from-node", default="", metavar="NODE", help="With --adopt, the node, if several have the project.")
@@ -202,6 +206,7 @@ def wait(session: Session, quiet: bool, name: str) -> None:
 
 @stack.command()
 @_compose_file_option
+@_env_file_option
 @_profile_option
 @_allow_commands_option
 @click.option("--build", is_flag=True, help="Build the services' images to see which changed. Nothing is uploaded.")
@@ -253,6 +258,7 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
 
 @stack.command()
 @_compose_file_option
+@_env_file_option
 @_profile_option
 @json_option
 @click.option("--skip-interpolation", is_flag=True, help="Do not interpolate environment variables.")
@@ -261,6 +267,7 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
 def config(
     session: Session,
     files: Sequence[str],
+    env_files: Sequence[str],
     profiles: Sequence[str],
     as_json: bool,
     skip_interpolation: bool,
@@ -271,7 +278,7 @@ def config(
 
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.deploy.project import convert_project, load_project
-    from swarmpy.stack.config import resolved_config
+    from swarmpy.stack.config import PROJECT_NAME_PLACEHOLDER, resolved_config, with_project_variable
     from swarmpy.stack.diagnostics import StackDiagnostics
     from swarmpy.stack.files.load import working_directory
     from swarmpy.stack.files.tree import dump_yaml
@@ -282,7 +289,16 @@ def config(
     with _usage_errors():
         cwd = working_directory(environ)
         loaded, _ = asyncio.run(
-            load_project(board, cwd, environ, files, profiles, skip_interpolation=skip_interpolation)
+            load_project(
+                board,
+                cwd,
+                environ,
+                files,
+                profiles,
+                env_files=env_files,
+                project_name=PROJECT_NAME_PLACEHOLDER,
+                skip_interpolation=skip_interpolation,
+            )
         )
     if skip_interpolation:
         StackDiagnostics((*loaded.found, *check_schema(loaded.document))).raise_if_any()
@@ -290,7 +306,7 @@ def config(
     else:
         services = asyncio.run(convert_project(board, environ, loaded, "stack", strict=strict)).services
         for suggestion in route_suggestions(services):
-            session.warn(f"Hint: {suggestion}")
+            session.warn(f"Hint: {with_project_variable(suggestion)}")
         document = resolved_config(loaded.document, services)
     if as_json:
         show_json(session, _json_value(document))

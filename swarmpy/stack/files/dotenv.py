@@ -5,7 +5,8 @@ r"""Parser for `.env` and `env_file` files in Compose's syntax.
     A='b $C'      single-quoted: literal
     A             inherits the existing value, if any
 
-`--env-file` reads lines verbatim instead (see `swarmpy.parsing.pairs`), as does `docker stack deploy` for `env_file`.
+The `--env-file` of a service or a container is read verbatim instead (see `swarmpy.parsing.pairs`), as is an `env_file`
+by `docker stack deploy`.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ import os
 import re
 import stat
 from collections import ChainMap
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final, NamedTuple, cast
@@ -130,14 +131,14 @@ def read_variables(
     path: Path,
     known: Mapping[str, str],
     *,
-    missing: MissingVariableCallback = ignore_missing,
+    missing_at: Callable[[int], MissingVariableCallback] = lambda line: ignore_missing,
     budget: YamlExpansionBudget | None = None,
 ) -> dict[str, str]:
     """Parse an explicitly named env file.
 
     Args:
         known: variables for interpolation. They take priority over those from earlier lines.
-        missing: called with the name of each unset variable that a value refers to.
+        missing_at: given a line number, returns the callback for the unset variables that the line refers to.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if the file cannot be read or a line is invalid.
@@ -150,7 +151,7 @@ def read_variables(
         name = match["name"]
         if match["given"]:
             try:
-                found[name] = parse_value(match, variables, missing, budget)
+                found[name] = parse_value(match, variables, missing_at(number), budget)
             except SwarmError as error:
                 raise invalid(f"{path}:{number}: {name}: {error.message}") from error
         elif name and name in known:

@@ -64,17 +64,20 @@ def interpolate(
     *,
     missing: MissingVariableCallback = ignore_missing,
     budget: YamlExpansionBudget | None = None,
+    fallbacks: Mapping[str, str] | None = None,
 ) -> str:
     """Return `text` with its variables substituted.
 
     Args:
         missing: called with the name of each unset variable that has no default.
         budget: charged for the value of each referenced variable.
+        fallbacks: values for variables that are unset, and have neither a default nor an alternative (`+`).
 
     Raises:
         SwarmError: INVALID_ARGUMENT for a malformed `$`, a missing required (`?`) variable or an exceeded limit.
     """
-    result, end = _Interpolator(text, variables, budget or YamlExpansionBudget()).expand(0, missing, depth=0)
+    interpolator = _Interpolator(text, variables, fallbacks or {}, budget or YamlExpansionBudget())
+    result, end = interpolator.expand(0, missing, depth=0)
     assert end == len(text), "the top-level expansion consumes the whole text"
     return result
 
@@ -82,9 +85,12 @@ def interpolate(
 class _Interpolator:
     """Recursive descent parser for interpolating one string. Each method returns a value and its end position."""
 
-    def __init__(self, text: str, variables: Mapping[str, str], budget: YamlExpansionBudget) -> None:
+    def __init__(
+        self, text: str, variables: Mapping[str, str], fallbacks: Mapping[str, str], budget: YamlExpansionBudget
+    ) -> None:
         self._text = text
         self._variables = variables
+        self._fallbacks = fallbacks
         self._budget = budget
 
     def expand(self, position: int, missing: MissingVariableCallback, *, depth: int) -> tuple[str, int]:
@@ -121,6 +127,8 @@ class _Interpolator:
             raise invalid(f'"{text}" has a "$" without a name: use "$$" for a dollar sign')
         name, position = match.group(), match.end()
         value = self._variables.get(name)
+        if value is None and not (braced and text.startswith((":-", ":+", "-", "+"), position)):
+            value = self._fallbacks.get(name)
         self._budget.charge(values=1, characters=len(value or ""))
         if not braced or text.startswith("}", position):
             if value is None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache, partial
 from pathlib import Path
 from typing import Final, NamedTuple, TextIO
 
@@ -28,6 +29,7 @@ from swarmpy.stack.files.paths import with_absolute_paths, with_default_contexts
 from swarmpy.stack.files.profiles import active_profiles, apply_profiles
 from swarmpy.stack.files.tree import SourceLocation, YamlNode, charge_for_ports, map_text, parse
 
+PROJECT_NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 _PIPES: Final = ("/dev/fd/", "/dev/stdin", "/proc/self/fd/")
 
 
@@ -38,7 +40,8 @@ class LoadedStack:
     `found` holds the errors and warnings from loading. `compose_volumes` holds each volume declaration that a later
     file replaced, as Compose would have merged it. `variable_warnings` holds, by variable, the warnings about `.env`
     values that are not reported yet, because no interpolation has used the variable. `misplaced_keys` repeats the
-    warnings in `found` that are about a misplaced or misspelled `x-swarmpy`.
+    warnings in `found` that are about a misplaced or misspelled `x-swarmpy`. If the files refer to an unset
+    `COMPOSE_PROJECT_NAME`, `without_project_name` is what they give when it expands to an empty string.
     """
 
     document: YamlNode
@@ -48,6 +51,7 @@ class LoadedStack:
     compose_volumes: Mapping[str, YamlNode] = field(default_factory=dict)
     variable_warnings: Mapping[str, StackDiagnostic] = field(default_factory=dict)
     misplaced_keys: tuple[StackDiagnostic, ...] = ()
+    without_project_name: LoadedStack | None = None
 
 
 def load(
@@ -56,8 +60,10 @@ def load(
     *,
     stdin: Callable[[], TextIO],
     skip_interpolation: bool = False,
-    profiles: Iterable[str] = (),
+    profiles: Sequence[str] = (),
     cwd: Path | None = None,
+    env_files: Sequence[str] = (),
+    project_name: str = "",
 ) -> LoadedStack:
     """Load Compose files and merge them into one document.
 
@@ -67,21 +73,52 @@ def load(
         environ: environment variables. They take priority over the `.env` next to the first file.
         profiles: profiles to enable, in addition to `COMPOSE_PROFILES`.
         cwd: the working directory, if it is not that of this process.
+        env_files: the files to read in place of `.env`. Their paths start at the working directory.
+        project_name: the value of `COMPOSE_PROJECT_NAME` where it is unset and has no default.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, with file and line if known.
     """
     cwd = cwd or working_directory(environ)
     directory = project_directory(files[0], cwd)
-    missing = _UnsetVariableWarnings()
-    reader = _StackLoader(cwd, missing, stdin, skip_interpolation=skip_interpolation)
-    variables = reader.load_variables(directory, environ)
-    documents = [reader.load_document(_StackFile(file, cwd / file), directory, variables) for file in files]
-    merged = merge_files(documents, variables, environ)
-    document, errors = apply_profiles(merged.document, active_profiles(profiles, variables))
-    misplaced = tuple(reader.misplaced_keys)
-    found = (*missing.found.values(), *reader.found, *misplaced, *merged.remarks, *errors)
-    return LoadedStack(document, directory, variables, found, merged.compose_volumes, reader.dotenv_warnings, misplaced)
+    read_text = cache(partial(_read, stdin=stdin))  # a pipe cannot be read twice
+    of_env_files = _UnsetVariableWarnings()
+    named = (_StackFile(name, cwd / name) for name in env_files)
+    given = _read_env_files(named, environ, of_env_files, YamlExpansionBudget())
+
+    def load_with(fallbacks: Mapping[str, str]) -> tuple[LoadedStack, bool]:
+        missing = _UnsetVariableWarnings()
+        reader = _StackLoader(cwd, missing, read_text, fallbacks, skip_interpolation=skip_interpolation)
+        variables = given if env_files else reader.load_variables(directory, environ)
+        documents = [reader.load_document(_StackFile(file, cwd / file), directory, variables) for file in files]
+        merged = merge_files(documents, variables, environ)
+        document, errors = apply_profiles(merged.document, active_profiles(profiles, variables))
+        unset, misplaced = (*of_env_files.found.values(), *missing.found.values()), tuple(reader.misplaced_keys)
+        found = (*unset, *reader.found, *misplaced, *merged.remarks, *errors)
+        details = (merged.compose_volumes, reader.dotenv_warnings, misplaced)
+        return LoadedStack(document, directory, variables, found, *details), reader.may_use_fallbacks
+
+    loaded, may_use_name = load_with({PROJECT_NAME_VARIABLE: project_name} if project_name else {})
+    if not may_use_name:
+        return loaded
+    try:
+        return replace(loaded, without_project_name=load_with({})[0])
+    except SwarmError:  # the files need the name, for example in the path of an included file
+        return loaded
+
+
+def _read_env_files(
+    files: Iterable[_StackFile],
+    environ: Mapping[str, str],
+    missing: _UnsetVariableWarnings,
+    budget: YamlExpansionBudget,
+) -> dict[str, str]:
+    """Return the variables of env files. Later files win, and `environ` over all."""
+    found: dict[str, str] = {}
+    for name, path, _ in files:
+        missing_at = partial(missing.callback_in, name)
+        found.update(read_variables(path, chain_variables(environ, found), missing_at=missing_at, budget=budget))
+    return {**found, **environ}
 
 
 def project_directory(first_file: str, cwd: Path) -> Path:
@@ -108,11 +145,19 @@ class _StackLoader:
     """Loads Compose files along with the files that they include or extend."""
 
     def __init__(
-        self, cwd: Path, missing: _UnsetVariableWarnings, stdin: Callable[[], TextIO], *, skip_interpolation: bool
+        self,
+        cwd: Path,
+        missing: _UnsetVariableWarnings,
+        read_text: Callable[[_StackFile], str],
+        fallbacks: Mapping[str, str],
+        *,
+        skip_interpolation: bool,
     ) -> None:
         self._cwd = cwd
         self._missing = missing
-        self._stdin = stdin
+        self._read_text = read_text
+        self._fallbacks = fallbacks
+        self.may_use_fallbacks = False
         self._skip_interpolation = skip_interpolation
         self.found: list[StackDiagnostic] = []
         self.misplaced_keys: list[StackDiagnostic] = []
@@ -140,10 +185,10 @@ class _StackLoader:
         return {**found.values, **environ}
 
     def _interpolate(self, text: str, variables: Mapping[str, str], at: SourceLocation) -> str:
-        self.found += [
-            self.dotenv_warnings.pop(name) for name in referenced_variables(text) if name in self.dotenv_warnings
-        ]
-        return interpolate(text, variables, missing=self._missing.callback_for(at), budget=self._budget)
+        names, missing = referenced_variables(text), self._missing.callback_for(at)
+        self.found += [self.dotenv_warnings.pop(name) for name in names if name in self.dotenv_warnings]
+        self.may_use_fallbacks |= any(name in self._fallbacks and name not in variables for name in names)
+        return interpolate(text, variables, missing=missing, budget=self._budget, fallbacks=self._fallbacks)
 
     def _error(self, location: SourceLocation, path: str, message: str) -> None:
         self.found.append(StackDiagnostic(location, path, f": {message}"))
@@ -180,7 +225,7 @@ class _StackLoader:
         self._files += 1
         if self._files > MAX_FILES:
             raise LimitError(f"{file.named_at or name}: the stack reads more than {MAX_FILES} files: use fewer")
-        text = _read(file, self._stdin)
+        text = self._read_text(file)
         self._source.charge(characters=len(text), where=file.named_at or name)
         document = parse(text, name, self._error, self._warn, self._budget)
         if not document.value:
@@ -230,11 +275,10 @@ class _StackLoader:
             raise invalid(f"{item.location}: include: {repeated.name} would include itself")
         if len(trail) > MAX_DEPTH:
             raise LimitError(f"{item.location}: include: files are included more than {MAX_DEPTH} levels deep")
-        own: dict[str, str] = {}
-        missing = self._missing.callback_for(item.location)
-        for path in item.env_files:  # later files win
-            own.update(read_variables(path, chain_variables(variables, own), missing=missing, budget=self._budget))
-        known = {**own, **variables} if item.env_files else self.load_variables(item.directory, variables)
+        if item.env_files:
+            known = _read_env_files(map(self._stack_file, item.env_files), variables, self._missing, self._budget)
+        else:
+            known = self.load_variables(item.directory, variables)
         merged = merge(*(self.load_document(file, item.directory, known, trail) for file in files))
         return with_default_contexts(merged, item.directory)
 
@@ -256,6 +300,9 @@ class _UnsetVariableWarnings:
             self.found[name, location] = StackDiagnostic(location, "", message, is_remark=True, variable=name)
 
         return note
+
+    def callback_in(self, file: str, line: int) -> MissingVariableCallback:
+        return self.callback_for(SourceLocation(file, line))
 
 
 def _read(file: _StackFile, stdin: Callable[[], TextIO]) -> str:

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.deploy import DeployListener, DeployOptions, deploy_stack
+from swarmpy.deploy import DeployListener, DeployOptions, DeploySummary, deploy_stack
 from swarmpy.deploy.uploads import temporary_directory
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
@@ -40,7 +40,7 @@ async def api():
 
 async def deploy(api, directory, environ=None, listener=None, **flags):
     options = DeployOptions("shop", directory, environ or {}, detach=True, **{"resolve_image": "never"} | flags)
-    await deploy_stack(api.admin, options, listener)
+    return await deploy_stack(api.admin, options, listener)
 
 
 @pytest.mark.parametrize("level", [features.LEVEL, features.LEADER_DEPLOYS - 1])
@@ -65,6 +65,14 @@ async def test_files_start_at_a_relative_directory(api, tmp_path, monkeypatch, p
     monkeypatch.chdir(tmp_path)
     await deploy(api, path_type("shop"), files=[path_type("prod.yaml")])
     assert [service.name for service in api.store.view().all(SERVICES)] == ["shop_web"]
+
+
+async def test_a_deploy_returns_what_it_has_submitted(api, tmp_path):
+    write_files(tmp_path, {"compose.yaml": "services: {a: {image: a}, b: {image: b}, c: {image: c}}"})
+    await deploy(api, tmp_path)
+    write_files(tmp_path, {"compose.yaml": "services: {a: {image: a}, b: {image: '$B'}, d: {image: d}}", "e": "B=new"})
+    outcome = await deploy(api, tmp_path, prune=True, env_files=[Path("e")])
+    assert outcome == DeploySummary("shop", False, ("shop_d",), ("shop_b",), ("shop_a",), ("shop_c",))
 
 
 async def test_commands_run_only_if_they_are_allowed(api, tmp_path):

@@ -170,6 +170,6 @@ def test_servers_in_the_mesh_have_no_source_that_a_switch_of_the_data_address_wo
 
 
 def test_a_route_counts_the_requests_that_got_no_response():
-    server = Server("route", "service", "task", "10.0.0.1", 80)
+    server = Server(0, False, "route", "web", "task", "10.0.0.1", 80)
     (row,) = route_counts_between({server: ServerStats(failures=1)}, {server: ServerStats(failures=4)}, {"route": "a"})
     assert (row.responses, row.failures, row.latency_s) == ((0, 0, 0, 0, 0), 3, 0)
