@@ -20,7 +20,7 @@ from scripts.apps.health import OUTAGE_MINUTES, HealthSuite
 from scripts.apps.health_cases import HEALTH_CASES
 from scripts.apps.journey import CASES as JOURNEYS
 from scripts.apps.journey import JourneySuite
-from scripts.apps.projects import DEPLOY_PROJECTS, PROJECTS
+from scripts.apps.projects import COMPARED_PROJECTS, DEPLOY_PROJECTS, PROJECTS, Project
 from scripts.apps.updates import UpdateSuite
 from scripts.cluster import ROOT
 from scripts.cluster.release import export_sources
@@ -72,15 +72,20 @@ def _select(
         return JourneySuite(output, cases=args.projects or JOURNEYS)
     if args.part == "deploys":
         return DeploySuite(output, select_cases(args.projects, args.cases))
-    projects = [project for project in PROJECTS if project.name in args.projects or not (args.projects or args.keep)]
+    is_all = not (args.projects or args.keep)
+    projects = [project for project in _projects_of(args.part) if is_all or project.name in args.projects]
     if args.part == "adopt":
         return AdoptionSuite(output, projects, has_trials=not args.projects)
     events = [event for event in EVENTS if event.name in args.events or not args.events]
     return Comparison(output, projects, events, sides=args.sides, keep=args.keep)
 
 
+def _projects_of(part: str) -> tuple[Project, ...]:
+    return {"comparison": COMPARED_PROJECTS, "deploys": DEPLOY_PROJECTS}.get(part, PROJECTS)
+
+
 def _parse_args() -> argparse.Namespace:
-    projects = {project.name: project.summary for project in DEPLOY_PROJECTS}
+    projects = {project.name: project.summary for project in (*COMPARED_PROJECTS, *DEPLOY_PROJECTS)}
     events = {event.name: event.summary for event in (FIRST_DEPLOY, *EVENTS)}
     cases = {case.name: case.kind.value for case in CASES}
     parser = argparse.ArgumentParser(
@@ -136,9 +141,9 @@ def _check_args(parser: argparse.ArgumentParser, args: argparse.Namespace) -> No
         if args.events or args.sides or args.keep or args.cases or not set(args.projects) <= set(JOURNEYS):
             parser.error(f"--part journey takes only --commit, and some of {', '.join(JOURNEYS)} in place of projects")
         return
-    projects = [project.name for project in DEPLOY_PROJECTS]
+    projects = [project.name for project in _projects_of(args.part)]
     if unknown := [name for name in args.projects if name not in projects]:
-        parser.error(f"unknown project {unknown[0]!r}; choose from {', '.join(projects)}")
+        parser.error(f"--part {args.part} has no project {unknown[0]!r}; choose from {', '.join(projects)}")
     if args.part == "adopt" and (args.events or args.sides or args.keep):
         parser.error("--part adopt takes only projects and --commit")
     if args.part == "updates" and (args.projects or args.events or args.sides or args.keep):
@@ -148,8 +153,6 @@ def _check_args(parser: argparse.ArgumentParser, args: argparse.Namespace) -> No
             parser.error("--events, --sides and --keep belong to the comparison; omit them, or omit --part")
     elif args.cases:
         parser.error("--cases needs --part deploys")
-    elif others := set(args.projects) - {project.name for project in PROJECTS}:
-        parser.error(f"the project {min(others)!r} needs --part deploys")
 
 
 if __name__ == "__main__":

@@ -14,7 +14,7 @@ from typing import Final
 from scripts.apps.engines import Engine, running_compose, running_swarmpy
 from scripts.apps.events import EVENTS, FIRST_DEPLOY, Event
 from scripts.apps.machines import new_site
-from scripts.apps.projects import PROJECTS, Project
+from scripts.apps.projects import COMPARED_PROJECTS, Project
 from scripts.apps.references import References
 from scripts.apps.runner import Runner
 from scripts.apps.verdict import MANUAL_PAGE, Results, Verdict, judge, parse_differences
@@ -50,7 +50,7 @@ class Comparison:
     """
 
     output: Path
-    projects: Sequence[Project] = PROJECTS
+    projects: Sequence[Project] = COMPARED_PROJECTS
     events: Sequence[Event] = EVENTS
     sources: Path = ROOT
     sides: Collection[str] = ()
@@ -97,7 +97,7 @@ class Comparison:
 
     async def _run_swarmpy(self) -> None:
         with new_site(self.output / "swarmpy") as site:
-            async with running_swarmpy(site, self.sources) as engine:
+            async with running_swarmpy(site, self.sources, workers=2) as engine:
                 _write_launchers(engine)
                 await Runner(engine, self._swarmpy, self._differences).run(self.projects, self.events)
                 if self.keep:

@@ -38,6 +38,10 @@ class Deployment:
         shutil.copytree(self.project.source, self.shell.directory)
         commit = "git -c user.name=user -c user.email=user@laptop.invalid commit -m Start"
         await self.shell.run("sh", "-ec", f"git init; echo .env >.gitignore; git add .; {commit}", quiet=True)
+        if self.project.data_directory.startswith("/"):
+            # Every server gets the directory, so that a task on the wrong one would start without an error.
+            for directory in self.engine.storage_for(self.shell, self.project.data_directory):
+                directory.mkdir()
         for dockerfile in self.project.source.rglob("Dockerfile"):
             for image in re.findall(r"^FROM (\S+)", dockerfile.read_text(), re.MULTILINE):
                 await self.shell.run("docker", "pull", "--quiet", image)
@@ -69,5 +73,8 @@ class Deployment:
         if self.project.has_version:
             served = await self._endpoint.get("/version")
             checks["code"] = "" if served == f"release {self.code_version}" else f"serves {served}"
+        if source := self.project.data_directory:
+            count = sum(any(directory.glob("*")) for directory in self.engine.storage_for(self.shell, source))
+            checks["copies"] = "" if count == 1 else f"{count} servers have a database"
         self._stored, self._key = found, next(self._keys)
         return checks

@@ -15,6 +15,7 @@ from scripts.bench.developer import USER_PORT
 from scripts.bench.dockers import DockerApi, DockerDaemon
 from scripts.cluster import Node, until
 from swarmpy.model.spec import STACK_LABEL
+from swarmpy.shipping.project_volumes import project_volume_name
 
 
 @dataclass(frozen=True)
@@ -52,6 +53,9 @@ class Engine(Protocol):
     async def reboot(self) -> None: ...
 
     async def containers(self, project: Shell) -> list[Container]: ...
+
+    def storage_for(self, project: Shell, source: str) -> list[Path]:
+        """Return where each server would keep the files of a bind mount source in /srv or in the project."""
 
     async def has_issue(self, project: Shell) -> bool:
         """Return whether an issue names one of the project's services."""
@@ -94,6 +98,9 @@ class Compose:
         labels = ("com.docker.compose.project", "com.docker.compose.service")
         return await _list_containers(self._daemon.socket, project.directory.name, *labels)
 
+    def storage_for(self, project: Shell, source: str) -> list[Path]:
+        return _on_disks(self.site, source) or [project.directory / source]
+
     async def has_issue(self, project: Shell) -> bool:
         return False
 
@@ -102,7 +109,7 @@ class Compose:
 
 
 class Swarmpy:
-    """swarmpy on two servers. The laptop builds with Docker, and deploys through the user port."""
+    """swarmpy on several servers. The laptop builds with Docker, and deploys through the user port."""
 
     def __init__(self, site: Site, servers: Servers, laptop: Shell) -> None:
         self.site, self._servers = site, servers
@@ -136,6 +143,10 @@ class Swarmpy:
     async def containers(self, project: Shell) -> list[Container]:
         return [container for node in self._servers.nodes for container in await self._containers_on(node, project)]
 
+    def storage_for(self, project: Shell, source: str) -> list[Path]:
+        volume = Path("volumes", project_volume_name(project.directory.name, source), "_data")
+        return _on_disks(self.site, source) or [node.state_dir / volume for node in self._servers.nodes]
+
     async def has_issue(self, project: Shell) -> bool:
         return f"{project.directory.name}_" in await project.run("swarmpy", "alert", "issues")
 
@@ -150,21 +161,27 @@ class Swarmpy:
 
 @contextlib.asynccontextmanager
 async def running_compose(site: Site) -> AsyncIterator[Engine]:
-    async with running_dockerd(site, 1) as daemon:
+    (disk := site.disks / "server").mkdir()
+    wrap = ("unshare", "--mount", "sh", "-ec", f'mount --bind "{disk}" /srv; exec "$@"', "sh")
+    async with running_dockerd(site, 1, wrap) as daemon:
         yield Compose(site, daemon)
 
 
 @contextlib.asynccontextmanager
-async def running_swarmpy(site: Site, sources: Path) -> AsyncIterator[Engine]:
+async def running_swarmpy(site: Site, sources: Path, workers: int = 1) -> AsyncIterator[Engine]:
     """Start a swarm with default settings. Both its nodes and its client run `sources`."""
     site.install_cli(sources)
-    async with Servers(site, sources) as servers, running_dockerd(site, LAPTOP) as builder:
+    async with Servers(site, sources, workers) as servers, running_dockerd(site, LAPTOP) as builder:
         manager = servers.shell(servers.manager)
         await manager.run("swarmpy", "swarm", "update", f"--user-port={USER_PORT}")
         token = await manager.run("sh", "-c", "swarmpy token create --role=admin laptop 2>/dev/null", quiet=True)
         await until(lambda: USER_PORT in servers.manager.listening_ports(), what="the user port is open")
         access = {"SWARMPY_HOST": servers.manager.address, "SWARMPY_TOKEN": token.strip()}
         yield Swarmpy(site, servers, site.shell(LAPTOP, access | {"DOCKER_HOST": f"unix://{builder.socket}"}))
+
+
+def _on_disks(site: Site, source: str) -> list[Path]:
+    return [disk / Path(source).relative_to("/srv") for disk in site.disks.iterdir() if source.startswith("/")]
 
 
 async def _list_containers(socket: Path, project: str, project_label: str, service_label: str) -> list[Container]:

@@ -10,7 +10,7 @@ import contextlib
 import os
 import sys
 import tempfile
-from collections.abc import AsyncIterator, Iterator, Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -33,12 +33,16 @@ LAPTOP: Final = 100
 
 @dataclass(frozen=True)
 class Site:
-    """A network with a laptop. `home` has the laptop's files, and `output` receives the logs."""
+    """A network with a laptop. `home` has the laptop's files, and `output` receives the logs.
+
+    `disks` has a directory for each server, which is that server's /srv.
+    """
 
     network: Namespaces
     registry: Registry
     home: Path
     output: Path
+    disks: Path
 
     @property
     def registry_host(self) -> str:
@@ -73,14 +77,14 @@ def new_site(output: Path) -> Iterator[Site]:
         with DockerRegistry(port=PORT, location=everywhere) as server:
             registry = Registry(server.storage)
             registry.publish_all()
-            yield Site(network, registry, Path(tempfile.mkdtemp(prefix="home-")), output)
+            yield Site(network, registry, Path(tempfile.mkdtemp(prefix="home-")), output, Path(tempfile.mkdtemp()))
 
 
 @contextlib.asynccontextmanager
-async def running_dockerd(site: Site, number: int) -> AsyncIterator[DockerDaemon]:
+async def running_dockerd(site: Site, number: int, wrap: Sequence[str] = ()) -> AsyncIterator[DockerDaemon]:
     options = (f"--registry-mirror=http://{site.registry_host}", f"--insecure-registry=http://{site.registry_host}")
     directory = Path(tempfile.mkdtemp()) / "docker"
-    daemon = DockerDaemon(directory, site.network.locate(number), ("--storage-driver=overlay2", *options))
+    daemon = DockerDaemon(directory, site.network.locate(number), ("--storage-driver=overlay2", *options), wrap)
     (directory / "log").symlink_to(site.output / "dockerd.log")
     try:
         await start_dockerd(daemon)
@@ -96,19 +100,20 @@ async def start_dockerd(daemon: DockerDaemon) -> None:
 
 
 class Servers(Cluster):
-    """A manager and a worker, which cannot see the laptop's files."""
+    """A manager and its workers, which cannot see the laptop's files."""
 
-    def __init__(self, site: Site, sources: Path) -> None:
+    def __init__(self, site: Site, sources: Path, workers: int = 1) -> None:
         self._site = site
         root = Path(tempfile.mkdtemp())
         root.chmod(0o711)
+        mounts = f'mount --bind "{site.disks}/$SWARMPY_HOSTNAME" /srv; mount -t tmpfs tmpfs "{site.home}"'
         super().__init__(
-            workers=1,
+            workers=workers,
             network=site.network,
             root=root,
             options=(*STOP_TASKS, "--containerd", ""),
             environ={**os.environ, "TRIAL_ROOT": str(root), DEFAULT_REGISTRY_VARIABLE: site.registry_host},
-            wrap=("unshare", "--mount", "sh", "-ec", f'mount -t tmpfs tmpfs "{site.home}"{BOOT}', "sh"),
+            wrap=("unshare", "--mount", "sh", "-ec", mounts + BOOT, "sh"),
             sources=sources,
         )
 
@@ -116,6 +121,7 @@ class Servers(Cluster):
         node = super().new_node(name=name)
         node.log_path = self._site.output / f"{node.name}.log"
         node.state_dir.mkdir(0o711)
+        (self._site.disks / node.name).mkdir(exist_ok=True)
         (node.state_dir / "node.toml").write_text(f'[registry]\ninsecure = ["{self._site.registry_host}"]\n')
         new_boot_id(self.root, node)
         return node
@@ -125,7 +131,7 @@ class Servers(Cluster):
         return self._site.shell(self.nodes.index(node) + 1, environ)
 
     async def reboot(self) -> None:
-        """Shut both servers down as their systemd unit does, and boot them. Their tasks have nowhere to move."""
+        """Shut all servers down as their systemd unit does, and boot them. Their tasks have nowhere to move."""
         await self.close()
         await asyncio.gather(*(self.shell(node).run("swarmpy", "system", "shutdown") for node in self.nodes))
         for number, node in enumerate(self.nodes, 1):

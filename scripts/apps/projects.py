@@ -30,6 +30,7 @@ class Project:
         probes: the clients that store and read its data, by the name of their check.
         database: the service with the data, which only its own changes should restart.
         has_version: whether `/version` returns the version of its code.
+        data_directory: the bind mount source with its data, of which there must never be a second copy.
     """
 
     name: str
@@ -39,6 +40,7 @@ class Project:
     image_change: ImageChange
     database: str = ""
     has_version: bool = False
+    data_directory: str = ""
 
     @property
     def source(self) -> Path:
@@ -152,7 +154,28 @@ PROJECTS: Final = (
     Project("guestbook", "SQLite among the container's own files", 8006, _NOTES, ImageChange("app"), has_version=True),
     Project("flask", "SQLite in the mounted source", 8005, _NOTES, ImageChange("app", "python:3", "python:3.11")),
 )
-"""All projects. The slowest come first, since only a few are deployed at a time."""
+"""The projects of all parts. The slowest come first, since only a few are deployed at a time."""
+COMPARED_PROJECTS: Final = (
+    *PROJECTS,
+    Project(
+        "pg-srv",
+        "PostgreSQL in /srv/db, which every server has; only for the comparison",
+        5435,
+        _ROWS,
+        ImageChange("db", "postgres:15", "postgres:15-bookworm"),
+        database="db",
+        data_directory="/srv/db",
+    ),
+    Project(
+        "pg-relative",
+        "PostgreSQL in ./pgdata; only for the comparison",
+        5436,
+        _ROWS,
+        ImageChange("db", "postgres:15", "postgres:15-bookworm"),
+        database="db",
+        data_directory="./pgdata",
+    ),
+)
 DEPLOY_PROJECTS: Final = (
     *PROJECTS,
     Project(

@@ -98,11 +98,13 @@ async def _read_chunked(reader: asyncio.StreamReader) -> bytes:
 
 
 class DockerDaemon:
-    """One dockerd with its containerd."""
+    """One dockerd with its containerd. `wrap` is a command that executes its arguments, which start dockerd."""
 
-    def __init__(self, directory: Path, location: NodeLocation, options: Sequence[str] = NO_NETWORKS) -> None:
+    def __init__(
+        self, directory: Path, location: NodeLocation, options: Sequence[str] = NO_NETWORKS, wrap: Sequence[str] = ()
+    ) -> None:
         self.location = location
-        self._options = tuple(options)
+        self._options, self._wrap = tuple(options), tuple(wrap)
         self.socket = directory / "sock"
         self.api = DockerApi(self.socket)
         self._dir = directory
@@ -114,7 +116,8 @@ class DockerDaemon:
         assert program is not None, "the caller checked that dockerd is installed"
         here = self._dir
         places = ("--data-root", here / "data", "--exec-root", here / "exec", "--pidfile", here / "pid")
-        command = [*self.location.nsenter, program, *self._options, *map(str, places), "-H", f"unix://{self.socket}"]
+        arguments = (*self._options, *map(str, places), "-H", f"unix://{self.socket}")
+        command = [*self.location.nsenter, *self._wrap, program, *arguments]
         with (here / "log").open("ab") as log:
             environ = {**os.environ, "PATH": SEARCH_PATH}
             self._process = subprocess.Popen(command, stdout=log, stderr=log, env=environ, start_new_session=True)

@@ -15,7 +15,7 @@ from scripts.apps.events import EVENTS
 from scripts.apps.health import judge_health
 from scripts.apps.health_stack import Figure
 from scripts.apps.images import DATA
-from scripts.apps.projects import DEPLOY_PROJECTS, PROJECTS, Project
+from scripts.apps.projects import COMPARED_PROJECTS, DEPLOY_PROJECTS, Project
 from scripts.apps.verdict import MANUAL_PAGE, judge, parse_differences
 
 PAGE = """## Intended differences
@@ -60,16 +60,17 @@ def test_the_manual_names_existing_projects_and_all_events() -> None:
     page = MANUAL_PAGE.read_text()
     assert [event.name for event in EVENTS if f"`{event.name}`" not in page] == []
     for difference in parse_differences(page):
-        assert set(difference.projects) <= {project.name for project in PROJECTS}
+        assert set(difference.projects) <= {project.name for project in COMPARED_PROJECTS}
         assert set(difference.events) <= {event.name for event in EVENTS}
 
 
 def test_every_project_is_listed_with_its_own_port() -> None:
-    assert {project.source for project in DEPLOY_PROJECTS} == set((DATA / "projects").iterdir())
-    assert len({project.port for project in DEPLOY_PROJECTS}) == len(DEPLOY_PROJECTS)
+    ports = {project.source: project.port for project in (*COMPARED_PROJECTS, *DEPLOY_PROJECTS)}
+    assert set(ports) == set((DATA / "projects").iterdir())
+    assert len(set(ports.values())) == len(ports)
 
 
-@pytest.mark.parametrize("project", PROJECTS, ids=lambda project: project.name)
+@pytest.mark.parametrize("project", COMPARED_PROJECTS, ids=lambda project: project.name)
 def test_a_project_is_plain_compose_that_the_events_can_change(project: Project) -> None:
     text = (project.source / "compose.yaml").read_text()
     assert "x-swarmpy" not in text
