@@ -27,11 +27,14 @@ from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
 
 
-def find_conflicts(view: StoreView, table: Table[Any], spec: Any, replaced: Collection[str]) -> Iterator[Problem]:
+def find_conflicts(
+    view: StoreView, table: Table[Any], spec: Any, replaced: Collection[str], empty_directories: Collection[str] = ()
+) -> Iterator[Problem]:
     """Yield why a stack's deploy could not store a spec. `view` must include the rows hidden from the caller.
 
     Args:
         replaced: the names of the stack's services that the deploy updates or removes, whose ports and routes are free.
+        empty_directories: see `hidden_data_problems`.
     """
     stack = spec.labels.get(STACK_LABEL, "")
     for feature, needed in dict.fromkeys(required_levels(spec)):
@@ -47,7 +50,7 @@ def find_conflicts(view: StoreView, table: Table[Any], spec: Any, replaced: Coll
             for service in view.find(SERVICES, "stack", stack)
             if service.stack == stack and service.name in replaced
         }
-        yield from _service_conflicts(view, spec, row, freed)
+        yield from _service_conflicts(view, spec, row, freed, empty_directories)
 
 
 def _may_take_over(view: StoreView, table: Table[Any], row: Any, spec: Any) -> bool:
@@ -70,7 +73,7 @@ def _taken_name(table: Table[Any], row: Any) -> str:
 
 
 def _service_conflicts(
-    view: StoreView, spec: ServiceSpec, before: Service | None, freed: set[str]
+    view: StoreView, spec: ServiceSpec, before: Service | None, freed: set[str], empty_directories: Collection[str]
 ) -> Iterator[Problem]:
     others = [service for service in view.all(SERVICES) if service.id not in freed and service is not before]
     stored = None if before is None else before.spec
@@ -78,7 +81,7 @@ def _service_conflicts(
     yield from edge_port_conflicts(view, spec, stored, others)
     yield from route_conflicts(spec, stored, others)
     yield from dns_conflicts(view, spec, stored)
-    yield from rename_conflicts(view, spec, before, others)
+    yield from rename_conflicts(view, spec, before, others, empty_directories)
     yield from variable_problems(view, spec)
     if stored is None or stored.task.container.image != spec.task.container.image:
         yield from _raised("task.container.image", check_image_exists, view, spec.task.container.image)

@@ -77,6 +77,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     # As in a real write, conflicts are checked only if the spec is allowed. The conflicts of a forbidden name or port
     # would reveal other stacks' objects.
     if not needs:
-        for problem in islice(find_conflicts(view, table, spec, frozenset(request.replaced)), MAX_REFUSALS):
+        conflicts = find_conflicts(view, table, spec, frozenset(request.replaced), frozenset(request.empty_directories))
+        for problem in islice(conflicts, MAX_REFUSALS):
             response.conflicts.add(path=problem.path, message=problem.message)
     return response

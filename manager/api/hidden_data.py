@@ -22,7 +22,7 @@ from swarmpy.manager.volumes.location import claims_by, newest_first
 from swarmpy.model import features, renames
 from swarmpy.model.engines import is_scratch
 from swarmpy.model.image_volumes import is_image_volume, volume_name
-from swarmpy.model.mounts import is_on_one_node, normalize_path
+from swarmpy.model.mounts import is_on_one_node, node_directory
 from swarmpy.model.replaced_mounts import Storage, has_disposable_data, keeping_edit, replaced_mounts, storage_by_target
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
@@ -32,32 +32,34 @@ from swarmpy.model.volume_claim import VolumeClaim
 
 
 def hidden_data_problems(
-    view: StoreView, spec: ServiceSpec, before: Service | None, empty_paths: Collection[str] = ()
+    view: StoreView, spec: ServiceSpec, before: Service | None, empty_directories: Collection[str]
 ) -> list[Problem]:
     """Return a problem for each mount of `spec` that would hide data. `view` must include the rows of all stacks.
 
     Args:
-        empty_paths: the bind mount sources in which no node has files. Any other may have been filled by hand.
+        empty_directories: the paths in which no node has files. Any other directory may have been filled by hand.
     """
     if STACK_LABEL not in spec.labels or not cluster_spec(view).has_safe_defaults:
         return []
-    replaced = [] if before is None else list(_replaced_data(view, spec, before, empty_paths))
+    replaced = [] if before is None else list(_replaced_data(view, spec, before, empty_directories))
     return replaced or list(_unmounted_data(view, spec, before))
 
 
 def _replaced_data(
-    view: StoreView, spec: ServiceSpec, service: Service, empty_paths: Collection[str]
+    view: StoreView, spec: ServiceSpec, service: Service, empty_directories: Collection[str]
 ) -> Iterator[Problem]:
     before = service.effective_spec
     for old, new in replaced_mounts(before, spec):
         is_renamed_volume = old in renames.kept_volumes(before) and new.mount in renames.kept_volumes(spec)
         if _is_undo(view, service, new) or not (is_renamed_volume or cluster_level(view) >= features.PROJECT_VOLUMES):
             continue
-        what = _describe_if_empty(view, spec, before, old, new.mount, empty_paths)
+        what = _describe_if_empty(view, spec, before, old, new.mount, empty_directories)
         if what and (location := _data_location(view, service, old)):
             consent = f"run `swarmpy service rm {spec.name}` first"
             if new.mount is not None and new.is_from_project:
                 consent += ", and mount a new named volume"
+            elif new.mount is not None and node_directory(new.mount):
+                consent += "; to move it, stop the service and copy the files first"
             yield Problem(
                 new.field,
                 f"{spec.name} would start with {what} at {new.target}, while its data is in {location}: to keep the "
@@ -73,13 +75,19 @@ def _is_undo(view: StoreView, service: Service, new: Storage) -> bool:
 
 
 def _describe_if_empty(
-    view: StoreView, spec: ServiceSpec, before: ServiceSpec, old: Mount, new: Mount | None, empty_paths: Collection[str]
+    view: StoreView,
+    spec: ServiceSpec,
+    before: ServiceSpec,
+    old: Mount,
+    new: Mount | None,
+    empty_directories: Collection[str],
 ) -> str:
     """Describe the storage that replaces `old`. Return an empty string if it may have the data."""
     if new is None:
         return "the project's files"
-    if new.type is MountType.BIND:
-        return f"the empty directory {new.source}" if normalize_path(new.source) in empty_paths else ""
+    if directory := node_directory(new):
+        is_empty = directory in empty_directories and directory != node_directory(old)
+        return f"the empty directory {directory}" if is_empty else ""
     if new.type is not MountType.VOLUME:
         return "an empty tmpfs"
     path = new.labels.get(PROJECT_PATH_LABEL)

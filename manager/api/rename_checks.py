@@ -6,7 +6,7 @@ The checks apply only if the cluster has safe defaults turned on. They look at o
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import Final
 
 from swarmpy.errors import Problem, precondition
@@ -34,14 +34,19 @@ def check_renames(view: StoreView, spec: ServiceSpec, before: Service | None, de
 
 
 def rename_conflicts(
-    view: StoreView, spec: ServiceSpec, before: Service | None, others: Iterable[Service]
+    view: StoreView,
+    spec: ServiceSpec,
+    before: Service | None,
+    others: Iterable[Service],
+    empty_directories: Collection[str] = (),
 ) -> Iterator[Problem]:
     """Yield why a spec looks like a rename that endangers data. `view` must include rows hidden from the caller.
 
     Args:
         others: the services that keep running, and are not declared in the same stack file as `spec`.
+        empty_directories: see `hidden_data_problems`.
     """
-    yield from hidden_data_problems(view, spec, before)
+    yield from hidden_data_problems(view, spec, before, empty_directories)
     if (
         before is None
         and STACK_LABEL in spec.labels

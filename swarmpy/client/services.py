@@ -398,19 +398,24 @@ class Services:
         return tuple((await self._call(self._stub.AcknowledgeData, request, timeout_s)).data)
 
     async def check(
-        self, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, *, replaced: Sequence[str] = ()
+        self,
+        spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec,
+        *,
+        replaced: Sequence[str] = (),
+        empty_directories: Sequence[str] = (),
     ) -> SpecCheck:
         """Check whether the managers would accept a spec from this user, and return any problems. Nothing is changed.
 
         Args:
             replaced: the names of services of the same stack whose ports and routes count as free.
+            empty_directories: paths in which no node has files. Mounting one in place of data is a conflict.
 
         Raises:
             SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.
         """
         if isinstance(spec, ServiceSpec):
             await self._check_feature_level(spec, None)
-        request = pb.CheckSpecRequest(replaced=replaced)
+        request = pb.CheckSpecRequest(replaced=replaced, empty_directories=empty_directories)
         fill(getattr(request, type(spec).__name__.removesuffix("Spec").lower()), spec)
         response = await self._call(self._stub.CheckSpec, request)
         stored = from_proto(response.service, ServiceSpec) if response.HasField("service") else None

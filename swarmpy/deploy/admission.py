@@ -105,11 +105,13 @@ async def review_stack(
     *,
     prune: bool,
     unuploaded: Collection[str] = (),
+    empty_directories: Collection[str] = (),
 ) -> StackReview:
     """Have the managers check what a deploy would change.
 
     Args:
         data: the stack's secrets and configs, with their contents loaded.
+        empty_directories: the paths in which no node has files.
 
     Raises:
         SwarmError: PERMISSION_DENIED without the deployer role on the stack.
@@ -136,7 +138,7 @@ async def review_stack(
         review.add(declared, check)
     linked = (with_payloads(with_network_ids(service, ids), payloads) for service in desired.services)
     services = {service.spec.name: service for service in await resolve_images(resolver, linked, existing)}
-    admitted = await _check_services(client, services, existing, review, prune=prune)
+    admitted = await _check_services(client, services, existing, review, sorted(empty_directories), prune=prune)
     review.stack = replace(desired, services=admitted)
     is_admin = client.has_node
     if not client.has_node:
@@ -153,11 +155,14 @@ async def review_stack(
 
 
 async def _check(
-    client: Client, spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec, replaced: Sequence[str] = ()
+    client: Client,
+    spec: ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec,
+    replaced: Sequence[str] = (),
+    empty_directories: Sequence[str] = (),
 ) -> SpecCheck:
     """Have the managers check a spec, and return the result. Validation errors are returned in its `conflicts`."""
     try:
-        return await client.services.check(spec, replaced=replaced)
+        return await client.services.check(spec, replaced=replaced, empty_directories=empty_directories)
     except InvalidSpecError as error:
         return SpecCheck(conflicts=error.problems)
     except SwarmError as error:
@@ -216,6 +221,7 @@ async def _check_services(
     services: Mapping[str, StackService],
     existing: Sequence[Service],
     review: StackReview,
+    empty_directories: Sequence[str],
     *,
     prune: bool,
 ) -> list[StackService]:
@@ -228,7 +234,7 @@ async def _check_services(
     for step in plan_deploy(list(services.values()), existing, prune=False):
         if step.spec is None or step.action is DeployAction.KEEP:
             continue
-        result = await _check(client, step.spec, replaced)
+        result = await _check(client, step.spec, replaced, empty_directories)
         stored = result.service or step.spec
         if step.action is not DeployAction.FREE_PORTS:
             admitted[step.name] = replace(services[step.name], spec=stored)

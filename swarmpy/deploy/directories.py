@@ -1,4 +1,4 @@
-"""What a stack's bind mounts mean for placement: the nodes that have them, and which are local directories."""
+"""What a stack's bind mounts mean for placement: the nodes that have them, and which are local or empty."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from typing import TYPE_CHECKING
 
 from swarmpy.deploy.shared_volumes import with_labels
 from swarmpy.model import features
+from swarmpy.model.mounts import is_single_replica, is_system_path, node_directory, writable_mounts
 from swarmpy.model.shared_volumes import MAX_START_NODES, START_NODES_LABEL, listed_in
+from swarmpy.model.states import VolumeAffinity
+from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.shipping.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts, eligible_nodes
 
 if TYPE_CHECKING:
@@ -25,16 +28,17 @@ if TYPE_CHECKING:
 async def locate_directories(
     listener: MessageListener, client: Client, cluster: Cluster, request: DeployRequest, existing: Sequence[Service]
 ) -> DeployRequest:
-    """Return the request with its `directories`, and with the nodes on which each service finds its bind mounts.
+    """Return the request with its local and empty directories, and the nodes on which each service finds its data.
 
     Unchanged mounts are looked up too, since any change to a service replaces its labels and may add tasks.
     """
     services = [service for service in request.desired.services if not service.spec.mode.kind.is_global]
     binds = [bind for service in services for bind in bind_mounts(service)]
-    if not binds or cluster.feature_level < features.PROJECT_FILES:
+    written = {path for service in request.desired.services for path in _written_directories(service)}
+    if not (binds or written) or cluster.feature_level < features.PROJECT_FILES:
         return request
     nodes = await client.nodes.list()
-    locations = await client.host_paths.locate(request.name, {bind.source for bind in binds})
+    locations = await client.host_paths.locate(request.name, {bind.source for bind in binds} | written)
     deployed = {service.name: service for service in existing}
     new = [bind for bind in binds if not Deployed(deployed.get(bind.service.spec.name)).binds(bind.source)]
     for note in dict.fromkeys(_notes(new, nodes, locations)):
@@ -46,13 +50,30 @@ async def locate_directories(
     }
     can_hold = cluster.spec.has_safe_defaults and cluster.feature_level >= features.LOCAL_DIRECTORIES
     directories = frozenset(bind.source for bind in binds if can_hold and _is_local(bind, locations))
-    return replace(request, desired=with_labels(request.desired, labels), directories=directories)
+    examined = written - locations.forbidden if can_hold and locations.found else ()
+    empty = frozenset(path for path in examined if not locations.nodes_with_files(path))
+    desired = with_labels(request.desired, labels)
+    return replace(request, desired=desired, directories=directories, empty_directories=empty)
+
+
+def _written_directories(service: StackService) -> list[str]:
+    """Return the nodes' paths in which a service may keep data, apart from those that each node resolves itself."""
+    paths = filter(None, map(node_directory, writable_mounts(service.spec.task)))
+    return [path for path in paths if "{{" not in path and not is_system_path(path) and not map_engine_path(path)]
 
 
 def _start_nodes(service: StackService, nodes: Sequence[Node], locations: PathLocations, *, is_new: bool) -> set[str]:
-    """Return the nodes that have all of a service's bind mount sources; empty if no node is known to lack one."""
-    sources = {bind.source for bind in bind_mounts(service)} - locations.forbidden
+    """Return the nodes that have all of a service's directories; empty if no node is known to lack one.
+
+    A single replica's directory may have been filled by hand, so a node where it is empty counts as lacking it.
+    """
+    spec, written = service.spec, _written_directories(service)
+    sources = {*(bind.source for bind in bind_mounts(service)), *written} - locations.forbidden
     having = {node_id for node_id, found in locations.found.items() if sources <= found}
+    if is_single_replica(spec) and spec.task.placement.volume_affinity is not VolumeAffinity.NONE:
+        eligible = {node.id for node in eligible_nodes(spec, nodes)}
+        for filled in map(locations.nodes_with_files, written):
+            having = having & filled if having & filled & eligible else having
     if having == locations.found.keys():
         return set()
     # A node that has not responded may have the paths, and the service's data.

@@ -55,7 +55,15 @@ async def review_request(
             lookups = group.create_task(find_missing_images(client, expected, existing, resolver, is_plan=is_plan))
             offline = resolver.without_lookups()
             review = await review_stack(
-                listener, client, request.name, expected, request.data, existing, offline, prune=request.prune
+                listener,
+                client,
+                request.name,
+                expected,
+                request.data,
+                existing,
+                offline,
+                prune=request.prune,
+                empty_directories=request.empty_directories,
             )
             nodes = await client.nodes.list()
             found = [*_check_images(request, expected.services, nodes), *_check_placement(review, existing, nodes)]
@@ -89,8 +97,12 @@ def _check_renames(
         [service.spec for service in request.whole or chosen],
         [service.effective_spec for service in existing],
     )
-    is_safe = cluster.spec.has_safe_defaults
-    found = list(check_renames(chosen, declared, deployed, prune=request.prune, has_safe_defaults=is_safe))
+    is_safe, empty = cluster.spec.has_safe_defaults, request.empty_directories
+    found = list(
+        check_renames(
+            chosen, declared, deployed, prune=request.prune, has_safe_defaults=is_safe, empty_directories=empty
+        )
+    )
     if errors := [diagnostic for diagnostic in found if not diagnostic.is_remark]:
         raise deploy_error("", request.name, (), errors)
     for warning in format_warnings(found):

@@ -24,7 +24,8 @@ class PathLocations(Model, frozen=True):
         failed: the error of each node that should have responded, by its id.
         forbidden: the paths that the caller may not bind-mount, which no node was asked about.
         local: the paths that are directories for data on the node's own disks, by node id.
-        empty: the paths that are empty directories, by node id. Releases before 0.8.0 report neither this nor `local`.
+        empty: the paths that are directories without files, by node id. Releases before 0.8.0 report neither this nor
+            `local`.
     """
 
     found: dict[str, frozenset[str]] = {}
@@ -32,3 +33,8 @@ class PathLocations(Model, frozen=True):
     forbidden: frozenset[str] = frozenset()
     local: dict[str, frozenset[str]] = {}
     empty: dict[str, frozenset[str]] = {}
+
+    def nodes_with_files(self, path: str) -> set[str]:
+        """Return the ids of the nodes that have a path, and have not found it empty."""
+        having = (node_id for node_id, found in self.found.items() if path in found)
+        return {node_id for node_id in having if path not in self.empty.get(node_id, ())}

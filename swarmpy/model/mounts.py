@@ -48,6 +48,15 @@ def normalize_source(source: str) -> str:
     return normalize_path(source) if source.startswith("/") else source
 
 
+def node_directory(mount: Mount) -> str:
+    """Return the node's path behind a bind mount, or behind a volume with the option `bind`; otherwise empty."""
+    if mount.type is MountType.BIND:
+        return normalize_path(mount.source)
+    options, device = mount.driver_options.get("o", "").split(","), mount.driver_options.get("device", "")
+    is_bound = mount.driver in ("", LOCAL) and device.startswith("/") and ("bind" in options or "rbind" in options)
+    return normalize_path(device) if is_bound else ""
+
+
 def is_host_setting(source: str) -> bool:
     """Return whether a mount's source is a setting of every node, which containers only read even without `:ro`."""
     return f"{source}/".startswith(_HOST_SETTINGS)

@@ -5,6 +5,7 @@ Whether the old storage has data, and the new storage has none, is for the calle
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -14,7 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.engines import is_scratch
 from swarmpy.model.image_volumes import own_volumes, volume_name
-from swarmpy.model.mounts import is_per_task, normalize_path, writable_mounts
+from swarmpy.model.mounts import is_per_task, node_directory, normalize_path, writable_mounts
 from swarmpy.model.payloads import archives, writable_archives
 from swarmpy.model.renames import is_per_service
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
@@ -87,7 +88,7 @@ def _is_deliberate(before: ServiceSpec, old: Mount, new: Storage) -> bool:
     if new.mount is None:
         is_undeclared = PROJECT_PATH_LABEL in old.labels or old in own_volumes(before).values()
         return new.read_only and not old.read_only and (old.type is MountType.BIND or is_undeclared)
-    if new.mount.type is not MountType.VOLUME:
+    if new.mount.type is not MountType.VOLUME or node_directory(new.mount):
         return is_scratch(new.target)
     if new.mount.source == old.source and not is_per_service(old):
         return not new.is_from_project  # the file names another subpath
@@ -97,7 +98,7 @@ def _is_deliberate(before: ServiceSpec, old: Mount, new: Storage) -> bool:
 
 def _identity(spec: ServiceSpec, mount: Mount) -> tuple[object, ...]:
     owner = spec.name if is_per_service(mount) else ""
-    return mount.type, normalize_path(mount.source), mount.options.get("subpath", ""), owner
+    return mount.type, normalize_path(mount.source), node_directory(mount), mount.options.get("subpath", ""), owner
 
 
 def keeping_edit(stack: str, mount: Mount) -> str:
@@ -112,5 +113,9 @@ def keeping_edit(stack: str, mount: Mount) -> str:
         keys = f"source: {key}, target: {mount.target}{', read_only: true' if mount.read_only else ''}"
         entry = f"{{type: volume, {keys}, volume: {{subpath: '{subpath}'}}}}"
     name = f"'{mount.source}'" if "{{" in mount.source else mount.source
-    driver = ", with its earlier driver and options" if mount.driver or mount.driver_options else ""
-    return f"write `- {entry}`, and `{key}: {{name: {name}}}` in the top-level `volumes:`{driver}"
+    declaration, driver = f"name: {name}", ""
+    if node_directory(mount):  # other options may contain a password
+        declaration += f", driver_opts: {json.dumps(mount.driver_options, sort_keys=True)}"
+    elif mount.driver or mount.driver_options:
+        driver = ", with its earlier driver and options"
+    return f"write `- {entry}`, and `{key}: {{{declaration}}}` in the top-level `volumes:`{driver}"

@@ -11,6 +11,7 @@ from dataclasses import replace
 from swarmpy.errors import Problem
 from swarmpy.model import renames
 from swarmpy.model.image_volumes import own_volumes, with_image_volumes
+from swarmpy.model.mounts import node_directory
 from swarmpy.model.replaced_mounts import keeping_edit, replaced_mounts
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
@@ -26,12 +27,14 @@ def check_renames(
     *,
     prune: bool,
     has_safe_defaults: bool,
+    empty_directories: Collection[str] = (),
 ) -> Iterator[StackDiagnostic]:
     """Yield an error or a warning for each renamed service that would run beside the old service, or lack its data.
 
     Args:
         chosen: the services to deploy.
         declared: all services of the files.
+        empty_directories: the paths in which no node has files.
     """
     declared_names, deployed_names = {spec.name for spec in declared}, {spec.name for spec in deployed}
     leftovers = [spec for spec in deployed if spec.name not in declared_names]
@@ -48,19 +51,20 @@ def check_renames(
                 is_rename = renames.is_taken_over(mount, old, service.spec, is_same_file=is_same_file)
                 if is_rename or mount.type is MountType.VOLUME:
                     yield from _located(service, _two_writers(old, mount), is_remark=not is_rename)
-            for mount in _replaced_data(old, service.spec):
+            for mount in _replaced_data(old, service.spec, empty_directories):
                 if not any(_has_source(other, mount) for other in added if other.name != service.spec.name):
                     is_remark = not (is_same_file and has_safe_defaults)
                     yield from _located(service, _empty_start(old, mount), is_remark=is_remark)
 
 
-def _replaced_data(old: ServiceSpec, new: ServiceSpec) -> Iterator[Mount]:
+def _replaced_data(old: ServiceSpec, new: ServiceSpec, empty_directories: Collection[str]) -> Iterator[Mount]:
     """Yield the volumes and directories of `old` in whose place `new`, with the same image, would have new storage."""
     if not renames.has_same_image(old, new) or new.mode.kind.is_job:
         return
     # The new service gets image volumes of its own.
     for mount, storage in replaced_mounts(old, with_image_volumes(new, own_volumes(old))):
-        if storage.mount is None or storage.mount.type is not MountType.BIND:
+        directory = "" if storage.mount is None else node_directory(storage.mount)
+        if not directory or (directory in empty_directories and directory != node_directory(mount)):
             yield mount
 
 

@@ -18,10 +18,10 @@ from swarmpy.cli.session import Session
 from tests.support.builders import commit_all
 from tests.support.projects import write_files
 from tests.support.users import access_api
-from tests.unit.swarmpy.cli.stack.test_project_volumes import SafeShop, printed_edit
+from tests.unit.swarmpy.cli.stack.test_project_volumes import VOLUMES, SafeShop, printed_edit
 
 LASTING = ("one:/d", "two:/d", "ROOT/data:/d", "ROOT/data/inner:/d", "ROOT/other:/d")
-ENTRIES = (*LASTING, "ROOT/src:/d", "{type: tmpfs, target: /d}")
+ENTRIES = (*LASTING, "/srv/empty:/d", "bare:/d", "ROOT/src:/d", "{type: tmpfs, target: /d}")
 CHOICES = {"service": ("db", "store"), "entry": ENTRIES, "replicas": (0, 1, 2), "directory": (".", "deploy")}
 EDITS = st.fixed_dictionaries({}, optional={key: st.sampled_from(values) for key, values in CHOICES.items()})
 
@@ -32,7 +32,7 @@ class StackFile:
     service: str = "db"
     replicas: int = 1
     directory: str = "."
-    declarations: str = "volumes: {one: , two: }"
+    declarations: str = VOLUMES
 
     async def deploy(self, shop):
         """Return the error, or an empty string."""
@@ -67,7 +67,7 @@ async def apply_edits(root, file, edits):
 
 @pytest.mark.slow
 @settings(max_examples=20, deadline=None, phases=[Phase.generate])  # shrinking would take minutes
-@given(st.sampled_from((*LASTING, "/srv/db:/d")), st.lists(EDITS, min_size=2, max_size=6))
+@given(st.sampled_from((*LASTING, "/srv/db:/d", "full:/d")), st.lists(EDITS, min_size=2, max_size=6))
 def test_a_replica_keeps_its_data_or_the_edit_is_refused_with_one_that_works(entry, edits):
     with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
         root = write_files(Path(directory), {"src/app.py": "code"})

@@ -92,7 +92,7 @@ class AccessHarness:
         self.forwarder = LeaderForwarder(SimpleNamespace(is_leader=True), {}.__getitem__, SystemClock())
         self.on_read_barrier = partial(asyncio.sleep, 0)
         self.node_paths, self.surveys, self.queries = {}, {}, []
-        self.local_paths, self.empty_paths = set(), set()
+        self.local_paths, self.empty_paths = set(), {}
         self._stack, self._tokens = stack, 0
         stack.push_async_callback(self.admin.aclose)
 
@@ -103,7 +103,7 @@ class AccessHarness:
         if isinstance(present := self.node_paths.get(node_id, ()), Exception):
             raise present
         found = frozenset(paths) & frozenset(present)
-        return FoundPaths(found, found & self.local_paths, found & self.empty_paths)
+        return FoundPaths(found, found & self.local_paths, found.intersection(self.empty_paths.get(node_id, ())))
 
     async def survey(self, node_id, query):
         self.queries.append(query)

@@ -1393,6 +1393,7 @@ class CheckSpecRequest(_message.Message):
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
+    EMPTY_DIRECTORIES_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def service(self) -> _types_pb2.ServiceSpec: ...
     @_builtins.property
@@ -1405,6 +1406,10 @@ class CheckSpecRequest(_message.Message):
     def replaced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """services of the same stack that give up their ports and routes in the same deploy"""
 
+    @_builtins.property
+    def empty_directories(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the spec's directories in which the caller has found no files on any node"""
+
     def __init__(
         self,
         *,
@@ -1413,10 +1418,11 @@ class CheckSpecRequest(_message.Message):
         secret: _types_pb2.SecretSpec | None = ...,
         config: _types_pb2.ConfigSpec | None = ...,
         replaced: _abc.Iterable[_builtins.str] | None = ...,
+        empty_directories: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "replaced", b"replaced", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "empty_directories", b"empty_directories", "network", b"network", "replaced", b"replaced", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_spec: _TypeAlias = _typing.Literal["service", "network", "secret", "config"]  # noqa: Y015
     _WhichOneofArgType_spec: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015

@@ -11,6 +11,7 @@ from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.adoption import AdoptedPath, Adoption, NodeSurvey, ProjectSummary
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import Capability
+from swarmpy.model.shared_volumes import START_NODES_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState
 from swarmpy.model.volume_claim import VolumeClaim, claim_id
 from swarmpy.shipping.project_volumes import project_volume_name
@@ -22,13 +23,15 @@ from tests.unit.swarmpy.cli.stack.test_bind_mounts import DEPLOY, PLAN, Shop
 
 DATA = project_volume_name("shop", "./data")
 MOVED = DEPLOY.replace("compose.yaml", "deploy/compose.yaml")
-VOLUMES = "volumes: {one: , two: }"
+BOUND = "{driver_opts: {type: none, o: bind, device: %s}}"
+VOLUMES = f"volumes: {{one: , two: , full: {BOUND % '/srv/db'}, bare: {BOUND % '/srv/empty'}}}"
 
 
 class SafeShop(Shop):
     async def set_up(self):
         for name in "ab":
             await self.add_node(name, tuple(Capability))
+            self.api.node_paths[name], self.api.empty_paths[name] = {"/srv/db", "/srv/empty"}, {"/srv/empty"}
         await self.set_cluster(spec=replace(get_cluster(self.api.store.view()).spec, defaults=Defaults.SAFE))
         return self
 
@@ -187,18 +190,37 @@ async def test_an_outer_mount_shows_the_volumes_inside_it(shop, entry, path):
 
 
 @pytest.mark.parametrize("replicas", [0, 2])
-@pytest.mark.parametrize("old", ["one:/d", "./data:/d", "/srv/db:/d"])
+@pytest.mark.parametrize("old", ["one:/d", "./data:/d", "/srv/db:/d", "full:/d"])
 async def test_other_storage_is_refused_with_an_edit_that_works(shop, old, replicas):
     await shop.deploy(old, others=VOLUMES)
     before, extra = shop.mounts(), f"deploy: {{replicas: {replicas}}}"
     await shop.deploy(old, extra=extra, others=VOLUMES)
-    for new in ("two:/d", "./new:/d", "./src:/d", "/d", "{type: tmpfs, target: /d}"):
+    for new in ("two:/d", "./new:/d", "./src:/d", "/d", "/srv/empty:/d", "bare:/d", "{type: tmpfs, target: /d}"):
         shop.write(new, extra=extra, others=VOLUMES)
         error = await shop.run(PLAN, status=1)
         assert "compose.yaml:5: services.web.volumes[0]: shop_web would start with" in error
     entry, declaration = printed_edit(error)
     await shop.deploy(entry, others=declaration)
     assert shop.mounts() == before
+
+
+async def test_a_volume_is_not_bound_to_an_empty_directory_in_place_of_its_data(shop):
+    await shop.deploy("full:/d", others=VOLUMES)
+    before = shop.service().spec.task
+    shop.write("full:/d", others=VOLUMES.replace("/srv/db", "/srv/empty"))
+    entry, declaration = printed_edit(await shop.run(status=1))
+    await shop.deploy(entry, others=declaration)
+    assert shop.service().spec.task == before
+
+
+@pytest.mark.parametrize("name", ["web", "renamed"])
+async def test_a_directory_that_was_filled_by_hand_is_accepted_and_chooses_the_node(shop, name):
+    await shop.deploy("/srv/db:/d")
+    write_files(shop.root, {"compose.yaml": f"services: {{{name}: {{image: web, volumes: ['/srv/empty:/d']}}}}"})
+    assert "write `- /srv/db:/d`" in await shop.run(f"{DEPLOY} --prune", status=1)
+    shop.api.empty_paths["b"] = ()
+    await shop.run(f"{DEPLOY} --prune")
+    assert shop.service(f"shop_{name}").spec.labels[START_NODES_LABEL] == "b"
 
 
 @pytest.mark.parametrize("state", ["missing", "untracked", "tracked"])
