@@ -15,7 +15,7 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes import transitions
-from swarmpy.manager.volumes.groups import group_of_service, is_held_by_other, placement_affinity
+from swarmpy.manager.volumes.groups import group_of_service, is_held_by_other, placement_affinity, required_directories
 from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.model import features
 from swarmpy.model.first_start import half_initialized_tasks
@@ -51,7 +51,7 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
         affinity = placement_affinity(tx, task)
         binding = affinity.lacking or list(affinity.binding)
         if not _is_waiting(tx, task):
-            binding = [claim for claim in binding if claim.is_local]
+            binding = [claim for claim in binding if claim.is_local] or required_directories(tx, task)
         if held := next((claim for claim in binding if is_held_by_other(tx, service.name, task, claim)), None):
             followed = f"{service.name}.{task.slot} follows the services that write to {held.label}: release those"
             continue

@@ -25,14 +25,14 @@ from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.members import has_members, member_names, missing_members
-from swarmpy.model.mounts import is_kept_by_default, is_system_path, local_mounts, normalize_path
+from swarmpy.model.mounts import is_kept_by_default, is_system_path, local_mounts, normalize_path, normalize_source
 from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volumes
 from swarmpy.model.spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.volume_claim import VolumeClaim, source_label
 from swarmpy.registry.reference import is_from_tag
 
 MAX_WARNINGS: Final = 50
@@ -157,7 +157,7 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
         if service is not None and group is not None:
             warnings += _group_warnings(view, service, group)
     if before is None or before.update.order is not spec.update.order:
-        warnings += _second_writer_warnings(with_known_volumes(view, spec))
+        warnings += _second_writer_warnings(view, with_known_volumes(view, spec))
     if before is None:
         warnings += _twin_warnings(view, spec)
     elif before.task != spec.task:
@@ -319,27 +319,29 @@ def _mount_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> 
 def _target_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> Iterator[str]:
     """Warn about data that is mounted at another path, since the program may still look for it at the old one."""
     in_use = {normalize_path(mount.target) for mount in spec.task.container.mounts}
-    targets = {mount.source: mount.target for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME}
+    targets = {normalize_source(mount.source): mount.target for mount in local_mounts(spec.task)}
     for old in local_mounts(before.task):
-        is_moved = old.source in targets and normalize_path(old.target) not in in_use
-        if is_moved and any(data.claim.source == old.source for data in replica_data(view, before)):
+        source = normalize_source(old.source)
+        is_moved = source in targets and normalize_path(old.target) not in in_use
+        if is_moved and any(data.claim.source == source for data in replica_data(view, before)):
             yield (
-                f"volume {old.source} moves from {old.target} to {targets[old.source]}: a program that still uses "
+                f"{source_label(source)} moves from {old.target} to {targets[source]}: a program that still uses "
                 f"{old.target} starts without its data, and loses what it writes there"
             )
 
 
-def _second_writer_warnings(spec: ServiceSpec) -> Iterator[str]:
-    """Warn if start-first updates would give a volume two writers.
+def _second_writer_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Warn if start-first updates would give a volume or a local directory two writers.
 
     A service with backups is skipped here, because it gets this warning together with its backup warnings.
     """
     is_overlapping = spec.update.order is UpdateOrder.START_FIRST and spec.mode.kind is ModeKind.REPLICATED
-    kept = (mount.source for mount in local_mounts(spec.task) if is_kept_by_default(spec, mount))
-    if is_overlapping and spec.backup is None and (volume := next(kept, "")):
+    directories = {claim.source for claim in claims_by(view, "service", spec.name.casefold()) if claim.is_local}
+    kept = (mount.source for mount in local_mounts(spec.task) if is_kept_by_default(spec, mount, directories))
+    if is_overlapping and spec.backup is None and (source := next(kept, "")):
         yield (
-            f"with the order start-first, two tasks write to volume {volume} during an update, which corrupts most "
-            "databases: use stop-first, or set the volume affinity if the program allows that"
+            f"with the order start-first, two tasks write to {source_label(source)} during an update, which corrupts "
+            "most databases: use stop-first, or set the volume affinity if the program allows that"
         )
 
 

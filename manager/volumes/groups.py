@@ -378,10 +378,24 @@ def placement_affinity(view: StoreView, task: Task, version: ServiceVersion | No
 
 
 def required_copies(view: StoreView, task: Task, version: ServiceVersion) -> dict[str, VolumeCopy]:
-    """Return, by volume name, the copies that a task's node must have before it starts the task."""
+    """Return, by volume name or directory, the copies that a task's node must have before it starts the task.
+
+    A directory's copy has no identity, since the node itself remembers which file system had it.
+    """
     group = volume_group(view, version)
     claims = affinity_of(view, task, version).binding if group is None else group.required_claims(task)
-    return {claim.source: claim.copy for claim in claims if claim.copy is not None and claim.node_id == task.node_id}
+    copies = {claim.source: claim.copy for claim in claims if claim.copy is not None and claim.node_id == task.node_id}
+    return copies | {claim.source: VolumeCopy() for claim in required_directories(view, task)}
+
+
+def required_directories(view: StoreView, task: Task) -> list[VolumeClaim]:
+    """Return a task's claims on the paths whose disk or file server must be mounted before it starts."""
+    version = view.get(SERVICE_VERSIONS, task.service_version_id)
+    if version is None or version.task.placement.volume_affinity is VolumeAffinity.PREFER:
+        return []
+    is_checked = cluster_spec(view).has_safe_defaults and _bind_sources(version.task)
+    claims = affinity_of(view, task, version).latest if is_checked else ()
+    return [claim for claim in claims if claim.is_local is not None and not claim.is_released]
 
 
 def stays_with_volumes(view: StoreView, version: ServiceVersion) -> bool:

@@ -16,6 +16,7 @@ from swarmpy.api.v1 import host_paths_pb2 as pb
 from swarmpy.api.v1 import host_paths_pb2_grpc
 from swarmpy.errors import precondition
 from swarmpy.model.mounts import NETWORK_FILE_SYSTEMS, is_system_path
+from swarmpy.worker.volume.directory_mounts import DirectoryMountLog, has_no_files
 from swarmpy.worker.volume.mount_syscalls import mount_types
 
 _TIMEOUT_S: Final = 3.0
@@ -31,12 +32,18 @@ class NodePathsServicer(host_paths_pb2_grpc.NodePathsServicer):
             raise precondition(f"the node's file system did not respond within {_TIMEOUT_S:g} s") from error
 
 
-async def examine_directories(paths: Collection[str]) -> dict[str, bool | None]:
-    """Return whether each path is a local directory; None for a path that cannot be examined."""
+async def examine_directories(paths: Collection[str], mounts: DirectoryMountLog) -> dict[str, bool | None]:
+    """Return whether each path is a local directory, and record its mount point. None means that it is unknown."""
+
+    def classify(path: str) -> bool | None:
+        if mounts.absent_mount(path):
+            return None  # the empty mount point of a file server would look local
+        mounts.record(path)
+        return _is_local_directory(path)
 
     async def examine(path: str) -> bool | None:
         try:
-            return await run_in_dedicated_thread(partial(_is_local_directory, path), _TIMEOUT_S)
+            return await run_in_dedicated_thread(partial(classify, path), _TIMEOUT_S)
         except TimeoutError:
             _log.warning("directory_unresponsive", path=path)
             return None
@@ -52,7 +59,9 @@ def is_on_file_server(path: str, mounts: Sequence[tuple[str, str]]) -> bool:
 
 def _find(paths: Sequence[str]) -> pb.FindPathsResponse:
     found = list(filter(_may_exist, paths))
-    return pb.FindPathsResponse(found=found, local=filter(_is_local_directory, found), empty=filter(_is_empty, found))
+    return pb.FindPathsResponse(
+        found=found, local=filter(_is_local_directory, found), empty=filter(has_no_files, found)
+    )
 
 
 def _is_local_directory(path: str) -> bool | None:
@@ -67,15 +76,6 @@ def _is_local_directory(path: str) -> bool | None:
     except (OSError, ValueError):
         return None
     return not is_on_file_server(os.path.realpath(path), mounts)
-
-
-def _is_empty(path: str) -> bool:
-    """Return True only if the path is known to be a directory without entries, apart from `lost+found`."""
-    try:
-        with os.scandir(path) as entries:
-            return all(entry.name == "lost+found" for entry in entries)
-    except OSError:
-        return False
 
 
 def _may_exist(path: str) -> bool:

@@ -63,7 +63,7 @@ async def report_local_volumes(
             changed.clear()
             mounted.clear()
             try:
-                examined |= await examine_directories(paths)
+                examined |= await examine_directories(paths, volumes.directory_mounts)
                 copies = await asyncio.to_thread(_read_copies, volumes, names)
             except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
                 _log.warning("volume_listing_failed", reason=str(error))

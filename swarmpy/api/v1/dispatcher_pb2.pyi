@@ -960,7 +960,7 @@ class AssignedTask(_message.Message):
 
     @_builtins.property
     def required_copies(self) -> _containers.MessageMap[_builtins.str, Global___VolumeCopy]:
-        """by volume name: the data without which the task must not start"""
+        """by volume name or directory: the data without which the task must not start"""
 
     @_builtins.property
     def restart(self) -> Global___LocalRestartPolicy:

@@ -495,6 +495,8 @@ class Worker:
             self._reject_for_runtime(process)
             return
         for name, copy in required.items():
+            if name.startswith("/"):
+                continue  # the simulated directories are on file systems that are always mounted
             if name not in self.volumes or not self.volumes[name].continues(from_proto(copy, VolumeCopy)):
                 self._reject(process, f"this node no longer has the data of volume {name}", Reason.DATA_MISSING)
                 return

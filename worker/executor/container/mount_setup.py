@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final, TypeVar
 
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
-from swarmpy.errors import precondition
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import new_id
 from swarmpy.model.hook import owner_name
 from swarmpy.model.mounts import normalize_path, writable_mounts
@@ -19,6 +19,7 @@ from swarmpy.model.spec import ContainerSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.volume import PROJECT_PATH_LABEL
 from swarmpy.model.volume_claim import slot_key
+from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.mounts import VolumeMount, bind_and_tmpfs_mounts, volume_mounts, with_host_flags
@@ -74,13 +75,29 @@ class ContainerMountPreparer:
             SwarmError: FAILED_PRECONDITION, before any volume is created, if data that the task requires is missing.
         """
         for name, copy in assignment.required_copies.items():
-            await asyncio.to_thread(self._catalog.local.require_copy, name, copy)
+            if not name.startswith("/"):
+                await asyncio.to_thread(self._catalog.local.require_copy, name, copy)
+        if paths := written_paths(assignment, self._node()):
+            await _with_timeout(assignment.version.task.container, partial(self._use_directories, assignment, paths))
         await self._prepare_project_volumes(assignment, owner)
         mounts = await self._resolve(assignment, image, root, assignment.id, is_new=not assignment.local)
-        self._catalog.local.announce_paths(written_paths(assignment, self._node()))
+        self._catalog.local.announce_paths(paths)
         if written := written_volumes(assignment, self._node()):
             await asyncio.to_thread(self._record_uses, assignment, written)
         return mounts
+
+    def _use_directories(self, assignment: Assignment, paths: Iterable[str]) -> None:
+        """Record the file systems of a replica's directories, or raise if one that it requires is not mounted."""
+        log = self._catalog.local.directory_mounts
+        for path in paths:
+            if path in assignment.required_copies and (point := log.absent_mount(path)):
+                raise SwarmError(
+                    Code.FAILED_PRECONDITION,
+                    f"the file system with the data of {path} is no longer mounted at {point}: mount it; to start "
+                    f"without that data, run `swarmpy service abandon-data {assignment.short_name}`",
+                    reason=Reason.DATA_MISSING,
+                )
+            log.record(path)
 
     async def _prepare_project_volumes(self, assignment: Assignment, owner: tuple[int, int]) -> None:
         """Make the new volumes that stand for a project's directories writable, also for services that share them."""

@@ -10,14 +10,15 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.backups import backup_issues
 from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.api.scale_checks import check_database_replicas
-from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.manager.volumes.data_moves import node_warnings
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
+from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model import features
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.states import Availability, Defaults, NodeState, VolumeAffinity
+from swarmpy.model.states import Availability, Defaults, NodeState, UpdateOrder, VolumeAffinity
 from tests.support.cluster import TaskBehavior
 from tests.support.volume_swarm import PER_SLOT, database, start_on_c, three_nodes
 from tests.unit.manager.volumes.test_volume_groups import AWAY, BACK, PREFER, user, where
@@ -125,6 +126,31 @@ async def test_a_directory_that_was_deleted_can_be_abandoned():
             await swarm.clock.advance(60)
             await swarm.settle()
         assert swarm.nodes("new") == ["b"]
+
+
+@pytest.mark.parametrize("source", [LOCAL, REMOTE])
+async def test_a_directory_must_be_mounted_until_it_is_abandoned(source):
+    def required():
+        view, task = swarm.store.view(), swarm.newest()
+        return list(required_copies(view, task, view.get(SERVICE_VERSIONS, task.service_version_id)))
+
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, database(source))
+        swarm.workers.script = lambda task: TaskBehavior.REJECT
+        await swarm.deploy(database(source, image="db:2"))
+        assert required() == [source]
+        await abandon(swarm, "db")
+        assert required() == []
+
+
+async def test_risky_changes_to_a_directory_get_the_warnings_of_a_volume():
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, before := database(LOCAL))
+        mounts = (replace(before.task.container.mounts[0], target="/other"),)
+        task = replace(before.task, container=replace(before.task.container, mounts=mounts))
+        spec = replace(before, task=task, update=replace(before.update, order=UpdateOrder.START_FIRST))
+        warnings = "\n".join(spec_warnings(swarm.store.view(), spec, before))
+        assert f"two tasks write to directory {LOCAL}" in warnings and f"directory {LOCAL} moves from" in warnings
 
 
 async def test_scaling_down_keeps_the_first_replica():

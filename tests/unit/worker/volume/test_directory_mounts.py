@@ -1,0 +1,38 @@
+"""A node notices that the file system of a directory is no longer mounted."""
+
+import pytest
+
+from swarmpy.worker.volume.directory_mounts import DirectoryMountLog, has_no_files
+from swarmpy.worker.volume.host_paths import examine_directories
+from tests.support.projects import write_files
+
+ROOT = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
+
+
+async def test_an_empty_mount_point_is_not_taken_for_the_directory(tmp_path):
+    disk, mountinfo = tmp_path.resolve() / "disk", tmp_path / "mountinfo"
+    (disk / "db").mkdir(parents=True)
+    path = f"{disk}/db"
+    mountinfo.write_text(f"{ROOT}2 1 8:2 / {disk} rw - ext4 /dev/sdb1 rw\n")
+    log = DirectoryMountLog(tmp_path, mountinfo)
+    assert await examine_directories([path], log) == {path: True}
+    assert not log.absent_mount(path)
+
+    mountinfo.write_text(ROOT)
+    log = DirectoryMountLog(tmp_path, mountinfo)
+    assert await examine_directories([path], log) == {path: None}
+    assert log.absent_mount(path) == str(disk)
+
+    (disk / "db/copied").touch()
+    assert await examine_directories([path], log) == {path: True}
+    (disk / "db/copied").unlink()
+    assert not log.absent_mount(path)
+
+
+@pytest.mark.parametrize(
+    ("files", "expected"),
+    [([], True), (["d/.gitkeep", "d/data/.keep"], True), (["d"], False), (["d/a/b/c"], False)],
+)
+def test_directories_and_placeholders_are_not_files(tmp_path, files, expected):
+    write_files(tmp_path, dict.fromkeys(files, ""))
+    assert has_no_files(f"{tmp_path}/d") is expected
