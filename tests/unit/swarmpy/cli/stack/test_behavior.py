@@ -171,6 +171,7 @@ async def test_a_first_deploy_has_no_needless_warning_and_no_long_line(project, 
     project.write(re.sub("x-command: .*", "environment: SITE", (source / "compose.yaml").read_text()))
     project.shell.environ |= {"SITE": "shop.example.com", "PWD": str(project.directory)}
     commit_all(project.directory)
+    project.api.node_paths["a"] = {"/srv/db"}
     done = await project.run("stack deploy -d --build --resolve-image never shop")
     messages = [line for line in (done.out + done.err).splitlines() if line not in lines(done)]
     assert [line for line in messages if len(line) > 160] == []
