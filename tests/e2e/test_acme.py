@@ -162,5 +162,6 @@ async def test_routes_take_over_from_the_stacks_own_proxy(tmp_path):
         await deploy(proxy=proxy)
         assert (await deploy(shop=shop)).count(f"port {http}: address already in use by service s_proxy;") == 1
         await until(has_failed, what="the first order has failed")
-        assert "Warning" not in await deploy("--prune", shop=shop)
+        warnings = [line for line in (await deploy("--prune", shop=shop)).splitlines() if "Warning" in line]
+        assert warnings == [f"Warning: this deploy removes port {http}/tcp of s_proxy"]
         assert await served_certificate(node.address, https, "shop.test", context)

@@ -134,6 +134,11 @@ async def test_invalid_join_tokens_are_rejected(swarm: Swarm, stranger: Node) ->
     assert len(await swarm.client.nodes.list()) == 2
 
 
+async def test_logs_of_something_that_is_no_container_points_to_service_logs(swarm: Swarm) -> None:
+    done = await swarm.manager.cli("logs", "web", check=False)
+    assert (done.status, "`swarmpy service logs web`" in done.err) == (1, True)
+
+
 async def test_joining_a_non_manager_address_fails(swarm: Swarm, stranger: Node) -> None:
     token = (await swarm.join_tokens()).worker
     error = await refusal(stranger.client.node.join("127.0.0.1:1", token))

@@ -98,6 +98,8 @@ async def test_an_expired_login_is_an_issue_until_it_is_renewed():
             assert await affected_after(POLL_INTERVAL_S) == []
             assert await affected_after(RECHECK_INTERVAL_S) == ["api", "web"]
             assert await affected_after(RECHECK_INTERVAL_S) == ["api", "web"]
+            fixes = [issue.fix for issue in findings().issues]
+            assert all("on a schedule" in fix and "image push --swarm" in fix for fix in fixes), "a login may not last"
             await deploy("web", replace(LOGIN, password="new"))
             assert await affected_after(POLL_INTERVAL_S) == ["api"]
         assert outcomes == []
