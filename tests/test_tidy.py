@@ -129,6 +129,7 @@ PURE: Final = (
     "manager/alerts/advice.py",
     "manager/deploys/adoptions.py",
     "manager/alerts/backups.py",
+    "manager/alerts/clones.py",
     "manager/alerts/dns_zones.py",
     "manager/alerts/error_streaks.py",
     "manager/alerts/issues.py",

@@ -90,7 +90,7 @@ class Worker:
                 log.info("worker_started", socket=str(self._node_env.node_socket))
         except asyncio.CancelledError:
             identity = self._membership.identity
-            if identity is not None and not identity.is_locked:
+            if identity is not None and not identity.is_locked and not identity.clone_id:
                 await announce_restart(self._node_env.state_dir, identity, self._clock)
             raise
 

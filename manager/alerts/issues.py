@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.manager.alerts import advice, programs, shortages
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.clocks import clock_issues
+from swarmpy.manager.alerts.clones import clone_issues
 from swarmpy.manager.alerts.deploys import adoption_issues, deploy_issues
 from swarmpy.manager.alerts.dns_zones import zone_issues
 from swarmpy.manager.alerts.error_streaks import ServerErrors
@@ -159,7 +160,7 @@ def find_issues(
         _record(findings, "service", service, _check_tasks(view, service, down, own_waits, now))
     _record_server_errors(findings, view, server_errors or {}, now)
     _record_unsaved_files(findings, view, reports)
-    findings.issues += (*network_issues(view, waits), *adoption_issues(view), *subnet_issues(view))
+    findings.issues += (*network_issues(view, waits), *adoption_issues(view), *subnet_issues(view), *clone_issues(view))
     findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
     findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
     _record_clocks(findings, view, clock_offsets)

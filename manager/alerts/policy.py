@@ -11,6 +11,7 @@ from swarmpy.model.issues import ClusterIssue, Condition, issue_key
 
 ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.NODE_DOWN: 0.0,
+    Condition.NODE_CLONED: 0.0,
     Condition.NETWORK_SUSPECTED: 0.0,
     Condition.MANAGER_UNREACHABLE: 30.0,
     Condition.DISK_USAGE: 0.0,

@@ -26,6 +26,7 @@ from swarmpy.manager.volumes.data_moves import inherited_claims, node_warnings, 
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.access import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
+from swarmpy.model.clones import keep_machine
 from swarmpy.model.node import DrainImpact, Node, NodeAbsence, NodeSpec, with_spec
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeRole
@@ -102,6 +103,13 @@ class NodesApi:
             return tx.update(NODES, with_spec(node, spec, revision=tx.revision, now_s=now_s))
 
         return await self._store.update(change, request_id=request_id)
+
+    async def keep_machine(self, ref: str, machine: str, request_id: str) -> Node:
+        """Choose which of a node's cloned machines is the node; see `clones.keep_machine`."""
+        now_s = self._clock.now()
+        return await self._store.update(
+            lambda tx: tx.update(NODES, keep_machine(find_node(tx, ref), machine, now_s)), request_id=request_id
+        )
 
     async def set_absence(self, ref: str, absence: NodeAbsence, request_id: str) -> Sequence[str]:
         """Change why a node counts as down; see `absences.set_absence`."""

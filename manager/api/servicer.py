@@ -185,8 +185,11 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.GetNodeResponse(node=_node_to_proto(self._nodes.get(request.ref)))
 
     async def UpdateNode(self, request: pb.UpdateNodeRequest, context: Any) -> pb.UpdateNodeResponse:
-        spec = from_proto(request.spec, NodeSpec)
-        node = await self._nodes.update(request.node_id, request.version, spec, checked_request_id(request))
+        if request.keep_machine:
+            node = await self._nodes.keep_machine(request.node_id, request.keep_machine, checked_request_id(request))
+        else:
+            spec = from_proto(request.spec, NodeSpec)
+            node = await self._nodes.update(request.node_id, request.version, spec, checked_request_id(request))
         return pb.UpdateNodeResponse(node=_node_to_proto(node))
 
     async def RemoveNode(self, request: pb.RemoveNodeRequest, context: Any) -> pb.RemoveNodeResponse:

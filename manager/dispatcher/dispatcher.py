@@ -14,6 +14,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed, precondition
 from swarmpy.manager.dispatcher.assignments import TaskTemplateCache, tasks_with_new_restart_policy
+from swarmpy.manager.dispatcher.clones import refused_error
 from swarmpy.manager.dispatcher.drain import AppliedRevisionTracker
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.dispatcher.elections import ElectionHold
@@ -48,6 +49,7 @@ from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.manager.volumes.image_volumes import tasks_to_resend
 from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model.absence import node_absence
+from swarmpy.model.clones import is_refused
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.node import AbsenceCause, Node, client_addresses
 from swarmpy.model.route_status import EdgeNodeStatus
@@ -148,6 +150,11 @@ class Dispatcher:
     def _not_leader_error(self, message: str) -> NotLeaderError:
         return NotLeaderError(message, self._leader_addr(), self.managers())
 
+    def require_leader(self) -> None:
+        """Raise NOT_LEADER unless this manager is the leader, and accepts sessions."""
+        if self._watch is None:
+            raise self._not_leader_error("this manager is not the leader: try another one")
+
     def get_session(self, node_id: str) -> WorkerSession | None:
         return self._sessions.get(node_id)
 
@@ -162,11 +169,12 @@ class Dispatcher:
             SwarmError: NOT_LEADER, this manager is not (yet) the leader; NODE_REMOVED, there is no such node;
                 UNAVAILABLE, another machine is connected as that node.
         """
-        if self._watch is None:
-            raise self._not_leader_error("this manager is not the leader: try another one")
+        self.require_leader()
         node = self._store.view().get(NODES, session.node_id)
         if node is None:
             raise node_removed()
+        if is_refused(node, session.boot_id):
+            raise refused_error(node)
         older = self._sessions.get(session.node_id)
         if older is not None:
             older.supersede(session, node, self._clock.monotonic())
@@ -466,6 +474,9 @@ class Dispatcher:
                 self._rate_limiter.mark_dirty(self._sessions[task.node_id], task.id, is_urgent=True)
 
     def _handle_node_change(self, change: RowChange[Node]) -> None:
+        session = self._sessions.get(change.id)
+        if session is not None and change.after is not None and is_refused(change.after, session.boot_id):
+            self._end_session(change.id, refused_error(change.after))
         if change.after is None:
             self._orphans.removed.add(change.id)
             self._end_session(change.id, node_removed())
@@ -614,8 +625,7 @@ class Dispatcher:
         Raises:
             SwarmError: NOT_LEADER, this manager is not (yet) the leader.
         """
-        if self._watch is None:
-            raise self._not_leader_error("this manager is not the leader: try another one")
+        self.require_leader()
         self._end_session(node_id, SwarmError(Code.UNAVAILABLE, "the node announced a restart: reconnect"))
         self._heartbeats.expect_restart(node_id, self._clock.monotonic(), self.heartbeat_period_s)
         now_s = self._clock.now()

@@ -16,7 +16,9 @@ from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, node_removed
 from swarmpy.ids import RandomBytes, new_id
+from swarmpy.manager.dispatcher.clones import CloneGuard
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
+from swarmpy.manager.dispatcher.handshake import Handshake
 from swarmpy.manager.dispatcher.hostnames import record_hostname
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.mesh import checked_address, checked_report, source_address, with_mesh_session
@@ -28,6 +30,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level, find_cluster
 from swarmpy.manager.volumes.reports import report_from_proto
 from swarmpy.model import features
+from swarmpy.model.clones import former_boots
 from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
 from swarmpy.model.states import NodeState
@@ -91,6 +94,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._stats = stats
         self._on_version_sample = on_version_sample
         self._wake = wake
+        self._clones = CloneGuard(store, clock, dispatcher.get_session)
         self._large_updates = asyncio.Semaphore(MAX_CONCURRENT_LARGE_UPDATES)
 
     async def Session(self, request_iterator: AsyncIterator[pb.WorkerMessage], context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler, which the stub does not know
@@ -98,6 +102,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         name = self._peer(context)
         hello = await _read_hello(request_iterator)
         await self._dispatcher.election.wait()
+        self._dispatcher.require_leader()
+        await self._clones.admit(Handshake(name.node_id, hello, request_iterator, context.write))
         session = await self._open_session(name, hello, context)
         try:
             await context.write(self._welcome(session, name))
@@ -258,6 +264,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             await self._dispatcher.update_node(session.node_id, features.ROOT_ROTATION, security=security)
         elif kind == "name_answer":
             session.deliver_dns_response(message.name_answer)
+        elif kind == "probe_reply":
+            session.deliver_probe_reply(message.probe_reply)
         elif kind == "tunnel_result":
             session.deliver_tunnel_result(message.tunnel_result)
         elif kind == "stats" and self._stats is not None:
@@ -352,6 +360,7 @@ def _register_node(
             data_addr=hello.data_addr,
             boot_id=hello.boot_id,
             manager=_updated_manager_status(node.manager, hello),
+            former_boot_ids=former_boots(node, hello.boot_id) if level >= features.CLONES else (),
         )
         registered = with_mesh_session(find_cluster(tx), node, registered, source)
         if registered != node:

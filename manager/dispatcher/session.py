@@ -7,8 +7,10 @@ message queue. A slow worker thus costs bounded memory and gets the latest state
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections import deque
 from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Final, cast
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
@@ -23,6 +25,7 @@ from swarmpy.manager.policy.network_requirements import has_container_on_encrypt
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model import features
+from swarmpy.model.clones import is_refused
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.firewall import FirewallSettings
 from swarmpy.model.logs.settings import LogSettings
@@ -97,6 +100,9 @@ class WorkerSession:
         self._unsent_queries: deque[str] = deque()
         self._tunnel_results: dict[str, asyncio.Future[pb.TunnelResult | None]] = {}
         self._unsent_tunnels: dict[str, pb.TunnelRequest] = {}
+        self._probe_ids = itertools.count(1)
+        self._probes: dict[int, asyncio.Event] = {}
+        self._probe_sent = 0
         self._log_settings_sent: LogSettings | None = None
         self._firewall_sent: FirewallSettings | None = None
         self._wake = asyncio.Event()
@@ -208,6 +214,28 @@ class WorkerSession:
             if not waiting.done():
                 waiting.set_result(None)
 
+    @property
+    def alive_until_s(self) -> float:
+        """The monotonic time until which the worker's machine cannot have rebooted, given its last heartbeat."""
+        return self.last_heartbeat_s + LIVENESS_HEARTBEATS * self.heartbeat_period_s
+
+    @contextmanager
+    def probe(self) -> Iterator[asyncio.Event]:
+        """Send a probe, and provide an event that is set when the worker has replied."""
+        probe_id = next(self._probe_ids)
+        self._probes[probe_id] = asyncio.Event()
+        self._wake.set()
+        try:
+            yield self._probes[probe_id]
+        finally:
+            del self._probes[probe_id]
+
+    def deliver_probe_reply(self, reply: pb.ProbeReply) -> None:
+        """Record a reply, which also answers all earlier probes."""
+        for probe_id, replied in self._probes.items():
+            if probe_id <= reply.id:
+                replied.set()
+
     def supersede(self, newer: WorkerSession, node: Node, now_s: float) -> None:
         """End this session because the node has opened a newer one.
 
@@ -215,10 +243,7 @@ class WorkerSession:
             SwarmError: UNAVAILABLE, the newer session is from a clone of a machine that is still connected. The two
                 would otherwise keep replacing each other's sessions.
         """
-        if (
-            newer.boot_id != self.boot_id
-            and now_s - self.last_heartbeat_s < LIVENESS_HEARTBEATS * self.heartbeat_period_s
-        ):
+        if newer.boot_id != self.boot_id and now_s < self.alive_until_s and not is_refused(node, self.boot_id):
             raise SwarmError(
                 Code.UNAVAILABLE,
                 f"another machine is connected as this node, {node.name} at {node.addr}: if this one is a clone of it, "
@@ -272,6 +297,9 @@ class WorkerSession:
         if (ack := self._heartbeat_ack) is not None:
             self._heartbeat_ack = None
             yield pb.ManagerMessage(heartbeat_ack=ack)
+        if (probe_id := max(self._probes, default=0)) > self._probe_sent:
+            self._probe_sent = probe_id
+            yield pb.ManagerMessage(probe=pb.Probe(id=probe_id))
         if self._acknowledged > self._ack_sent:
             self._ack_sent = self._acknowledged
             yield pb.ManagerMessage(status_ack=pb.StatusAck(sequence=self._ack_sent))

@@ -46,6 +46,12 @@ def confirm_off(view: StoreView, node: Node) -> Remedy:
     return Remedy(("node", "confirm-off", node_ref(view, node)), description)
 
 
+def keep_machine(view: StoreView, node: Node, machine: str, *, is_clone: bool) -> Remedy:
+    command = ("node", "update", "--keep-machine", machine, node_ref(view, node))
+    description = f"switch to the machine at {machine} and its data" if is_clone else f"keep the machine at {machine}"
+    return Remedy(command, description, gives_up_data=is_clone)
+
+
 def restart(service: str) -> Remedy:
     return Remedy(("service", "restart", "--detach", service), "restart the service's tasks")
 

@@ -162,7 +162,7 @@ def _sole_manager_row(known: Node | None, founder: RecoveringManagerInfo, member
     )
     if known is not None:
         spec = msgspec.structs.replace(known.spec, role=NodeRole.MANAGER)
-        return msgspec.structs.replace(_clear_boot_id(known), spec=spec, manager=status, updated_at=now_s)
+        return msgspec.structs.replace(_clear_boot_id(known), spec=spec, manager=status, clones=(), updated_at=now_s)
     if not founder.hostname:
         raise precondition("the swarm state on this node does not include this node: it was removed from the swarm")
     return Node(

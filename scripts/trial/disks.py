@@ -23,6 +23,7 @@ _EXT4_GOING_FLAGS_NOLOGFLUSH: Final = 2
 # Freezes a file system for $2 seconds. `read` also returns if the caller dies, so the disk is always thawed. Otherwise
 # the host's processes would stay blocked, and could not be killed.
 _STALL: Final = 'fsfreeze --freeze "$1" && { read -t "$2"; fsfreeze --unfreeze "$1"; }'
+_SNAPSHOT: Final = 'fsfreeze --freeze "$1" && { cp "$2" "$3"; status=$?; fsfreeze --unfreeze "$1"; exit $status; }'
 
 
 @dataclass(frozen=True)
@@ -55,6 +56,23 @@ class Disk:
         """Discard all writes that have not reached the device. The file system fails until it is mounted again."""
         with self._open_root() as root:
             fcntl.ioctl(root, _EXT4_IOC_SHUTDOWN, struct.pack("I", _EXT4_GOING_FLAGS_NOLOGFLUSH))
+
+    def snapshot(self, image: Path) -> None:
+        """Copy the running file system to `image`, as a provider's snapshot does."""
+        with self._open_root() as root:
+            subprocess.run(
+                ("bash", "-c", _SNAPSHOT, "bash", f"/dev/fd/{root}", self.image, image),
+                pass_fds=[root],
+                env={"PATH": os.environ["PATH"]},  # as for a stall, so that cleanup does not kill it before it thaws
+                start_new_session=True,
+                check=True,
+            )
+
+    def restore(self, image: Path) -> None:
+        """Replace the file system with a snapshot, which is used up. The host must be off."""
+        self.unmount()
+        image.replace(self.image)
+        self.mount()
 
     async def stall(self, duration_s: float) -> None:
         """Block all writes for a while."""

@@ -93,6 +93,19 @@ class Hosts(Cluster):
     def disk(self, node: Node) -> Disk:
         return Disk(self._images / node.state_dir.name, node.state_dir)
 
+    async def snapshot(self, node: Node) -> Path:
+        """Return a new snapshot of a host's disk, for `Disk.restore`."""
+        image = self._images / f"snapshot-{uuid.uuid4().hex}"
+        await asyncio.to_thread(self.disk(node).snapshot, image)
+        return image
+
+    async def boot_clone(self, node: Node) -> Node:
+        """Boot a copy of a host's disk on a new host."""
+        clone = self.new_node()
+        self.disk(clone).restore(await self.snapshot(node))
+        await self.power_on(clone)
+        return clone
+
     def unplug(self, node: Node) -> None:
         """Disconnect a host from the network, without its peers being notified."""
         self._namespaces.unplug(self._number(node))

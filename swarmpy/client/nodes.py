@@ -10,7 +10,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import NodeFilter
-from swarmpy.errors import Code
+from swarmpy.errors import Code, invalid, precondition
 from swarmpy.model.absence import node_absence
 from swarmpy.model.node import AbsenceCause, DrainImpact, Node, NodeAbsence, NodeSpec
 from swarmpy.rpc.convert import fill, from_proto, unpack
@@ -81,6 +81,19 @@ class Nodes:
         fill(request.spec, spec)
         response = await self._call(self._stub.UpdateNode, request, timeout_s)
         return from_proto(response.node, Node)
+
+    async def keep_machine(self, node: Node, machine: str, *, timeout_s: float | None = None) -> Node:
+        """Choose which of a node's cloned machines is the node, by its address or id. The others run nothing.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if the node has no clone, or is a manager and `machine` is its clone.
+        """
+        if not node.clones:  # this includes every older manager, which would ignore the choice
+            raise precondition(f"node {node.name} has no clone, so there is no machine to choose")
+        if not machine:
+            raise invalid("the machine to keep is empty: use its address")
+        request = pb.UpdateNodeRequest(request_id=self._call.request_id(), node_id=node.id, keep_machine=machine)
+        return from_proto((await self._call(self._stub.UpdateNode, request, timeout_s)).node, Node)
 
     async def drain_impact(
         self, ref: str, *, move_volumes: bool = False, timeout_s: float | None = None

@@ -328,6 +328,9 @@ SECOND_TRIES: Final = 12
 RUN_VARIABLES: Final = 12
 """Minimum feature level for the environment variables of `service run`."""
 
+CLONES: Final = 12
+"""Minimum feature level for recording a node's earlier boots, and the other machines that have its identity."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

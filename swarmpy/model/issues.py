@@ -23,6 +23,7 @@ class Condition(enum.StrEnum):
 
     NODE_DOWN = "node_down"
     NODE_REJOINED = "node_rejoined"
+    NODE_CLONED = "node_cloned"
     NETWORK_SUSPECTED = "network_suspected"
     MANAGER_UNREACHABLE = "manager_unreachable"
     DISK_USAGE = "disk_usage"

@@ -237,6 +237,27 @@ class NodeAbsence(Model, frozen=True):
     cause: AbsenceCause = AbsenceCause.SILENT
 
 
+class CloneState(enum.StrEnum):
+    """What an admin has decided about a clone. A clone runs nothing unless it is KEPT."""
+
+    UNDECIDED = "undecided"
+    REJECTED = "rejected"
+    KEPT = "kept"
+
+
+class NodeClone(Model, frozen=True):
+    """A second machine with a node's identity.
+
+    `id` is the boot id that the machine had when it was refused, at the Unix time `since`. The machine stores that id,
+    so it is recognized after a reboot.
+    """
+
+    id: str
+    addr: str = ""
+    since: float = 0.0
+    state: CloneState = CloneState.UNDECIDED
+
+
 class NodeSilences(Model, frozen=True):
     """The nodes that are silent but not yet marked down. It is stored so that a new leader can continue the timers.
 
@@ -262,6 +283,7 @@ class Node(Model, frozen=True):
     The dispatcher also writes `former_hostnames`, case-folded and newest first, which constraints still match.
     `reboot` is set from the request for a reboot until its end. The dispatcher sets `absence` while the node is down
     (feature level 11), and the API changes its cause for an admin; read it through `swarmpy.model.absence`.
+    The dispatcher writes `former_boot_ids`, newest first, and adds to `clones`; the API sets their states (level 12).
 
     In a swarm with a mesh, the leader's mesh loops write `mesh`, and the dispatcher writes `observed_addr`, the
     source address of the node's session.
@@ -288,6 +310,8 @@ class Node(Model, frozen=True):
     observed_addr: str = ""
     former_hostnames: tuple[str, ...] = ()
     absence: NodeAbsence | None = None
+    former_boot_ids: tuple[str, ...] = ()
+    clones: tuple[NodeClone, ...] = ()
 
     @property
     def role(self) -> NodeRole:

@@ -39,6 +39,7 @@ class Identity(Model, frozen=True):
         valid_from: the start of the certificate's validity; None for `BACKDATE_S` before `issued_at`.
         issuer: the digest of the root that issued the certificate; empty for the trusted root.
         sealed_key: on a locked node, the private key encrypted with the node key; it replaces `key_pem` on disk.
+        clone_id: set while the managers refuse this machine as a clone. It then runs no task and no manager.
     """
 
     cluster_id: str
@@ -58,6 +59,7 @@ class Identity(Model, frozen=True):
     former_addrs: tuple[str, ...] = ()
     contact_addr: str = ""
     valid_from: float | None = None
+    clone_id: str = ""
 
     @property
     def name(self) -> CertificateSubject:

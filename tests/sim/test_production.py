@@ -14,6 +14,7 @@ import pytest
 from tests.sim.production.bugs import BUGS
 from tests.sim.production.exemptions import EXEMPT_METHODS, writing_methods
 from tests.sim.production.simulation import (
+    COPY_SEEDS,
     DIRECTORY_SEEDS,
     FIRST_CUT_SEED,
     FIRST_OUTAGE_SEED,
@@ -34,12 +35,14 @@ FIXED_SEEDS = (
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 15),
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 6),
     *DIRECTORY_SEEDS[:4],
+    *COPY_SEEDS[:6],
     *REGRESSION_SEEDS,
 )
 SOAK_SEEDS = (
     *range(FIRST_CUT_SEED + 100),
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 400),
     *DIRECTORY_SEEDS[:100],
+    *COPY_SEEDS[:100],
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 200),
 )
 if "SWARMPY_SEED" in os.environ:

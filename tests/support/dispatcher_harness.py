@@ -115,6 +115,7 @@ class ScriptedWorker:
         edge: bool = False,
         firewall_problems: tuple[str, ...] = (),
         program_faults: tuple[ProgramFault, ...] = (),
+        **fields: Any,
     ) -> None:
         capabilities = (Capability.PROCESS, *((Capability.DATA_PLANE,) if plane else ()))
         capabilities += (Capability.EDGE,) if edge else ()
@@ -135,6 +136,7 @@ class ScriptedWorker:
             boot_id=boot_id,
             reports=reports,
             endpoints_applied=pb.EndpointsApplied(revision=applied, busy=busy),
+            **fields,
         )
         await self.send(hello=message)
         if welcome:

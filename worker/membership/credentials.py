@@ -71,6 +71,11 @@ class NodeCredentials:
     def save_managers(self, managers: Sequence[str]) -> None:
         self._save(msgspec.structs.replace(self.identity, managers=tuple(managers), contact_addr=""))
 
+    def save_clone_id(self, clone_id: str) -> None:
+        """Record that this machine is refused as a clone or, with an empty id, that it is no longer refused."""
+        if clone_id != self.identity.clone_id:
+            self._save(msgspec.structs.replace(self.identity, clone_id=clone_id))
+
     def on_role(self, assigned: AssignedRole) -> None:
         """Handle the role that the leader has assigned to this node.
 
@@ -110,7 +115,7 @@ class NodeCredentials:
 
     async def _save_renewed(self, identity: Identity) -> None:
         before = self.identity
-        self._save(identity)
+        self._save(msgspec.structs.replace(identity, clone_id=before.clone_id))  # it may have changed meanwhile
         self._apply_security()
         await self._on_renewed(before, identity)
 

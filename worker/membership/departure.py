@@ -3,15 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
-from types import MappingProxyType
-from typing import Any, Final
-
-import msgspec
+from collections.abc import Callable
+from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.model.endpoints import ENCODER, EndpointsUpdate
-from swarmpy.model.states import TaskState
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.membership.description import NodeDescriber
 from swarmpy.worker.runtime import TaskRuntime
@@ -22,9 +18,6 @@ REMOVE_TASKS_TIMEOUT_S: Final = 60.0
 POLL_INTERVAL_S: Final = 0.05
 WITHDRAWAL_TIMEOUT_S: Final = 3.0
 """How long a node that is shutting down waits for the managers to take its tasks out of service."""
-SHUTDOWN_FIELDS: Final[Mapping[str, Any]] = MappingProxyType(
-    {"desired_state": TaskState.SHUTDOWN, "desired_reason": "the node is shutting down"}
-)
 NOTIFY_TIMEOUT_S: Final = 2.0
 """How long a leaving node tries to notify its manager before it continues anyway."""
 
@@ -87,10 +80,7 @@ class NodeDeparture:
         local_stop_s = self._clock.monotonic() + (WITHDRAWAL_TIMEOUT_S if self._session.connected_to else 0.0)
         while (left := self._live_tasks()) and self._clock.monotonic() < until_s:
             if self._clock.monotonic() >= local_stop_s:
-                desired = (task for task in left if not task.must_stop)
-                self._runner.apply(
-                    AssignmentChanges(put=tuple(msgspec.structs.replace(task, **SHUTDOWN_FIELDS) for task in desired))
-                )
+                self._runner.shut_down([task.id for task in left], "the node is shutting down")
             await self._clock.sleep(POLL_INTERVAL_S)
         return tuple(task.name for task in left)
 

@@ -34,7 +34,7 @@ class IdentityStore:
         self._state_dir, self._clock = state_dir, clock
         self._stored: node_key.StoredKey | None = None
         self._key = b""
-        self._node_id = ""
+        self._node_id = self._former_manager_addr = ""
         self._key_changed = asyncio.Event()
 
     @property
@@ -58,12 +58,22 @@ class IdentityStore:
         identity = with_node_address(found, addr)
         if identity.advertise_addr != found.advertise_addr:
             log.info("node_address_changed", before=found.advertise_addr, now=identity.advertise_addr)
+        if found.node_addr not in ("", addr) and found.managers == (found.advertise_addr,):
+            self._former_manager_addr = found.dial_address(found.advertise_addr)
         if identity is not found:
             try:
                 self.save(identity)
             except SwarmError as error:
                 log.warning("node_address_save_failed", reason=error.message)  # the next start tries again
         return identity
+
+    def take_former_manager_addr(self) -> str:
+        """Return, once, where the swarm's only manager listened if this node is that manager and has just moved.
+
+        If a manager still responds there, this machine is a clone of it. No other node could notice that.
+        """
+        address, self._former_manager_addr = self._former_manager_addr, ""
+        return address
 
     def save(self, identity: Identity) -> None:
         """Store the identity, with its key encrypted if autolock is on. Raise `SwarmError` on a disk error."""

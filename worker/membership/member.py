@@ -122,7 +122,7 @@ class ClusterComponents:
         tasks_dir = self._node_env.state_dir / "tasks"
         measure = partial(measure_consumers, runtime.runner, tasks_dir, runtime.containers, runtime.processes)
         self._disk_consumers = DiskConsumerFinder(measure, clock)
-        self.session = self._make_session(rng, runtime)
+        self.session = self._make_session(rng, runtime, "" if identity.is_locked else keys.take_former_manager_addr())
         self.departure = NodeDeparture(runtime, self.session, self.endpoints, self.describer, self._removed, clock)
 
     @property
@@ -146,7 +146,7 @@ class ClusterComponents:
         contacted = ContactedPeers(self._node_env.state_dir / "run" / "contacted-peers")
         return PeerMonitor(node_id, source, PeerProber, contacted, self._clock, self._on_unreachable_nodes)
 
-    def _make_session(self, rng: random.Random, runtime: TaskRuntime) -> Session:
+    def _make_session(self, rng: random.Random, runtime: TaskRuntime, first_address: str) -> Session:
         # Each of these may be a separate file system.
         directories = [self._node_env.state_dir / name for name in ("", "tasks", "volumes", "containerd/root")]
         reader = NodeUsageReader(runtime.runner, runtime.cgroups.task_directories, directories, self._clock)
@@ -165,6 +165,7 @@ class ClusterComponents:
                 node_id=self.credentials.identity.node_id,
                 manager_addr=self.credentials.manager_addr,
                 feature_level=self._node_env.feature_level,
+                clone_id=lambda: self.credentials.identity.clone_id,
             ),
             managers=self.credentials.identity.managers,
             callbacks=SessionCallbacks(
@@ -180,6 +181,7 @@ class ClusterComponents:
                 firewall=lambda settings: self.firewall.configure(runtime.with_own_data_path_port(settings)),
                 removed=self._removed.set,
                 cloned=runtime.mesh.pause,
+                clone_id=self.credentials.save_clone_id,
             ),
             dial_blocking=self.credentials.dial_blocking,
             sampler=StatsSampler(
@@ -191,6 +193,7 @@ class ClusterComponents:
                 self._add_findings,
             ),
             take_version_counts=self.edge.take_version_counts,
+            first_address=first_address,
         )
 
     def _add_findings(self, report: StatsReport) -> StatsReport:
@@ -271,6 +274,7 @@ class ClusterComponents:
         self.firewall.wake()
 
     def _session_opened(self) -> None:
+        self.credentials.save_clone_id("")
         self.edge.on_session_start()
         if self._runtime.api is not None:
             self._runtime.api.attacher.resend_attachments()
@@ -298,6 +302,12 @@ class ClusterComponents:
             return None
         if self.session.removal.is_reported:
             return node_removed()  # the last error may come from a follower that has not learned of the removal
+        if self.credentials.identity.clone_id:
+            return precondition(
+                "another machine is connected as this node, so this clone runs nothing: choose one of them as `swarmpy "
+                "alert issues` on a manager shows, or run `swarmpy swarm leave` here and join again",
+                Reason.NODE_CLONED,
+            )
         if not is_local_address(addr := self._node_env.addr):
             return precondition(f"this machine has lost its address {addr}: {LOST_ADDRESS_FIX.format(flag='--addr')}")
         identity = self.credentials.identity

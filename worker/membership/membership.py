@@ -116,7 +116,7 @@ class Membership:
 
     async def _run_member(self, identity: Identity) -> None:
         """Run a `ClusterComponents` for this identity until the membership changes."""
-        reconciler = ManagerRoleReconciler(self._manager, self._role, self._clock, self._lock)
+        reconciler = ManagerRoleReconciler(self._manager, self._role, self._clock, self._lock, self._is_clone)
         role_watch = ManagerRejoinWatcher(self._clock, self._manager.member_id, reconciler.request_rejoin)
 
         async def renewed(before: Identity, after: Identity) -> None:
@@ -124,7 +124,12 @@ class Membership:
                 log.info("promoted" if after.role is NodeRole.MANAGER else "demoted")
                 reconciler.trigger()
 
-        self.member = self._make_member(identity, self._save_identity, renewed, role_watch, self._keys)
+        def save(changed: Identity) -> None:
+            if bool(changed.clone_id) != self._is_clone():
+                reconciler.trigger()
+            self._save_identity(changed)
+
+        self.member = self._make_member(identity, save, renewed, role_watch, self._keys)
         try:
             async with asyncio.TaskGroup() as group:
                 running = [group.create_task(component.run()) for component in (self.member, reconciler, self._keys)]
@@ -307,7 +312,7 @@ class Membership:
                 return
             self._update_addresses(identity)
             self._changed.set()
-            if identity.role is NodeRole.MANAGER:
+            if identity.role is NodeRole.MANAGER and not identity.clone_id:
                 await self._manager.restart()
 
     async def leave(self, *, force: bool) -> None:
@@ -326,7 +331,8 @@ class Membership:
             raise precondition("This node is not part of a swarm", Reason.NOT_IN_SWARM)
         if identity.is_locked and not force:
             raise locked()
-        if identity.role is NodeRole.MANAGER and not identity.is_locked:
+        # A clone must not leave the Raft group, since that would remove the original.
+        if identity.role is NodeRole.MANAGER and not identity.is_locked and not identity.clone_id:
             await self._leave_raft_group(identity, force=force)
         if self.member is not None:
             try:
@@ -395,13 +401,13 @@ class Membership:
             if before.is_locked:
                 raise locked()
             warning = await self._recovery.check_no_leader()
-            identity = with_addresses(before, addresses, self._node_env)
+            identity = msgspec.structs.replace(with_addresses(before, addresses, self._node_env), clone_id="")
             try:
                 self._update_addresses(identity)
                 kept = await self._recovery.force()
             except BaseException:
                 self._update_addresses(before)
-                await self._manager.restart()
+                await (self._manager.stop() if before.clone_id else self._manager.restart())
                 raise
             return identity, ((warning,) if warning else ()) + kept
 
@@ -481,6 +487,9 @@ class Membership:
             return  # a late update from a previous membership
         self._identity = identity
         self._keys.save(identity)
+
+    def _is_clone(self) -> bool:
+        return self._identity is not None and bool(self._identity.clone_id)
 
     def _role(self) -> NodeRole:
         return self._identity.role if self._identity is not None else NodeRole.WORKER

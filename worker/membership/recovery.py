@@ -74,6 +74,7 @@ class ClusterRecovery:
         order = RecoveryOrder(id=new_id(self._random_bytes), kind=RecoveryKind.FORCE)
         self._write_order(order)
         try:
+            await self._manager.run()  # a clone's manager is stopped
             await self._manager.restart()
             return await self._wait_for_report(order)
         finally:

@@ -23,6 +23,9 @@ class ManagerControl(Protocol):
     async def run(self) -> None:
         """Start the manager if it is not running, without waiting for it."""
 
+    async def stop(self) -> None:
+        """Stop the manager, and keep its state."""
+
     async def erase(self) -> None:
         """Stop the manager and delete any state that it has stored."""
 
@@ -35,15 +38,24 @@ class ManagerRoleReconciler:
     Args:
         role: returns the role in the node's certificate.
         lock: held while reconciling; shared with all other code that starts or stops the manager.
+        is_clone: returns whether this machine is refused as a clone, and so must run no manager.
     """
 
-    def __init__(self, manager: ManagerControl, role: Callable[[], NodeRole], clock: Clock, lock: asyncio.Lock) -> None:
+    def __init__(
+        self,
+        manager: ManagerControl,
+        role: Callable[[], NodeRole],
+        clock: Clock,
+        lock: asyncio.Lock,
+        is_clone: Callable[[], bool] = lambda: False,
+    ) -> None:
+        self._is_clone = is_clone
         self._manager, self._role, self._clock, self._lock = manager, role, clock, lock
         self._changed = asyncio.Event()
         self._must_rejoin = False
 
     def trigger(self) -> None:
-        """Trigger a reconcile pass after the certificate has changed."""
+        """Trigger a reconcile pass after the certificate has changed, or the machine's status as a clone."""
         self._changed.set()
 
     def request_rejoin(self) -> None:
@@ -70,4 +82,4 @@ class ManagerRoleReconciler:
             await self._manager.erase()
             self._must_rejoin = False
         if is_manager:
-            await self._manager.run()
+            await (self._manager.stop() if self._is_clone() else self._manager.run())

@@ -27,6 +27,7 @@ class SessionHelloInfo:
         node_id: this node's ID in the cluster.
         manager_addr: returns `host:port` of this node's manager, or an empty string if it runs none.
         feature_level: the store feature level that this manager supports.
+        clone_id: returns the id under which this machine was refused as a clone, or an empty string.
     """
 
     describe: Callable[[], Awaitable[NodeDescription]]
@@ -36,6 +37,7 @@ class SessionHelloInfo:
     node_id: str = ""
     manager_addr: Callable[[], str] = lambda: ""
     feature_level: int = 0
+    clone_id: Callable[[], str] = lambda: ""
 
 
 @dataclass(frozen=True)
@@ -74,6 +76,7 @@ class SessionCallbacks:
         firewall: the settings for the host's firewall; never sent in a swarm that has not managed its firewalls.
         removed: the managers have confirmed that the node was removed from the cluster; may be called repeatedly.
         cloned: the managers have refused a session because another machine is connected as this node.
+        clone_id: the managers have found that this machine is a clone. The id is to be stored, and sent in each hello.
     """
 
     opened: Callable[[], None]
@@ -88,3 +91,4 @@ class SessionCallbacks:
     firewall: Callable[[FirewallSettings], None]
     removed: Callable[[], None]
     cloned: Callable[[], None]
+    clone_id: Callable[[str], None]

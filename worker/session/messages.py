@@ -103,6 +103,7 @@ def hello(
     applied: tuple[int, Iterable[str]],
     manager_addr: str = "",
     feature_level: int = 0,
+    clone_id: str = "",
 ) -> pb.WorkerMessage:
     """Return a session's first message."""
     return pb.WorkerMessage(
@@ -118,8 +119,14 @@ def hello(
             manager_addr=manager_addr,
             feature_level=feature_level,
             supports_tunnels=True,
+            answers_probes=True,
+            clone_id=clone_id,
         )
     )
+
+
+def probe_reply(probe: pb.Probe) -> pb.WorkerMessage:
+    return pb.WorkerMessage(probe_reply=pb.ProbeReply(id=probe.id))
 
 
 def status_batch(sequence: int, statuses: Mapping[str, TaskStatus]) -> pb.WorkerMessage:

@@ -106,6 +106,11 @@ class Outbox:
         self._responses.append(response)
         self._wake.set()
 
+    def put_probe_reply(self, reply: pb.WorkerMessage) -> None:
+        """Queue the reply to a probe. The leader sends one for each other machine that connects as this node."""
+        self._responses.append(reply)
+        self._wake.set()
+
     def put_tunnel_result(self, result: pb.TunnelResult) -> None:
         """Queue the result of a tunnel request. The managers' limits on tunnels bound this queue."""
         self._responses.append(pb.WorkerMessage(tunnel_result=result))

@@ -121,9 +121,14 @@ class ManagerSelector:
             are asked to relay the session. An election clears it, so that nodes try each new leader directly.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, first: str = "") -> None:
+        """
+        Args:
+            first: an address to try once, before any other.
+        """
         self._index = self._failures = 0
-        self._redirect = self._current = self._leader = self.unreachable_leader = ""
+        self._redirect = first
+        self._current = self._leader = self.unreachable_leader = ""
         self._discovered: tuple[str, ...] = ()
 
     def next(self, managers: Sequence[str]) -> str:
@@ -188,6 +193,7 @@ class Session:
         dial_blocking: Callable[[str], grpc.Channel] | None = None,
         sampler: StatsSampler | None = None,
         take_version_counts: TakeVersionCounts | None = None,
+        first_address: str = "",
     ) -> None:
         """
         Args:
@@ -196,6 +202,7 @@ class Session:
                 disables that thread.
             sampler: produces stats reports for the leader; None sends none.
             take_version_counts: returns request counts per service version since its last call; None sends none.
+            first_address: an address to try once, before those in `managers`.
         """
         self._runner, self._endpoints = runner, endpoints
         self._logs, self._timers = logs, timers
@@ -218,7 +225,7 @@ class Session:
         self._stats: SessionStatsReporter | None = None
         self._versions: VersionCountsReporter | None = None
         self._moved_to: tuple[str, ...] = ()
-        self._selector = ManagerSelector()
+        self._selector = ManagerSelector(first_address)
         self._dialed = self._relayed_leader = ""
         self._backup = BackupHeartbeats(self._other_managers, introduction.boot_id, clock)
         self.managers = tuple(managers)
@@ -385,11 +392,15 @@ class Session:
             applied=self._reported_applied,
             manager_addr=info.manager_addr(),
             feature_level=info.feature_level,
+            clone_id=info.clone_id(),
         )
         async with asyncio.timeout(OPEN_TIMEOUT_S):
-            with contextlib.suppress(asyncio.InvalidStateError):  # the call ended; the read raises the cause
-                await call.write(first)
-            message = await _read(call)
+            message = await _exchange(call, first)
+            while message.WhichOneof("message") == "probe":
+                message = await _exchange(call, messages.probe_reply(message.probe))
+            if message.WhichOneof("message") == "refusal":
+                self._obey(message.refusal)
+                message = await _read(call)  # raises the manager's explanation
         if message.WhichOneof("message") != "welcome":
             raise SwarmError(Code.CORRUPT, "the manager started a session without a welcome message")
         welcome = message.welcome
@@ -405,6 +416,15 @@ class Session:
         self._update_managers(welcome.managers)
         self._callbacks.data_path_port(welcome.data_path_port)
         return welcome
+
+    def _obey(self, refusal: pb.Refusal) -> None:
+        """Do what the leader requires of a node that gets no session. Stopped tasks keep their files and volumes."""
+        if refusal.clone_id:
+            self._runner.shut_down(self._runner.assignments, "another machine serves as this node")
+            self._callbacks.edge(EdgeUpdate(complete=True))
+            self._callbacks.clone_id(refusal.clone_id)
+            # The clone of a swarm's only manager knows only its own address, but must hear of an admin's choice.
+            self._update_managers(tuple(dict.fromkeys((*self.managers, self._dialed))))
 
     async def _serve(self, call: SessionCall, welcome: pb.Welcome, dialer: Dialer) -> SwarmError:
         outbox = Outbox(self._runner.reports, self._timers, heartbeat_s=welcome.heartbeat_period_s)
@@ -477,6 +497,9 @@ class Session:
                 assert self._outbox is not None, "messages are handled only during a session"
                 self._backup.on_ack(message.heartbeat_ack.period_s)
                 self._outbox.heartbeat_s = self._backup.period_s
+            case "probe":
+                assert self._outbox is not None, "messages are handled only during a session"
+                self._outbox.put_probe_reply(messages.probe_reply(message.probe))
             case "status_ack":
                 self._runner.reports.acknowledge(message.status_ack.sequence)
             case "log_subscription":
@@ -555,6 +578,12 @@ async def _read(call: SessionCall) -> pb.ManagerMessage:
         raise SwarmError(Code.UNAVAILABLE, "the manager ended the session")
     assert isinstance(message, pb.ManagerMessage), "the stub decodes only ManagerMessage"
     return message
+
+
+async def _exchange(call: SessionCall, message: pb.WorkerMessage) -> pb.ManagerMessage:
+    with contextlib.suppress(asyncio.InvalidStateError):  # the call ended; the read raises the cause
+        await call.write(message)
+    return await _read(call)
 
 
 async def _write(call: SessionCall, outbox: Outbox) -> None:

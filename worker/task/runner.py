@@ -13,6 +13,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Final, Protocol
 
 import structlog
+from msgspec.structs import replace
 
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
@@ -248,6 +249,13 @@ class TaskRunner:
             if tracked is not None and not tracked.removed:
                 tracked.removed = True
                 self._on_desired_state_change(tracked)
+
+    def shut_down(self, task_ids: Iterable[str], reason: str) -> None:
+        """Stop service tasks without a new assignment from a manager. Unknown and stopping tasks are skipped."""
+        assignments = self.assignments
+        wanted = (task for task_id in task_ids if (task := assignments.get(task_id)) and not task.must_stop)
+        stopped = (replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason) for task in wanted)
+        self.apply(AssignmentChanges(put=tuple(stopped)))
 
     def _name_image_volumes(self, tracked: TrackedTask) -> None:
         if tracked.assignment.reports_image_volumes and tracked.status.pid and self._group is not None:

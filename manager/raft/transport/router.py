@@ -65,6 +65,7 @@ class PeerRouter:
         self._advertised: dict[int, str] = {}  # addresses that members advertised when they last connected
         self._reported: dict[int, str] = {}  # addresses reported by other members; possibly stale
         self._inbound: dict[int, InboundPeerStream] = {}
+        self._ignored: set[InboundPeerStream] = set()  # streams that were opened by a possible clone
 
     def set_peers(self, peers: Mapping[int, RaftPeer]) -> None:
         """Connect to new and moved peers, and disconnect from removed ones."""
@@ -145,12 +146,28 @@ class PeerRouter:
 
     def opened(self, inbound: InboundPeerStream) -> None:
         """Register an inbound stream. It carries the responses to its member until that member uses another stream."""
+        if self._is_from_clone(inbound):
+            _log.warning("raft_peer_has_two_addresses", member=inbound.member_id, ignored=inbound.addr)
+            self._ignored.add(inbound)
+            return
         self._inbound[inbound.member_id] = inbound
         if inbound.member_id in self._links:
             self._set_advertised_address(inbound.member_id, inbound.addr or self._links[inbound.member_id][1].address)
 
+    def _is_from_clone(self, inbound: InboundPeerStream) -> bool:
+        """Return whether a stream's member is still connected, in both directions, at another address.
+
+        A clone of a manager's machine would otherwise vote and acknowledge entries in the original's name. A member
+        that has really moved is heard once the connection to its old address has failed.
+        """
+        current = self._inbound.get(inbound.member_id)
+        if current is None or inbound.addr in ("", current.addr) or not self.is_connected(inbound.member_id):
+            return False
+        return self._links[inbound.member_id][1].address == current.addr
+
     def closed(self, inbound: InboundPeerStream) -> None:
         """Unregister an inbound stream, and report the member as lost if its outbound stream is down too."""
+        self._ignored.discard(inbound)
         if self._inbound.get(inbound.member_id) is inbound:
             del self._inbound[inbound.member_id]
             if not self.is_connected(inbound.member_id):
@@ -158,12 +175,17 @@ class PeerRouter:
 
     def decode_inbound(self, inbound: InboundPeerStream, data: bytes) -> list[Message]:
         """Decode an inbound batch, dropping it if invalid and skipping messages with a wrong sender or recipient."""
-        # Register this stream again, since it is evidently alive. An older, dead stream from the same member may have
-        # replaced it, if that stream's handshake arrived late.
-        self._inbound[inbound.member_id] = inbound
         inbound.consumed_bytes += len(data)
         if inbound.is_waiting:
             self._responses.post((inbound, None))
+        if self._is_from_clone(inbound):
+            return []
+        # Register this stream again, since it is evidently alive. An older, dead stream from the same member may have
+        # replaced it, if that stream's handshake arrived late.
+        self._inbound[inbound.member_id] = inbound
+        if inbound in self._ignored:
+            self._ignored.remove(inbound)
+            self.opened(inbound)
         try:
             messages = decode_batch(data)
         except SwarmError as error:

@@ -18,6 +18,7 @@ from typing import Final
 from scripts.cluster import Node, until
 from scripts.trial.deployment import TrialError
 from scripts.trial.outages import figures
+from scripts.trial.outages.copies import cloned_manager, cloned_worker
 from scripts.trial.outages.crashes import no_managers
 from scripts.trial.outages.figures import Figure
 from scripts.trial.outages.services import API, BALLAST, DATABASE, JOB, SCHEDULER, SOLO, WEB
@@ -204,4 +205,7 @@ OUTAGES: Final = (
     Outage("all-links", all_links_cut, managers=3, workers=0),
     Outage("all-links-workers", all_links_cut, managers=1, workers=2),
     Outage("single-copies", single_copies, managers=3, workers=2),
+    Outage("cloned-worker", cloned_worker, managers=1, workers=1),
+    Outage("cloned-leader", cloned_manager, managers=3, workers=0),
+    Outage("cloned-only-manager", cloned_manager, managers=1, workers=1),
 )

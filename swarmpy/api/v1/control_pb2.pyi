@@ -736,9 +736,12 @@ class UpdateNodeRequest(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    KEEP_MACHINE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     node_id: _builtins.str
     version: _builtins.int
+    keep_machine: _builtins.str
+    """Which of the node's cloned machines to keep, by address or id. If this is set, `version` and `spec` are ignored."""
     @_builtins.property
     def spec(self) -> _types_pb2.NodeSpec: ...
     def __init__(
@@ -748,10 +751,11 @@ class UpdateNodeRequest(_message.Message):
         node_id: _builtins.str = ...,
         version: _builtins.int = ...,
         spec: _types_pb2.NodeSpec | None = ...,
+        keep_machine: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["node_id", b"node_id", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["keep_machine", b"keep_machine", "node_id", b"node_id", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

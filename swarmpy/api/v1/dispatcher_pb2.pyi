@@ -105,6 +105,7 @@ class WorkerMessage(_message.Message):
     VERSION_SAMPLE_FIELD_NUMBER: _builtins.int
     WAKE_SERVICES_FIELD_NUMBER: _builtins.int
     LOG_REPLY_FIELD_NUMBER: _builtins.int
+    PROBE_REPLY_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def hello(self) -> Global___Hello:
         """first, once"""
@@ -147,6 +148,8 @@ class WorkerMessage(_message.Message):
     def wake_services(self) -> Global___WakeServices: ...
     @_builtins.property
     def log_reply(self) -> Global___LogReply: ...
+    @_builtins.property
+    def probe_reply(self) -> Global___ProbeReply: ...
     def __init__(
         self,
         *,
@@ -166,12 +169,13 @@ class WorkerMessage(_message.Message):
         version_sample: Global___VersionSample | None = ...,
         wake_services: Global___WakeServices | None = ...,
         log_reply: Global___LogReply | None = ...,
+        probe_reply: Global___ProbeReply | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "log_reply", b"log_reply", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "log_reply", b"log_reply", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "probe_reply", b"probe_reply", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "log_reply", b"log_reply", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["edge_status", b"edge_status", "endpoints_applied", b"endpoints_applied", "goodbye", b"goodbye", "heartbeat", b"heartbeat", "hello", b"hello", "local_volumes", b"local_volumes", "log_reply", b"log_reply", "logs", b"logs", "message", b"message", "name_answer", b"name_answer", "probe_reply", b"probe_reply", "security", b"security", "stats", b"stats", "status", b"status", "tunnel_result", b"tunnel_result", "unserved_ports", b"unserved_ports", "version_sample", b"version_sample", "wake_services", b"wake_services"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes", "tunnel_result", "stats", "edge_status", "version_sample", "wake_services", "log_reply"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["hello", "heartbeat", "status", "endpoints_applied", "logs", "goodbye", "unserved_ports", "security", "name_answer", "local_volumes", "tunnel_result", "stats", "edge_status", "version_sample", "wake_services", "log_reply", "probe_reply"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -200,6 +204,8 @@ class ManagerMessage(_message.Message):
     LOG_SETTINGS_FIELD_NUMBER: _builtins.int
     FIREWALL_FIELD_NUMBER: _builtins.int
     HEARTBEAT_ACK_FIELD_NUMBER: _builtins.int
+    PROBE_FIELD_NUMBER: _builtins.int
+    REFUSAL_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """first, once"""
@@ -248,6 +254,14 @@ class ManagerMessage(_message.Message):
     def heartbeat_ack(self) -> Global___Heartbeat:
         """only for a heartbeat that asks for it"""
 
+    @_builtins.property
+    def probe(self) -> Global___Probe:
+        """may also precede the welcome"""
+
+    @_builtins.property
+    def refusal(self) -> Global___Refusal:
+        """in place of the welcome; the stream then ends with an error"""
+
     def __init__(
         self,
         *,
@@ -270,12 +284,14 @@ class ManagerMessage(_message.Message):
         log_settings: _types_pb2.LogSettings | None = ...,
         firewall: _types_pb2.FirewallSettings | None = ...,
         heartbeat_ack: Global___Heartbeat | None = ...,
+        probe: Global___Probe | None = ...,
+        refusal: Global___Refusal | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "probe", b"probe", "refusal", b"refusal", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "probe", b"probe", "refusal", b"refusal", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge", "version_sampling", "log_request", "log_settings", "firewall", "heartbeat_ack"]  # noqa: Y015
+    _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge", "version_sampling", "log_request", "log_settings", "firewall", "heartbeat_ack", "probe", "refusal"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_message) -> _WhichOneofReturnType_message | None: ...
 
@@ -296,6 +312,8 @@ class Hello(_message.Message):
     MANAGER_ADDR_FIELD_NUMBER: _builtins.int
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     SUPPORTS_TUNNELS_FIELD_NUMBER: _builtins.int
+    ANSWERS_PROBES_FIELD_NUMBER: _builtins.int
+    CLONE_ID_FIELD_NUMBER: _builtins.int
     protocol_min: _builtins.int
     protocol_max: _builtins.int
     addr: _builtins.str
@@ -306,6 +324,10 @@ class Hello(_message.Message):
     feature_level: _builtins.int
     """the highest feature level that this manager supports; 0: not reported"""
     supports_tunnels: _builtins.bool
+    answers_probes: _builtins.bool
+    """the worker understands `Probe` and `Refusal`"""
+    clone_id: _builtins.str
+    """from the last `Refusal`, until the worker is welcomed again"""
     @_builtins.property
     def description(self) -> _types_pb2.NodeDescription: ...
     @_builtins.property
@@ -328,10 +350,12 @@ class Hello(_message.Message):
         manager_addr: _builtins.str = ...,
         feature_level: _builtins.int = ...,
         supports_tunnels: _builtins.bool = ...,
+        answers_probes: _builtins.bool = ...,
+        clone_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "endpoints_applied", b"endpoints_applied"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "boot_id", b"boot_id", "data_addr", b"data_addr", "description", b"description", "endpoints_applied", b"endpoints_applied", "feature_level", b"feature_level", "manager_addr", b"manager_addr", "protocol_max", b"protocol_max", "protocol_min", b"protocol_min", "reports", b"reports", "supports_tunnels", b"supports_tunnels"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "answers_probes", b"answers_probes", "boot_id", b"boot_id", "clone_id", b"clone_id", "data_addr", b"data_addr", "description", b"description", "endpoints_applied", b"endpoints_applied", "feature_level", b"feature_level", "manager_addr", b"manager_addr", "protocol_max", b"protocol_max", "protocol_min", b"protocol_min", "reports", b"reports", "supports_tunnels", b"supports_tunnels"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -381,6 +405,68 @@ class Welcome(_message.Message):
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Welcome: _TypeAlias = Welcome  # noqa: Y015
+
+@_typing.final
+class Probe(_message.Message):
+    """Asks a worker to prove that it is running now. Any other message may have been sent before a reboot."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Probe: _TypeAlias = Probe  # noqa: Y015
+
+@_typing.final
+class ProbeReply(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    id: _builtins.int
+    def __init__(
+        self,
+        *,
+        id: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ProbeReply: _TypeAlias = ProbeReply  # noqa: Y015
+
+@_typing.final
+class Refusal(_message.Message):
+    """What a worker that gets no session has to do."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    CLONE_ID_FIELD_NUMBER: _builtins.int
+    clone_id: _builtins.str
+    """the machine is a clone: it stores this id, and stops its tasks and its manager"""
+    def __init__(
+        self,
+        *,
+        clone_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clone_id", b"clone_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___Refusal: _TypeAlias = Refusal  # noqa: Y015
 
 @_typing.final
 class ManagerList(_message.Message):

@@ -4211,6 +4211,8 @@ class Node(_message.Message):
     OBSERVED_ADDR_FIELD_NUMBER: _builtins.int
     FORMER_HOSTNAMES_FIELD_NUMBER: _builtins.int
     ABSENCE_FIELD_NUMBER: _builtins.int
+    FORMER_BOOT_IDS_FIELD_NUMBER: _builtins.int
+    CLONES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -4249,6 +4251,10 @@ class Node(_message.Message):
     def absence(self) -> Global___NodeAbsence:
         """absent unless the node is down"""
 
+    @_builtins.property
+    def former_boot_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def clones(self) -> _containers.RepeatedCompositeFieldContainer[Global___NodeClone]: ...
     def __init__(
         self,
         *,
@@ -4273,14 +4279,50 @@ class Node(_message.Message):
         observed_addr: _builtins.str = ...,
         former_hostnames: _abc.Iterable[_builtins.str] | None = ...,
         absence: Global___NodeAbsence | None = ...,
+        former_boot_ids: _abc.Iterable[_builtins.str] | None = ...,
+        clones: _abc.Iterable[Global___NodeClone] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["absence", b"absence", "description", b"description", "manager", b"manager", "mesh", b"mesh", "reboot", b"reboot", "security", b"security", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absence", b"absence", "addr", b"addr", "boot_id", b"boot_id", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "former_hostnames", b"former_hostnames", "id", b"id", "manager", b"manager", "mesh", b"mesh", "message", b"message", "observed_addr", b"observed_addr", "reboot", b"reboot", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absence", b"absence", "addr", b"addr", "boot_id", b"boot_id", "clones", b"clones", "created_at", b"created_at", "data_addr", b"data_addr", "description", b"description", "former_boot_ids", b"former_boot_ids", "former_hostnames", b"former_hostnames", "id", b"id", "manager", b"manager", "mesh", b"mesh", "message", b"message", "observed_addr", b"observed_addr", "reboot", b"reboot", "security", b"security", "spec", b"spec", "spec_revision", b"spec_revision", "state", b"state", "unserved_ports", b"unserved_ports", "updated_at", b"updated_at", "user_port_problem", b"user_port_problem", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Node: _TypeAlias = Node  # noqa: Y015
+
+@_typing.final
+class NodeClone(_message.Message):
+    """A second machine with the identity of a node."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ID_FIELD_NUMBER: _builtins.int
+    ADDR_FIELD_NUMBER: _builtins.int
+    SINCE_FIELD_NUMBER: _builtins.int
+    STATE_FIELD_NUMBER: _builtins.int
+    id: _builtins.str
+    addr: _builtins.str
+    since: _builtins.float
+    """when it was refused, Unix time"""
+    state: _builtins.str
+    """"undecided" (the default), "rejected" or "kept" """
+    def __init__(
+        self,
+        *,
+        id: _builtins.str = ...,
+        addr: _builtins.str = ...,
+        since: _builtins.float = ...,
+        state: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_state", b"_state", "state", b"state"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_state", b"_state", "addr", b"addr", "id", b"id", "since", b"since", "state", b"state"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__state: _TypeAlias = _typing.Literal["state"]  # noqa: Y015
+    _WhichOneofArgType__state: _TypeAlias = _typing.Literal["_state", b"_state"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__state) -> _WhichOneofReturnType__state | None: ...
+
+Global___NodeClone: _TypeAlias = NodeClone  # noqa: Y015
 
 @_typing.final
 class NodeAbsence(_message.Message):

@@ -27,7 +27,7 @@ from swarmpy.docker_json.node import node_document
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.model.cluster import RootCA
 from swarmpy.model.labels import has_labels, parse_label_filters
-from swarmpy.model.node import AbsenceCause, Node, NodeSpec
+from swarmpy.model.node import AbsenceCause, CloneState, Node, NodeSpec
 from swarmpy.model.rotation import issuing_digest
 from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.parsing.choices import parse_choice
@@ -155,6 +155,7 @@ def inspect(session: Session, refs: Sequence[str], pretty: bool, format_: str) -
 
 @node.command()
 @click.option("--availability", metavar="active|pause|drain", help="Availability of the node for tasks.")
+@click.option("--keep-machine", metavar="ADDRESS", help="Of a node and its clones, the machine that stays the node.")
 @click.option("--label-add", multiple=True, metavar="KEY=VALUE", help="Add or replace a label.")
 @click.option("--label-rm", multiple=True, metavar="KEY", help="Remove a label.")
 @click.option("--role", metavar="worker|manager", help="Role of the node.")
@@ -164,6 +165,7 @@ def update(
     session: Session,
     ref: str,
     availability: str | None,
+    keep_machine: str | None,
     label_add: Sequence[str],
     label_rm: Sequence[str],
     role: str | None,
@@ -175,6 +177,11 @@ def update(
     if role is not None:
         changes["role"] = _parse_choice_flag("role", role, NodeRole)
     added = parse_labels(label_add)
+    if keep_machine is not None:
+        if changes or added or label_rm:
+            raise usage_error("--keep-machine cannot be combined with other changes: make those afterwards")
+        _keep_machine(session, ref, keep_machine)
+        return
     if not changes and not added and not label_rm:
         raise usage_error("nothing to update: specify --availability, --role, --label-add or --label-rm")
 
@@ -188,6 +195,17 @@ def update(
 
     session.run(work)
     session.echo(ref)
+
+
+def _keep_machine(session: Session, ref: str, machine: str) -> None:
+    async def work(client: Client) -> Node:
+        return await client.nodes.keep_machine(await _get_node(client, ref), machine)
+
+    updated = session.run(work)
+    others = ", ".join(clone.addr for clone in updated.clones if clone.state is CloneState.REJECTED)
+    session.echo(f"The machine at {machine} is node {updated.name}.")
+    if others:
+        session.echo(f"Nothing runs at {others}, whose data stays. To reuse it, run `swarmpy swarm leave` there.")
 
 
 @node.command()

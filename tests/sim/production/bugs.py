@@ -15,6 +15,7 @@ from swarmpy.manager.backups import plan as backup_plan
 from swarmpy.manager.deploys import applying, undoing
 from swarmpy.manager.deploys import loop as deploy_loop
 from swarmpy.manager.dispatcher import assignments, dispatcher
+from swarmpy.manager.dispatcher.clones import CloneGuard
 from swarmpy.manager.operations import arbiter, holds
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.orchestrator import judge, outlook
@@ -63,6 +64,10 @@ def _ignoring_transfers(*kinds: OperationKind) -> Patch:
         }
 
     return Patch(arbiter, "CONFLICTS", wrap)
+
+
+async def _admit_every_machine(guard, handshake) -> None:
+    """Stand in for the guard against clones."""
 
 
 def _refusing_turns(original):
@@ -337,6 +342,12 @@ BUGS = {
         needed=set(),
         symptom="rule 40: .*uploads is on",
         seed=50_000,
+    ),
+    "a clone is refused only while its original is connected": Bug(
+        (Patch(CloneGuard, "admit", lambda _: _admit_every_machine),),
+        needed=set(),
+        symptom="rule 50: ",
+        seed=60_000,
     ),
     "an undo leaves a renamed service removed": Bug(
         (Patch(undoing, "_is_one_off", always(True)),),

@@ -97,6 +97,7 @@ class SimulatedCluster:
     def __init__(self, store: Store, group: asyncio.TaskGroup, observer: Observer, random_bytes: RandomBytes) -> None:
         self.store, self.clock, self._group = store, LoopClock(), group
         self.workers = {name: Worker(name, self.clock, observer) for name in NODE_NAMES}
+        self.clones: list[Worker] = []  # further machines with the identities of those nodes
         self.disks = Disks(self.workers, self.clock)
         self.backup_store = BackupStore(self.workers, self.disks, self.clock)
         self.installations = Installations(self.workers, self.clock)
@@ -180,7 +181,7 @@ class SimulatedCluster:
         if self.orders_certificates:
             orders = AcmeOrders(store, clock, os.urandom, dispatcher, self.ca.connect, run_inline, self.dns)
             loops += (CertificateLoop(store, clock, os.urandom, orders),)
-        work = [*(loop.run() for loop in loops), *(worker.connect(sessions) for worker in self.workers.values())]
+        work = [*(loop.run() for loop in loops), *(worker.connect(sessions) for worker in self.machines)]
         work += (start(scheduler) for start in self.extra_loops)
         self._term = [self._group.create_task(one) for one in work]
 
@@ -201,6 +202,14 @@ class SimulatedCluster:
         self.workers[name] = worker = Worker(name, self.clock, self._observer)
         self._term.append(self._group.create_task(worker.connect(self._sessions)))
         return worker
+
+    @property
+    def machines(self) -> list[Worker]:
+        return [*self.workers.values(), *self.clones]
+
+    def add_clone(self, clone: Worker) -> None:
+        self.clones.append(clone)
+        self._term.append(self._group.create_task(clone.connect(self._sessions)))
 
     async def _test_pairs(self, nodes: Sequence[Node], spec: ClusterSpec) -> list[PingResult]:
         found = self.broken_pairs
@@ -252,7 +261,7 @@ class SimulatedCluster:
         """Let time pass, and a moment more, in which the nodes get the endpoints."""
         for _ in range(round(seconds / TICK_S)):
             await self.clock.sleep(TICK_S)
-            for worker in self.workers.values():
+            for worker in self.machines:
                 worker.tick()
             self.disks.tick()
             self._observer.ticked()

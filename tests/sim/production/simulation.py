@@ -13,6 +13,7 @@ from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec import Placement, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
 from tests.sim.production.cluster import SimulatedCluster, simulated_cluster
+from tests.sim.production.copies import Copies, CopyObserver
 from tests.sim.production.cuts import Cuts
 from tests.sim.production.data_operations import DataOperations
 from tests.sim.production.data_rules import DataObserver
@@ -48,6 +49,8 @@ FIRST_STACK_SEED = 20_000
 STACK_DEPLOYS = 5
 DIRECTORY_SEEDS = range(50_000, 51_000)
 """These seeds have the services of `directories.py` instead."""
+COPY_SEEDS = range(60_000, 61_000)
+"""These seeds have the services and the faults of `copies.py` instead."""
 FILES = BackupPolicy(schedule="@hourly")
 DUMP = replace(FILES, mode=BackupMode.DUMP, dump_command=("save",), restore_command=("load",))
 
@@ -70,7 +73,9 @@ def run_seed(seed: int, needed: Set[str] = frozenset()) -> Outcome:
     """Run a seed, unless it lacks one of the operations with the `needed` names."""
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         if seed in DIRECTORY_SEEDS:
-            return runner.run(_simulate_directories(seed))
+            return runner.run(_simulate_steps(seed, Directories, DirectoryObserver))
+        if seed in COPY_SEEDS:
+            return runner.run(_simulate_steps(seed, Copies, CopyObserver))
         if seed >= FIRST_STACK_SEED:
             return runner.run(_simulate_stacks(seed))
         return runner.run((_simulate_outages if seed >= FIRST_OUTAGE_SEED else _simulate)(seed, needed))
@@ -90,14 +95,16 @@ async def _simulate_stacks(seed: int) -> Outcome:
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
 
 
-async def _simulate_directories(seed: int) -> Outcome:
+async def _simulate_steps(
+    seed: int, actor_type: type[Directories | Copies], observer_type: type[TaskObserver]
+) -> Outcome:
     model, failure = Model(), ""
-    async with simulated_cluster(DirectoryObserver(model), random.Random(-seed - 1).randbytes) as cluster:
-        directories = Directories(cluster, model, random.Random(seed))
+    async with simulated_cluster(observer_type(model), random.Random(-seed - 1).randbytes) as cluster:
+        actor = actor_type(cluster, model, random.Random(seed))
         try:
-            await directories.start()
+            await actor.start()
             for _ in range(OUTAGES):
-                await directories.step()
+                await actor.step()
         except AssertionError as error:
             failure = "\n".join((str(error), *model.log))
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))

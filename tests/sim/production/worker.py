@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import dataclasses
 import functools
 import itertools
 import math
@@ -171,6 +172,8 @@ class Observer(Protocol):
 class Worker:
     def __init__(self, name: str, clock: Clock, observer: Observer) -> None:
         self.name, self._clock, self._observer = name, clock, observer
+        self.addr, self.clone_id, self._is_welcomed = name, "", False
+        self._probe_reply: pb.WorkerMessage | None = None
         self.processes: dict[str, Process] = {}
         self.crashed_tasks: set[str] = set()
         self.volumes: dict[str, VolumeCopy] = {}
@@ -211,9 +214,10 @@ class Worker:
                     await servicer.Beat(pb.BeatRequest(boot_id=str(self.boots)), self)
             elif self.is_reachable:
                 self._outbox = outbox = asyncio.Queue()
+                self._is_welcomed = False
                 self._announced = description, data_addr = self._self_description()
-                hello = pb.Hello(protocol_min=1, protocol_max=1, addr=self.name, data_addr=data_addr)
-                hello.boot_id = str(self.boots)
+                hello = pb.Hello(protocol_min=1, protocol_max=1, addr=self.addr, data_addr=data_addr)
+                hello.boot_id, hello.answers_probes, hello.clone_id = str(self.boots), True, self.clone_id
                 hello.description.CopyFrom(to_proto(description))
                 for process in self.processes.values():
                     process.restart = None  # an exit that is reported is final
@@ -224,10 +228,28 @@ class Worker:
                     self._send(edge_status=edge_pb2.EdgeStatus(revision=0))
                 try:
                     with contextlib.suppress(SwarmError):  # the leader ended the session
-                        await servicer.Session(_read(outbox), self)
+                        await servicer.Session(self._read(outbox), self)
                 finally:
                     self._outbox = None
             await self._clock.sleep(TICK_S)
+
+    async def _read(self, outbox):
+        """Yield the messages for the leader. The reply to a probe goes first, as it does before a real welcome."""
+        while (message := await outbox.get()) is not None:
+            yield message
+            if (reply := self._probe_reply) is not None:
+                self._probe_reply = None
+                yield reply
+
+    def copy_disk(self, addr: str, boots: int) -> Worker:
+        """Return a machine at `addr` that has this node's disk as it is now, and is switched off."""
+        copy = Worker(self.name, self._clock, self._observer)
+        copy.addr, copy.boots, copy.clone_id = addr, boots, self.clone_id
+        copy.volumes, copy.removals = dict(self.volumes), set(self.removals)
+        copy.processes = {key: dataclasses.replace(process) for key, process in self.processes.items()}
+        copy._versions, copy._assignments = dict(self._versions), dict(self._assignments)
+        copy.disconnect(loses_power=True)
+        return copy
 
     def _self_description(self) -> tuple[NodeDescription, str]:
         has_mesh = Capability.MESH in self._description.capabilities
@@ -422,7 +444,15 @@ class Worker:
     async def write(self, message: pb.ManagerMessage) -> None:
         """Receive a message. The worker is its own session's gRPC context."""
         kind = message.WhichOneof("message") if self.has_session else None
-        if kind == "assignments":
+        if kind == "welcome":
+            self.clone_id, self._is_welcomed = "", True
+        elif kind == "probe" and self._is_welcomed:
+            self._send(probe_reply=pb.ProbeReply(id=message.probe.id))
+        elif kind == "probe":
+            self._probe_reply = pb.WorkerMessage(probe_reply=pb.ProbeReply())
+        elif kind == "refusal":
+            self._obey(message.refusal)
+        elif kind == "assignments":
             self._assign(message.assignments)
         elif kind == "endpoints":
             update = decoder().decode(message.endpoints.update)
@@ -439,6 +469,12 @@ class Worker:
                 del self.routes[removed.host]
             for route in message.edge.routes:
                 self.routes[route.spec.host] = route.service_id, from_proto(route.spec, RouteSpec)
+
+    def _obey(self, refusal: pb.Refusal) -> None:
+        if refusal.clone_id:
+            self.clone_id = refusal.clone_id
+            for process in self.processes.values():
+                self._stop(process)
 
     def _assign(self, assignments: pb.Assignments) -> None:
         for message in assignments.service_versions:
@@ -541,8 +577,3 @@ class Worker:
 
 def _report(process: Process) -> pb.TaskReport:
     return pb.TaskReport(task_id=process.id, status=to_proto(process.status))
-
-
-async def _read(outbox):
-    while (message := await outbox.get()) is not None:
-        yield message

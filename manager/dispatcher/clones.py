@@ -1,0 +1,119 @@
+"""Detection and refusal of a second machine with a node's identity. `swarmpy/model/clones.py` has the rule.
+
+A message can arrive after its sender has rebooted. A machine therefore counts as heard after another only if it has
+replied to a probe that was sent after the other was heard.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NoReturn
+
+import structlog
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.errors import Code, SwarmError, node_removed
+from swarmpy.manager.dispatcher.handshake import Handshake
+from swarmpy.manager.dispatcher.session import WorkerSession
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import cluster_level
+from swarmpy.model import features
+from swarmpy.model.clones import find_clone, is_refused, with_clone, without_current_machine
+from swarmpy.model.node import CloneState, Node, NodeClone
+from swarmpy.model.states import TaskState
+from swarmpy.model.task import sanitize_text
+from swarmpy.reasons import Reason
+
+MAX_PROBE_WAIT_S: Final = 4.0
+"""How long a new boot waits for the node's open session to reply. That session is usually dead."""
+HANDOVER_S: Final = 6.0
+"""How long a kept clone waits after another machine last ran tasks. A refused worker reports at least every 4 s."""
+_MAX_TEXT_LENGTH: Final = 64
+_log: Final = structlog.get_logger()
+
+
+class CloneGuard:
+    """Decides whether a hello comes from the machine that serves as its node."""
+
+    def __init__(self, store: Store, clock: Clock, get_session: Callable[[str], WorkerSession | None]) -> None:
+        self._store, self._clock, self._get_session = store, clock, get_session
+        self._stopping_s: dict[str, float] = {}  # by node: when a refused machine last reported a running task
+
+    async def admit(self, handshake: Handshake) -> None:
+        """Return if the machine may open a session. If it is the earlier of two, the later one is now refused.
+
+        Raises:
+            SwarmError: UNAVAILABLE with the reason NODE_CLONED, the machine is refused.
+        """
+        view, hello = self._store.view(), handshake.hello
+        node = view.get(NODES, handshake.node_id)
+        if node is None or not hello.answers_probes or cluster_level(view) < features.CLONES:
+            return
+        machine_id = hello.clone_id or hello.boot_id
+        known = find_clone(node, machine_id)
+        if is_refused(node, machine_id) or (hello.clone_id and known is None):
+            await self._refuse(handshake, node, machine_id)
+        if hello.clone_id and self._is_handing_over(node):
+            message = f"this machine becomes node {node.name} once the other one has stopped its tasks"
+            raise SwarmError(Code.UNAVAILABLE, message, reason=Reason.NODE_CLONED)
+        if node.boot_id and hello.boot_id in node.former_boot_ids:
+            await handshake.probe(pb.Probe())
+            await self._change(node.id, partial(_refuse_later_boot, hello.boot_id, self._clock.now()))
+            _log.warning("node_cloned", node=node.id, kept=hello.addr, refused=node.addr)
+        elif await self._is_other_boot_alive(node.id, hello.boot_id):
+            await handshake.probe(pb.Probe())
+            await self._refuse(handshake, node, hello.boot_id)
+
+    async def _is_other_boot_alive(self, node_id: str, boot_id: str) -> bool:
+        session, node = self._get_session(node_id), self._store.view().get(NODES, node_id)
+        if session is None or node is None or session.boot_id == boot_id or is_refused(node, session.boot_id):
+            return False
+        wait_s = min(MAX_PROBE_WAIT_S, session.alive_until_s - self._clock.monotonic())
+        if wait_s <= 0:
+            return False
+        with session.probe() as replied:
+            await wait_with_timeout(self._clock, wait_s, replied.wait())
+            return replied.is_set()
+
+    def _is_handing_over(self, node: Node) -> bool:
+        now, rejected = self._clock.now(), (clone for clone in node.clones if clone.state is CloneState.REJECTED)
+        stopping_s = self._stopping_s.get(node.id)
+        is_stopping = stopping_s is not None and self._clock.monotonic() - stopping_s < HANDOVER_S
+        return is_stopping or any(0 <= now - clone.since < HANDOVER_S for clone in rejected)
+
+    async def _refuse(self, handshake: Handshake, node: Node, machine_id: str) -> NoReturn:
+        hello = handshake.hello
+        if any(TaskState.STARTING <= report.status.state <= TaskState.RUNNING for report in hello.reports):
+            self._stopping_s[node.id] = self._clock.monotonic()
+        machine_id, addr = (sanitize_text(text[:_MAX_TEXT_LENGTH]) for text in (machine_id, hello.addr))
+        if not is_refused(node, machine_id):
+            _log.warning("node_cloned", node=node.id, kept=node.addr, refused=addr)
+        await self._change(node.id, partial(_record, NodeClone(machine_id, addr, self._clock.now())))
+        await handshake.refuse(pb.Refusal(clone_id=machine_id), refused_error(node))
+
+    async def _change(self, node_id: str, change: Callable[[Node], Node]) -> None:
+        def write(tx: Transaction) -> None:
+            if (node := tx.get(NODES, node_id)) is None:
+                raise node_removed()
+            if (changed := change(node)) != node:
+                tx.update(NODES, changed)
+
+        await self._store.update(write)
+
+
+def refused_error(node: Node) -> SwarmError:
+    message = f"another machine is connected as this node, {node.name}: see `swarmpy alert issues` on a manager"
+    return SwarmError(Code.UNAVAILABLE, message, reason=Reason.NODE_CLONED)
+
+
+def _record(clone: NodeClone, node: Node) -> Node:
+    return node if is_refused(node, clone.id) else with_clone(node, clone)
+
+
+def _refuse_later_boot(earlier_boot_id: str, now: float, node: Node) -> Node:
+    is_earlier = earlier_boot_id in node.former_boot_ids  # another hello may have settled it during the probe
+    return without_current_machine(node, CloneState.UNDECIDED, now) if is_earlier else node

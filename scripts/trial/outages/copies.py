@@ -1,0 +1,100 @@
+"""The outages in which a host is cloned, as in a provider's panel."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator
+from typing import Final
+
+from scripts.cluster import Node, until
+from scripts.trial.deployment import TrialError
+from scripts.trial.outages.figures import Figure
+from scripts.trial.outages.services import DATABASE, WEB
+from scripts.trial.outages.swarm import Swarm
+from swarmpy.errors import SwarmError
+from swarmpy.model.issues import ClusterIssue, Condition
+
+_NOTICE_S: Final = 60.0
+_OBSERVE_S: Final = 12.0
+"""Long enough for a node to be marked down, and for a task to start."""
+
+
+async def cloned_worker(swarm: Swarm) -> AsyncIterator[Figure]:
+    """Clone the database's worker, reboot the clone while the original is off, and switch to the clone."""
+    hosts, original = swarm.hosts, swarm.hosts.workers[0]
+    await swarm.deploy([DATABASE], on=[original])
+    first_sample, start_s = swarm.sample(), time.time()
+    clone = await hosts.boot_clone(original)
+    issue = await _wait_for_issue(swarm, Condition.NODE_CLONED)
+    yield Figure("the issue appears after", time.time() - start_s, _NOTICE_S, "s")
+    yield swarm.disturbed_tasks(first_sample)
+
+    await hosts.power_off(original, clone)
+    await hosts.power_on(clone)
+    await asyncio.sleep(_OBSERVE_S)
+    await hosts.power_on(original)
+    await until(lambda: swarm.programs(DATABASE), what="the database runs again")
+    yield _tasks_on(swarm, clone)
+
+    await swarm.cli(*issue.remedies[1].command)
+    await until(lambda: not swarm.programs(DATABASE), what="the original has stopped its task")
+    # The database has run since the copy was made, so its older data must be chosen explicitly.
+    await swarm.cli(*(await _wait_for_issue(swarm, Condition.DATA_MISSING)).remedies[0].command)
+    await until(lambda: [task.host for task in swarm.programs(DATABASE)] == [clone.name], what="the clone serves")
+    await swarm.cli("swarm", "leave", on=original)
+    yield Figure("issues that are left", len(await _issues(swarm, Condition.NODE_CLONED)), 0)
+
+
+async def cloned_manager(swarm: Swarm) -> AsyncIterator[Figure]:
+    """Clone the leader, keep the original, and let the clone leave."""
+    hosts = swarm.hosts
+    await swarm.deploy([WEB], on=hosts.nodes)
+    leader, first_sample, start_s = await hosts.leader(), swarm.sample(), time.time()
+    members = (await leader.client.cluster.consensus()).members
+    clone = await hosts.boot_clone(leader)
+    issue = await _wait_for_issue(swarm, Condition.NODE_CLONED)
+    yield Figure("the issue appears after", time.time() - start_s, _NOTICE_S, "s")
+    await asyncio.sleep(_OBSERVE_S)
+    yield Figure("managers on the clone", int(await _runs_manager(clone)), 0)
+
+    await swarm.cli(*issue.remedies[0].command)
+    await swarm.cli("swarm", "leave", on=clone)
+    await asyncio.sleep(_OBSERVE_S)
+    yield swarm.disturbed_tasks(first_sample)
+    yield Figure("changes of the leader", int(await hosts.leader() is not leader), 0)
+    yield Figure("members that were lost", len(members) - len((await leader.client.cluster.consensus()).members), 0)
+    yield Figure("issues that are left", len(await _issues(swarm, Condition.NODE_CLONED)), 0)
+
+
+async def _runs_manager(host: Node) -> bool:
+    try:
+        await host.client.cluster.consensus(timeout_s=2.0)
+    except SwarmError:
+        return False
+    return True
+
+
+def _tasks_on(swarm: Swarm, host: Node) -> Figure:
+    task_ids = {program.task_id for sample in swarm.samples for program in sample if program.host == host.name}
+    return Figure("tasks that have run on the clone", len(task_ids), 0)
+
+
+async def _issues(swarm: Swarm, condition: Condition) -> list[ClusterIssue]:
+    return [issue for issue in await swarm.control_host.client.cluster.issues() if issue.condition == condition]
+
+
+async def _wait_for_issue(swarm: Swarm, condition: Condition) -> ClusterIssue:
+    """Return an issue once it exists, and add the list of issues to the transcript."""
+    deadline_s = time.time() + _NOTICE_S
+    while time.time() < deadline_s:
+        try:
+            found = await _issues(swarm, condition)
+        except SwarmError as error:
+            swarm.note(f"the issues cannot be listed yet: {error.message}")
+        else:
+            if found:
+                await swarm.cli("alert", "issues", check=False)
+                return found[0]
+        await asyncio.sleep(0.5)
+    raise TrialError(f"there is no issue {condition}")
