@@ -32,7 +32,7 @@ from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.access.sso.http import send_request
 from swarmpy.manager.access.token_reaper import TokenReaper
 from swarmpy.manager.alerts.delivery import AlertDelivery, NetworkSender
-from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
+from swarmpy.manager.alerts.failed_loops import RUN_WHILE_HALTED, AuxiliaryLoop, LoopFailure
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.registry_logins import RegistryLoginMonitor, find_denied_images, has_vanished
 from swarmpy.manager.allocator.allocator import Allocator
@@ -92,6 +92,7 @@ from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
 from swarmpy.manager.orchestrator.reaper import TaskReaper
 from swarmpy.manager.orchestrator.schedules import CronScheduler
 from swarmpy.manager.ping.pinger import NodePinger, measure_through_tunnel
+from swarmpy.manager.policy.halt import check_not_halted
 from swarmpy.manager.policy.log_reserve import may_free_space
 from swarmpy.manager.raft.api import StateMachine
 from swarmpy.manager.raft.driver import RaftThread, RaftThreadConfig
@@ -100,6 +101,7 @@ from swarmpy.manager.raft.log.key_file import key_file_path
 from swarmpy.manager.raft.transport.outbound import TransportConfig
 from swarmpy.manager.raft.types import NO_MEMBER, Entry, EntryKind, LeadershipStatus, LogMetadata, SnapshotMark
 from swarmpy.manager.reboots.loop import RebootRunner
+from swarmpy.manager.recovery.history import HistoryMonitor
 from swarmpy.manager.recovery.recover import recover
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.scheduler.rebalancer import Rebalancer
@@ -183,7 +185,12 @@ class Manager:
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
-        recorders = (partial(track_deploys, clock), self._audit.record_changes, self._release_log_reserve)
+        recorders = (
+            check_not_halted,
+            partial(track_deploys, clock),
+            self._audit.record_changes,
+            self._release_log_reserve,
+        )
         self._api_store = GuardedStore(self._store, (check_roles, check_changes, check_quotas), recorders)
         tracker = self._leader_tracker
         self._dispatcher = Dispatcher(
@@ -393,8 +400,16 @@ class Manager:
         """Return the essential loops of a term. A failure of any of them transfers leadership."""
         store, clock, throttle = self._store, self._clock, self._dispatcher.reconnects.throttle
         self._scheduler = Scheduler(store, clock, throttle, self._dispatcher.claims.nodes_with)
-        return {
+        history = HistoryMonitor(store, clock, self._random_bytes, self._supervisor.restart_loops)
+        auxiliary = self._auxiliary_loops(self._scheduler)
+        loops: dict[str, ControlLoop] = {
+            "history": history,
             "dispatcher": self._dispatcher,
+            "members": MembershipReconciler(store, self._raft, clock, self._members_lock),
+        }
+        if history.is_halted:
+            return loops | {"auxiliary": self._supervise({loop: auxiliary[loop] for loop in RUN_WHILE_HALTED})}
+        return loops | {
             "allocator": Allocator(store, clock),
             "scheduler": self._scheduler,
             "orchestrator": Orchestrator(
@@ -405,58 +420,55 @@ class Manager:
                 is_silent=self._dispatcher.is_silent,
                 is_failing_requests=self._stats.is_failing_requests,
             ),
-            "members": MembershipReconciler(store, self._raft, clock, self._members_lock),
-            "auxiliary": self._create_auxiliary_loops(self._scheduler),
+            "auxiliary": self._supervise(auxiliary),
         }
 
-    def _create_auxiliary_loops(self, scheduler: Scheduler) -> AuxiliaryLoops:
+    def _auxiliary_loops(self, scheduler: Scheduler) -> Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]:
         store, clock, random_bytes, dispatcher = self._store, self._clock, self._random_bytes, self._dispatcher
         identity, last_lines = self._settings.identity, partial(read_last_lines, store, self._broker)
-        return self._supervise(
-            {
-                AuxiliaryLoop.NETWORK_KEYS: lambda: NetworkKeyRotator(store, clock, random_bytes),
-                AuxiliaryLoop.REBALANCER: lambda: Rebalancer(store, clock, scheduler.plan_moves),
-                AuxiliaryLoop.SCHEDULES: lambda: CronScheduler(store, clock),
-                AuxiliaryLoop.HOOKS: lambda: HookRunner(store, clock, random_bytes, last_lines),
-                AuxiliaryLoop.DEPLOYS: lambda: DeployController(
-                    store, clock, DeployWriter(self._api_store, clock, random_bytes), send_to_task
-                ),
-                AuxiliaryLoop.ADOPTIONS: lambda: AdoptionMonitor(
-                    store, clock, partial(open_node_client, self._settings.state_dir), dispatcher.claims.reported_copy
-                ),
-                AuxiliaryLoop.ENFORCER: lambda: ConstraintEnforcer(store, dispatcher.reconnects.throttle),
-                AuxiliaryLoop.REAPER: lambda: TaskReaper(store),
-                AuxiliaryLoop.PAYLOAD_REAPER: lambda: SecretAndConfigDataReaper(store, clock),
-                AuxiliaryLoop.TOKEN_REAPER: lambda: TokenReaper(store, clock),
-                AuxiliaryLoop.USER_PORT: lambda: UserPortMonitor(store, clock, self._channels.get_health),
-                AuxiliaryLoop.ROTATIONS: lambda: KeyRotationReconciler(store, clock, random_bytes),
-                AuxiliaryLoop.CERTIFICATES: lambda: CertificateLoop(
-                    store, clock, random_bytes, AcmeOrders(store, clock, random_bytes, dispatcher)
-                ),
-                AuxiliaryLoop.UPGRADES: lambda: UpgradeRunner(
-                    store, self._raft, clock, self._settings.state_dir, self._connect_to_releases
-                ),
-                AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
-                AuxiliaryLoop.MANAGER_LINKS: lambda: self._link_monitor,
-                AuxiliaryLoop.FULL_LOG: lambda: self._full_log_monitor,
-                AuxiliaryLoop.MESH: lambda: MeshAdmitter(store),
-                AuxiliaryLoop.MESH_CONVERSION: lambda: MeshConverter(
-                    store, self._raft, clock, partial(self._pinger.find_failures, on_mesh=True)
-                ),
-                AuxiliaryLoop.MOVE_NOTICES: lambda: MoveAnnouncer(store, clock, identity, dispatcher.connected_nodes),
-                AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
-                AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
-                AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
-                # The gRPC servers keep references to the following loops, so every term reuses the same objects. Each
-                # loop resets its state when it stops.
-                AuxiliaryLoop.REGISTRY_LOGINS: lambda: self._logins,
-                AuxiliaryLoop.STATS: lambda: self._stats,
-                AuxiliaryLoop.AUTOSCALER: lambda: self._autoscaler,
-                AuxiliaryLoop.RELEASE_ANALYSIS: lambda: self._analyzer,
-                AuxiliaryLoop.ALERTS: lambda: self._alerts,
-                AuxiliaryLoop.ALERT_DELIVERY: lambda: self._alert_delivery,
-            }
-        )
+        return {
+            AuxiliaryLoop.NETWORK_KEYS: lambda: NetworkKeyRotator(store, clock, random_bytes),
+            AuxiliaryLoop.REBALANCER: lambda: Rebalancer(store, clock, scheduler.plan_moves),
+            AuxiliaryLoop.SCHEDULES: lambda: CronScheduler(store, clock),
+            AuxiliaryLoop.HOOKS: lambda: HookRunner(store, clock, random_bytes, last_lines),
+            AuxiliaryLoop.DEPLOYS: lambda: DeployController(
+                store, clock, DeployWriter(self._api_store, clock, random_bytes), send_to_task
+            ),
+            AuxiliaryLoop.ADOPTIONS: lambda: AdoptionMonitor(
+                store, clock, partial(open_node_client, self._settings.state_dir), dispatcher.claims.reported_copy
+            ),
+            AuxiliaryLoop.ENFORCER: lambda: ConstraintEnforcer(store, dispatcher.reconnects.throttle),
+            AuxiliaryLoop.REAPER: lambda: TaskReaper(store),
+            AuxiliaryLoop.PAYLOAD_REAPER: lambda: SecretAndConfigDataReaper(store, clock),
+            AuxiliaryLoop.TOKEN_REAPER: lambda: TokenReaper(store, clock),
+            AuxiliaryLoop.USER_PORT: lambda: UserPortMonitor(store, clock, self._channels.get_health),
+            AuxiliaryLoop.ROTATIONS: lambda: KeyRotationReconciler(store, clock, random_bytes),
+            AuxiliaryLoop.CERTIFICATES: lambda: CertificateLoop(
+                store, clock, random_bytes, AcmeOrders(store, clock, random_bytes, dispatcher)
+            ),
+            AuxiliaryLoop.UPGRADES: lambda: UpgradeRunner(
+                store, self._raft, clock, self._settings.state_dir, self._connect_to_releases
+            ),
+            AuxiliaryLoop.REBOOTS: lambda: RebootRunner(store, self._raft, clock, self._order_reboot),
+            AuxiliaryLoop.MANAGER_LINKS: lambda: self._link_monitor,
+            AuxiliaryLoop.FULL_LOG: lambda: self._full_log_monitor,
+            AuxiliaryLoop.MESH: lambda: MeshAdmitter(store),
+            AuxiliaryLoop.MESH_CONVERSION: lambda: MeshConverter(
+                store, self._raft, clock, partial(self._pinger.find_failures, on_mesh=True)
+            ),
+            AuxiliaryLoop.MOVE_NOTICES: lambda: MoveAnnouncer(store, clock, identity, dispatcher.connected_nodes),
+            AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
+            AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
+            AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
+            # The gRPC servers keep references to the following loops, so every term reuses the same objects. Each
+            # loop resets its state when it stops.
+            AuxiliaryLoop.REGISTRY_LOGINS: lambda: self._logins,
+            AuxiliaryLoop.STATS: lambda: self._stats,
+            AuxiliaryLoop.AUTOSCALER: lambda: self._autoscaler,
+            AuxiliaryLoop.RELEASE_ANALYSIS: lambda: self._analyzer,
+            AuxiliaryLoop.ALERTS: lambda: self._alerts,
+            AuxiliaryLoop.ALERT_DELIVERY: lambda: self._alert_delivery,
+        }
 
     def _create_transfer_runner(self) -> TransferRunner:
         nodes = TunneledNodeCalls(self._settings.state_dir, self._servers.create_tunnel_opener().open)

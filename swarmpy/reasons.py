@@ -23,6 +23,7 @@ class Reason(enum.StrEnum):
     LAST_MANAGER = "last_manager"
     NODE_REMOVED = "node_removed"
     NODE_CLONED = "node_cloned"
+    STATE_OUTDATED = "state_outdated"  # a node has seen newer state than the managers have
 
     # Other requests
     SUBNET_OVERLAP = "subnet_overlap"

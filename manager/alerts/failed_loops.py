@@ -58,6 +58,15 @@ class AuxiliaryLoop(enum.Enum):
         return issue_key(Condition.CONTROL_LOOP_FAILED, self.name.lower())
 
 
+RUN_WHILE_HALTED: Final = frozenset(
+    {
+        *(AuxiliaryLoop.ALERT_DELIVERY, AuxiliaryLoop.ALERTS, AuxiliaryLoop.STATS),
+        *(AuxiliaryLoop.FULL_LOG, AuxiliaryLoop.MANAGER_LINKS, AuxiliaryLoop.MOVE_NOTICES),
+        *(AuxiliaryLoop.TOKEN_REAPER, AuxiliaryLoop.USER_PORT),
+    }
+)
+"""The leader's loops that continue while a node has seen newer state than the managers have. They change no node."""
+
 _CRITICAL: Final = frozenset(
     {AuxiliaryLoop.ALERT_DELIVERY, AuxiliaryLoop.ALERTS, AuxiliaryLoop.AUTOSCALER, AuxiliaryLoop.SCHEDULES}
 )

@@ -16,6 +16,7 @@ from swarmpy.manager.alerts.deploys import adoption_issues, deploy_issues
 from swarmpy.manager.alerts.dns_zones import zone_issues
 from swarmpy.manager.alerts.error_streaks import ServerErrors
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
+from swarmpy.manager.alerts.halt import halt_issue
 from swarmpy.manager.alerts.mesh import mesh_issues
 from swarmpy.manager.alerts.missing_data import for_missing_data, waits_for_missing_data
 from swarmpy.manager.alerts.operations import operation_issues
@@ -169,7 +170,14 @@ def find_issues(
     findings.issues = [_with_stack(view, issue) for issue in findings.issues]
     _record_outages(findings, view, down)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
-    return findings
+    return _unless_halted(view, findings)
+
+
+def _unless_halted(view: StoreView, findings: DetectedIssues) -> DetectedIssues:
+    """Return only the halt of a halted swarm. The other findings come from outdated state, so they are undecided."""
+    if (halt := halt_issue(view)) is None:
+        return findings
+    return DetectedIssues([halt], findings.undecided | {issue.key for issue in findings.issues})
 
 
 def _record_nodes(

@@ -14,6 +14,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.NODE_CLONED: 0.0,
     Condition.NETWORK_SUSPECTED: 0.0,
     Condition.MANAGER_UNREACHABLE: 30.0,
+    Condition.STATE_OUTDATED: 0.0,
     Condition.DISK_USAGE: 0.0,
     Condition.MEMORY_USAGE: 120.0,
     Condition.CLOCK_WRONG: 120.0,

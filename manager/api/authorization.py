@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any
+from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.manager.api.forwarding import CALLER_KEY
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.states import NodeRole
-from swarmpy.rpc.policy import Nodes, require_policy
+from swarmpy.rpc.policy import PACKAGE, Nodes, require_policy
 from swarmpy.security.names import CertificateSubject, from_alternative_names
+
+_SESSION: Final = f"{PACKAGE}Dispatcher/Session"
 
 
 def peer_name(context: Any) -> CertificateSubject:
@@ -82,6 +84,8 @@ class Authorizer:
         if node is None and not self._is_leader():
             raise SwarmError(Code.UNAVAILABLE, "this manager does not know this node yet: try the leader")
         if node is None:
+            if method == _SESSION and CALLER_KEY not in dict(context.invocation_metadata()):
+                return  # it may have joined after the state that was restored; the dispatcher gives it no session
             raise node_removed()
         if allowed is not Nodes.ALL and not (name.role is node.role is NodeRole.MANAGER):
             if allowed is Nodes.READERS and name.role is NodeRole.WORKER:

@@ -13,6 +13,7 @@ from swarmpy.manager.api.acme_dns import check_dns_setting, verify_dns_setting
 from swarmpy.manager.api.routes import check_proxy_protocol
 from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
+from swarmpy.manager.policy.halt import accept_older_state
 from swarmpy.manager.policy.update_policy import with_cluster_defaults
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
@@ -130,6 +131,12 @@ class ClusterSettingsApi:
         await self._store.update(change, request_id=request_id)
         while spec.defaults and not await self._store.update(_copy_defaults_to_services):
             pass
+        return self.get()
+
+    async def accept_older_state(self, request_id: str) -> Cluster:
+        """End a halt by giving up the newer state that nodes have seen; see `halt.accept_older_state`."""
+        now_s = self._clock.now()
+        await self._store.update(lambda tx: accept_older_state(tx, now_s), request_id=request_id)
         return self.get()
 
     async def add_join_token(self, sha256: str, role: NodeRole, *, ttl_s: float, uses: int, request_id: str) -> None:

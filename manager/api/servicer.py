@@ -122,6 +122,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.GetClusterResponse(cluster=cluster, leader_addr=self._join_addr, roots=roots)
 
     async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> pb.UpdateClusterResponse:
+        if request.accept_older_state:
+            cluster = await self._cluster.accept_older_state(checked_request_id(request))
+            return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
         spec = from_proto(request.spec, ClusterSpec)
         if not request.spec.HasField("logs"):  # an older client must not shorten the retention, which deletes logs
             spec = msgspec.structs.replace(spec, logs=self._cluster.get().spec.logs)

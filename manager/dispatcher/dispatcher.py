@@ -27,6 +27,7 @@ from swarmpy.manager.dispatcher.reconnects import ReconnectTracker
 from swarmpy.manager.dispatcher.returns import ReturnTracker
 from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields, role_and_member_id
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
+from swarmpy.manager.policy.halt import current_mark, halted_error, is_halted
 from swarmpy.manager.policy.health import tasks_with_new_health_policy
 from swarmpy.manager.policy.probation import excused_tasks
 from swarmpy.manager.policy.proxy_protocol import affects_excluded_sources
@@ -63,6 +64,8 @@ PUBLISH_DELAY_PER_SESSION_S: Final = 0.0003  # a round of endpoint updates costs
 WAKE_BATCH_SIZE: Final = 100
 HEARTBEAT_CHECK_INTERVAL_S: Final = 0.25
 STALL_THRESHOLD_S: Final = 1.0  # a check this late means that the process stalled, which also delayed the heartbeats
+_MARKED_KINDS: Final = ("assignments", "endpoints", "edge")
+"""The messages whose effect older state would undo. A restore that loses no such message halts nothing."""
 
 
 async def _assume_quorum() -> None:
@@ -173,6 +176,8 @@ class Dispatcher:
         node = self._store.view().get(NODES, session.node_id)
         if node is None:
             raise node_removed()
+        if is_halted(self.view):
+            raise halted_error(Code.UNAVAILABLE)
         if is_refused(node, session.boot_id):
             raise refused_error(node)
         older = self._sessions.get(session.node_id)
@@ -208,6 +213,11 @@ class Dispatcher:
         session.last_heartbeat_s = self._clock.monotonic()
         period_s = self._period_for_all_nodes(session.heartbeat_period_s)
         self._heartbeats.record(session.node_id, session.last_heartbeat_s, period_s)
+
+    def expect_reconnect(self, node_id: str) -> None:
+        """Give a node that was refused a session time for its next attempt."""
+        if self.view.get(NODES, node_id) is not None:
+            self._heartbeats.expect_reconnect(node_id, self._clock.monotonic(), self.heartbeat_period_s)
 
     def record_backup_heartbeat(self, node_id: str, boot_id: str) -> None:
         """Record a heartbeat that did not come over a session.
@@ -267,6 +277,8 @@ class Dispatcher:
         messages = list(session.take_messages(view, self.endpoints, self.watermark, self.managers()))
         if (update := session.edge.take_update(view, self._edge, view.get(NODES, session.node_id))) is not None:
             messages.append(pb.ManagerMessage(edge=update))
+        if first := next((message for message in messages if message.WhichOneof("message") in _MARKED_KINDS), None):
+            first.state_mark = current_mark(view, session.node_id)
         return messages
 
     def pending_bytes(self, session: WorkerSession) -> int:

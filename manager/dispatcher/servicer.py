@@ -18,6 +18,7 @@ from swarmpy.errors import Code, SwarmError, invalid, node_removed
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.clones import CloneGuard
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
+from swarmpy.manager.dispatcher.halt import HaltGuard
 from swarmpy.manager.dispatcher.handshake import Handshake
 from swarmpy.manager.dispatcher.hostnames import record_hostname
 from swarmpy.manager.dispatcher.logs import LogBroker
@@ -94,6 +95,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._stats = stats
         self._on_version_sample = on_version_sample
         self._wake = wake
+        self._halt = HaltGuard(store, clock, dispatcher.expect_reconnect)
         self._clones = CloneGuard(store, clock, dispatcher.get_session)
         self._large_updates = asyncio.Semaphore(MAX_CONCURRENT_LARGE_UPDATES)
 
@@ -103,7 +105,9 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         hello = await _read_hello(request_iterator)
         await self._dispatcher.election.wait()
         self._dispatcher.require_leader()
-        await self._clones.admit(Handshake(name.node_id, hello, request_iterator, context.write))
+        handshake = Handshake(name.node_id, hello, request_iterator, context.write)
+        await self._halt.admit(handshake)
+        await self._clones.admit(handshake)
         session = await self._open_session(name, hello, context)
         try:
             await context.write(self._welcome(session, name))

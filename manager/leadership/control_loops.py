@@ -83,6 +83,10 @@ class ControlLoopSupervisor:
         self._leadership = leadership
         self._changed.set()
 
+    def restart_loops(self) -> None:
+        """Stop the loops, and create them again if this manager is the leader."""
+        self._changed.set()
+
     async def run(self) -> None:
         """Run the loops whenever this manager is the leader.
 

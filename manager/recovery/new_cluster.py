@@ -10,6 +10,7 @@ import msgspec
 
 from swarmpy.errors import precondition
 from swarmpy.manager.backups.loader import is_loader_of
+from swarmpy.manager.policy.halt import inherited_target
 from swarmpy.manager.store import codec
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import (
@@ -23,10 +24,10 @@ from swarmpy.manager.store.tables import (
     VOLUME_TRANSFERS,
     Table,
 )
+from swarmpy.manager.store.view import AppliedStateView, StoreView
 from swarmpy.manager.upgrades.plan import after_recovery
 from swarmpy.manager.volumes import transitions
 from swarmpy.model import features
-from swarmpy.model.backup_target import BackupTarget, Ownership
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.states import NodeRole, NodeState
@@ -89,7 +90,9 @@ def force_new_cluster(
     revision = state.revision + 1
     workers = [node for node in nodes if not node.manager and node.id != founder.node_id]
     recovered_at = now_s if founder.feature_level >= features.BACKUP_OWNERS else 0.0
-    targets = (_inherited(target, cluster) if recovered_at else target for target in state.rows(BACKUP_TARGETS).all())
+    targets = (
+        inherited_target(target, cluster) if recovered_at else target for target in state.rows(BACKUP_TARGETS).all()
+    )
     if is_restore:  # the original swarm may still be running, and writing to the backup targets
         targets = (msgspec.structs.replace(target, is_read_only=True) for target in targets)
     changes = [
@@ -104,7 +107,6 @@ def force_new_cluster(
         *(_put(NODES, _clear_boot_id(_unconfirmed(node) if is_restore else node), revision) for node in workers),
         *(_put(UPGRADES, after_recovery(upgrade), revision) for upgrade in state.rows(UPGRADES).all()),
         *(_protect_data(state, revision) if is_restore else ()),
-        *(_end_transfers(state, revision) if is_restore else ()),
         *(_remove_receivers(state) if is_drill else ()),
     ]
     data = codec.encode_entry(state.digest, revision, [codec.EncodedTransaction(changes)])
@@ -121,31 +123,26 @@ def require_cluster(state: StoreState) -> Cluster:
     )
 
 
-def _inherited(target: BackupTarget, cluster: Cluster) -> BackupTarget:
-    """Mark a backup target as inherited from the swarm that is being recovered.
+def restored_rows(view: StoreView) -> Iterator[tuple[Table[Any], str, Any]]:
+    """Yield the changes that protect data from older state, each as a table, an id, and the row or None to delete it.
 
-    The recovered swarm may take the target over from that swarm, but from no other.
+    Transfers that the state shows as running are ended, since repeating one would overwrite newer data.
     """
-    if target.is_read_only or target.ownership is not Ownership.OWN:
-        return target
-    return msgspec.structs.replace(target, ownership=Ownership.INHERITED, other_owner=cluster.identity)
+    has_backups = bool(view.all(BACKUP_TARGETS))
+    for claim in view.all(VOLUME_CLAIMS):
+        if (changed := transitions.after_recovery(claim, has_backups=has_backups)) != claim:
+            yield VOLUME_CLAIMS, claim.id, changed
+    error = "the swarm was restored from a snapshot that was saved meanwhile; check where the data is"
+    for transfer in (transfer for transfer in view.all(VOLUME_TRANSFERS) if not transfer.has_ended):
+        loaders = (service for service in view.all(SERVICES) if is_loader_of(service.name, transfer))
+        yield from ((SERVICES, loader.id, None) for loader in loaders)
+        ended = msgspec.structs.replace(transfer, step=TransferStep.ENDED, error=error, message="")
+        yield VOLUME_TRANSFERS, transfer.id, ended
 
 
 def _protect_data(state: StoreState, revision: int) -> Iterator[codec.EncodedChange]:
-    has_backups = bool(state.rows(BACKUP_TARGETS).all())
-    for claim in state.rows(VOLUME_CLAIMS).all():
-        if (changed := transitions.after_recovery(claim, has_backups=has_backups)) != claim:
-            yield _put(VOLUME_CLAIMS, changed, revision)
-
-
-def _end_transfers(state: StoreState, revision: int) -> Iterator[codec.EncodedChange]:
-    """End the volume transfers that the snapshot shows as running. Repeating one would overwrite newer data."""
-    error = "the swarm was restored from a snapshot that was saved meanwhile; check where the data is"
-    for transfer in (transfer for transfer in state.rows(VOLUME_TRANSFERS).all() if not transfer.has_ended):
-        ended = msgspec.structs.replace(transfer, step=TransferStep.ENDED, error=error, message="")
-        yield _put(VOLUME_TRANSFERS, ended, revision)
-        loaders = (service for service in state.rows(SERVICES).all() if is_loader_of(service.name, transfer))
-        yield from (codec.encode_change(SERVICES, loader.id, None) for loader in loaders)
+    for table, row_id, row in restored_rows(AppliedStateView(state)):
+        yield codec.encode_change(table, row_id, None) if row is None else _put(table, row, revision)
 
 
 def _remove_receivers(state: StoreState) -> Iterator[codec.EncodedChange]:

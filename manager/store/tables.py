@@ -35,6 +35,7 @@ from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.shared_volumes import shareable_volumes
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.sso import Issuer
+from swarmpy.model.state_history import NewerState, StateHistory
 from swarmpy.model.swarm_image import SwarmImage
 from swarmpy.model.task import Task
 from swarmpy.model.upgrade import Upgrade
@@ -361,4 +362,10 @@ ADOPTION_ATTEMPTS: Final[Table[AdoptionAttempt]] = Table(
     Scope.ADMIN,
     features.ADOPTION_ATTEMPTS,
     is_derived=True,
+)
+STATE_HISTORY: Final[Table[StateHistory]] = Table(
+    37, "state_history", "history of the state", StateHistory, Scope.ADMIN, features.STATE_HISTORY
+)
+NEWER_STATES: Final[Table[NewerState]] = Table(
+    38, "newer_states", "report of newer state", NewerState, Scope.ADMIN, features.STATE_HISTORY
 )

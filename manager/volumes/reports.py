@@ -52,7 +52,7 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     if claim.is_unchecked and not any(_is_yet_to_report(node, reports) for node in view.all(NODES)):
         claim = replace(claim, is_unchecked=False)
     report = reports.get(claim.node_id)
-    if report is None:
+    if report is None or (claim.is_outdated and claim.has_data):
         return claim
     if claim.is_directory:
         is_local = report.directories.get(claim.source, claim.is_local)

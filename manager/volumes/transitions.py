@@ -23,7 +23,7 @@ from swarmpy.model.adoption import Adoption
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id
+from swarmpy.model.volume_claim import ANY_SLOT, OtherCopy, VolumeClaim, claim_id
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.model.volume_transfer import VolumeTransfer
 
@@ -97,6 +97,11 @@ def after_recovery(claim: VolumeClaim, *, has_backups: bool) -> VolumeClaim:
     """
     protected = replace(claim, is_pinned=claim.is_pinned or has_backups, is_unchecked=claim.copy is not None)
     return protected if claim.has_data else claim
+
+
+def mark_outdated(tx: Transaction, claim: VolumeClaim, node_id: str) -> None:
+    """Make a replica wait for a user's choice, because the node `node_id` has newer data than its claim's node."""
+    pin(tx, [replace(claim, is_missing=True, is_outdated=True, other_copy=OtherCopy(node_id, is_newer=True))])
 
 
 def give_up_missing_data(tx: Transaction, service: Service) -> None:

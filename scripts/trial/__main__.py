@@ -86,8 +86,9 @@ def main() -> int:
 
 
 def require_programs(*, production: bool = True) -> None:
-    """Exit with the packages to install if a program is missing. Only `production` needs the backup programs."""
-    if missing := [package for program, package in PACKAGES.items() if not shutil.which(program)]:
+    """Exit with the packages to install if a program is missing. The outages need fewer than `production`."""
+    needed = {program: package for program, package in PACKAGES.items() if production or program != "mmdebstrap"}
+    if missing := [package for program, package in needed.items() if not shutil.which(program)]:
         sys.exit(f"the trial needs more programs: apt-get install {' '.join(missing)}")
     if production and (missing := [package for name, package in CONDA_PACKAGES.items() if not shutil.which(name)]):
         sys.exit(f"the trial needs more programs on PATH, from conda-forge: {' '.join(missing)}")

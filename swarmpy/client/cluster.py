@@ -80,6 +80,17 @@ class ClusterCalls:
         response = await self._call(self._stub.UpdateCluster, request, timeout_s)
         return from_proto(response.cluster, Cluster)
 
+    async def accept_older_state(self, *, timeout_s: float | None = None) -> Cluster:
+        """End the halt of a swarm whose nodes have seen newer state than its managers, by giving that state up.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if the swarm is not halted.
+        """
+        if (await self.get(timeout_s=timeout_s)).cluster.feature_level < features.STATE_HISTORY:
+            raise precondition("a swarm with an older manager never halts, so there is nothing to accept")
+        request = pb.UpdateClusterRequest(request_id=self._call.request_id(), accept_older_state=True)
+        return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
+
     async def check_mesh(self, spec: MeshSpec, *, force: bool = False, timeout_s: float | None = None) -> MeshImpact:
         """Return what `convert_to_mesh` would interrupt, or raise the error with which it would refuse."""
         request = pb.GetMeshImpactRequest(force=force)

@@ -100,7 +100,7 @@ class Cluster(Model, frozen=True):
     The API writes all fields, with these exceptions. The leader's `members` loop and the join handler write
     `feature_level` and `next_raft_id`, its `network keys` loop writes `network_keys`, and its `rotations` loop
     completes rotations of the root CA and the unlock key. `MeshStatus` names its own writers. A recovery writes
-    `recovered_at`.
+    `recovered_at`, and so does the API when an admin accepts older state.
     """
 
     id: str

@@ -331,6 +331,9 @@ RUN_VARIABLES: Final = 12
 CLONES: Final = 12
 """Minimum feature level for recording a node's earlier boots, and the other machines that have its identity."""
 
+STATE_HISTORY: Final = 12
+"""Minimum feature level for noticing that a node has seen newer state than the managers have."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -26,6 +26,7 @@ class Condition(enum.StrEnum):
     NODE_CLONED = "node_cloned"
     NETWORK_SUSPECTED = "network_suspected"
     MANAGER_UNREACHABLE = "manager_unreachable"
+    STATE_OUTDATED = "state_outdated"
     DISK_USAGE = "disk_usage"
     MEMORY_USAGE = "memory_usage"
     CLOCK_WRONG = "clock_wrong"

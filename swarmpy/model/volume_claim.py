@@ -66,6 +66,8 @@ class VolumeClaim(Model, frozen=True):
             level 10.
         is_local: whether `source` is a directory on the node's own disk, rather than a file, a device or a path on a
             file server; None until the node has reported it. Only such a directory holds its replica by default.
+        is_outdated: `other_copy` was newer when an admin accepted older state. The copy stays missing until a user
+            chooses, since the restored managers may have run the replica on it, which makes it look recent.
     """
 
     id: str
@@ -89,6 +91,7 @@ class VolumeClaim(Model, frozen=True):
     hostname: str = ""
     image: str = ""
     is_local: bool | None = None
+    is_outdated: bool = False
 
     @property
     def owner(self) -> tuple[str, int]:

@@ -26,7 +26,7 @@ from swarmpy.model.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, Stats
 from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.handler_table import HandlerTable
-from swarmpy.security.identity import Identity
+from swarmpy.security.identity import Identity, identity_directory
 from swarmpy.worker.dataplane.client import DataPlaneClient
 from swarmpy.worker.dataplane.dns_client import DNS_PORT, NameServer
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
@@ -52,6 +52,7 @@ from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 from swarmpy.worker.session.local_node import SessionCallbacks, SessionHelloInfo
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 from swarmpy.worker.session.session import Session
+from swarmpy.worker.session.state_mark import StateMarkFile
 from swarmpy.worker.session.stats.disk_consumers import DiskConsumerFinder, measure_consumers
 from swarmpy.worker.session.stats.sampler import NodeUsageReader, StatsSampler
 from swarmpy.worker.session.tunnels.runner import TunnelRunner
@@ -61,6 +62,7 @@ if TYPE_CHECKING:
     from swarmpy.worker.volume.catalog import VolumeCatalog
 
 DATA_PLANE_SOCKET: Final = "dataplane.sock"
+_REFUSALS: Final = (Reason.NODE_CLONED, Reason.STATE_OUTDATED)
 
 
 class ClusterComponents:
@@ -122,6 +124,7 @@ class ClusterComponents:
         tasks_dir = self._node_env.state_dir / "tasks"
         measure = partial(measure_consumers, runtime.runner, tasks_dir, runtime.containers, runtime.processes)
         self._disk_consumers = DiskConsumerFinder(measure, clock)
+        self._state_mark = StateMarkFile(identity_directory(node_env.state_dir) / "state-mark", clock)
         self.session = self._make_session(rng, runtime, "" if identity.is_locked else keys.take_former_manager_addr())
         self.departure = NodeDeparture(runtime, self.session, self.endpoints, self.describer, self._removed, clock)
 
@@ -166,6 +169,7 @@ class ClusterComponents:
                 manager_addr=self.credentials.manager_addr,
                 feature_level=self._node_env.feature_level,
                 clone_id=lambda: self.credentials.identity.clone_id,
+                state_mark=lambda: self._state_mark.mark,
             ),
             managers=self.credentials.identity.managers,
             callbacks=SessionCallbacks(
@@ -182,6 +186,7 @@ class ClusterComponents:
                 removed=self._removed.set,
                 cloned=runtime.mesh.pause,
                 clone_id=self.credentials.save_clone_id,
+                state_mark=self._state_mark.set,
             ),
             dial_blocking=self.credentials.dial_blocking,
             sampler=StatsSampler(
@@ -224,6 +229,7 @@ class ClusterComponents:
                 if not self.credentials.identity.is_locked:  # unlocking replaces this instance with a new one
                     group.create_task(self.session.run(self.credentials))
                     group.create_task(self._tunnels.run())
+                    group.create_task(self._state_mark.run())
                     group.create_task(self.credentials.run())
                     group.create_task(self._role_watch.run())
                     if self._runtime.image_copies is not None:
@@ -317,7 +323,7 @@ class ClusterComponents:
                 "correct, run `swarmpy swarm leave` and join again"
             )
         error = self.session.last_error
-        if error.code in (Code.UNAVAILABLE, Code.NOT_LEADER) and error.reason is not Reason.NODE_CLONED:
+        if error.code in (Code.UNAVAILABLE, Code.NOT_LEADER) and error.reason not in _REFUSALS:
             advice = "if the managers have new addresses, run `swarmpy swarm reconnect MANAGER` here"
             return SwarmError(error.code, f"{error.message}; {advice}", reason=error.reason)
         return error

@@ -28,6 +28,7 @@ class SessionHelloInfo:
         manager_addr: returns `host:port` of this node's manager, or an empty string if it runs none.
         feature_level: the store feature level that this manager supports.
         clone_id: returns the id under which this machine was refused as a clone, or an empty string.
+        state_mark: returns the latest mark that a leader has sent.
     """
 
     describe: Callable[[], Awaitable[NodeDescription]]
@@ -38,6 +39,7 @@ class SessionHelloInfo:
     manager_addr: Callable[[], str] = lambda: ""
     feature_level: int = 0
     clone_id: Callable[[], str] = lambda: ""
+    state_mark: Callable[[], bytes] = bytes
 
 
 @dataclass(frozen=True)
@@ -77,6 +79,7 @@ class SessionCallbacks:
         removed: the managers have confirmed that the node was removed from the cluster; may be called repeatedly.
         cloned: the managers have refused a session because another machine is connected as this node.
         clone_id: the managers have found that this machine is a clone. The id is to be stored, and sent in each hello.
+        state_mark: the leader has sent state with this mark, which is to be stored too.
     """
 
     opened: Callable[[], None]
@@ -92,3 +95,4 @@ class SessionCallbacks:
     removed: Callable[[], None]
     cloned: Callable[[], None]
     clone_id: Callable[[str], None]
+    state_mark: Callable[[bytes], None]

@@ -104,6 +104,7 @@ def hello(
     manager_addr: str = "",
     feature_level: int = 0,
     clone_id: str = "",
+    state_mark: bytes = b"",
 ) -> pb.WorkerMessage:
     """Return a session's first message."""
     return pb.WorkerMessage(
@@ -121,12 +122,19 @@ def hello(
             supports_tunnels=True,
             answers_probes=True,
             clone_id=clone_id,
+            state_mark=state_mark,
         )
     )
 
 
 def probe_reply(probe: pb.Probe) -> pb.WorkerMessage:
     return pb.WorkerMessage(probe_reply=pb.ProbeReply(id=probe.id))
+
+
+def inventory(tasks: Mapping[str, str], volumes: VolumeReport | None) -> pb.WorkerMessage:
+    """Return the reply to a probe that asks for the names of the node's tasks, by id, and for its volumes."""
+    names = None if volumes is None else local_volumes(volumes).local_volumes
+    return pb.WorkerMessage(probe_reply=pb.ProbeReply(tasks=tasks, volumes=names))
 
 
 def status_batch(sequence: int, statuses: Mapping[str, TaskStatus]) -> pb.WorkerMessage:

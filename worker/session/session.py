@@ -393,11 +393,12 @@ class Session:
             manager_addr=info.manager_addr(),
             feature_level=info.feature_level,
             clone_id=info.clone_id(),
+            state_mark=info.state_mark(),
         )
         async with asyncio.timeout(OPEN_TIMEOUT_S):
             message = await _exchange(call, first)
             while message.WhichOneof("message") == "probe":
-                message = await _exchange(call, messages.probe_reply(message.probe))
+                message = await _exchange(call, self._reply_to(message.probe))
             if message.WhichOneof("message") == "refusal":
                 self._obey(message.refusal)
                 message = await _read(call)  # raises the manager's explanation
@@ -417,8 +418,15 @@ class Session:
         self._callbacks.data_path_port(welcome.data_path_port)
         return welcome
 
+    def _reply_to(self, probe: pb.Probe) -> pb.WorkerMessage:
+        if not probe.wants_inventory:
+            return messages.probe_reply(probe)
+        wanted = (task for task in self._runner.assignments.values() if not task.must_stop)
+        return messages.inventory({t.id: t.short_name for t in wanted if self._runner.is_live(t.id)}, self._volumes)
+
     def _obey(self, refusal: pb.Refusal) -> None:
         """Do what the leader requires of a node that gets no session. Stopped tasks keep their files and volumes."""
+        self._runner.shut_down(refusal.stop_tasks, "another node has a newer task or newer data")
         if refusal.clone_id:
             self._runner.shut_down(self._runner.assignments, "another machine serves as this node")
             self._callbacks.edge(EdgeUpdate(complete=True))
@@ -486,6 +494,8 @@ class Session:
             return SwarmError(Code.CORRUPT, f"the manager sent an invalid message: {error}")
 
     def _handle(self, message: pb.ManagerMessage) -> None:
+        if message.state_mark:
+            self._callbacks.state_mark(message.state_mark)
         match message.WhichOneof("message"):
             case "assignments":
                 self._assign(message.assignments)

@@ -1,8 +1,10 @@
-"""The outages in which a host is cloned, as in a provider's panel."""
+"""The outages in which a host is cloned, or restored from a snapshot, as in a provider's panel."""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
 import time
 from collections.abc import AsyncIterator
 from typing import Final
@@ -10,7 +12,7 @@ from typing import Final
 from scripts.cluster import Node, until
 from scripts.trial.deployment import TrialError
 from scripts.trial.outages.figures import Figure
-from scripts.trial.outages.services import DATABASE, WEB
+from scripts.trial.outages.services import DATABASE, SOLO, WEB
 from scripts.trial.outages.swarm import Swarm
 from swarmpy.errors import SwarmError
 from swarmpy.model.issues import ClusterIssue, Condition
@@ -65,6 +67,44 @@ async def cloned_manager(swarm: Swarm) -> AsyncIterator[Figure]:
     yield Figure("changes of the leader", int(await hosts.leader() is not leader), 0)
     yield Figure("members that were lost", len(members) - len((await leader.client.cluster.consensus()).members), 0)
     yield Figure("issues that are left", len(await _issues(swarm, Condition.NODE_CLONED)), 0)
+
+
+async def restored_manager(swarm: Swarm) -> AsyncIterator[Figure]:
+    """Restore the only manager's disk to before a deploy, a volume's move and a join. Accept the older state."""
+    hosts, manager, worker = swarm.hosts, swarm.hosts.manager, swarm.hosts.workers[0]
+    await swarm.deploy([DATABASE], on=[manager])
+    snapshot = await hosts.snapshot(manager)
+    await swarm.cli(*SOLO.create_command(f"--constraint=node.hostname=={worker.name}"))
+    await swarm.cli("volume", "move", DATABASE.name, f"--to={worker.name}")
+    await until(lambda: [task.host for task in swarm.programs(DATABASE)] == [worker.name], what="the database moved")
+    await hosts.power_on(joined := hosts.new_node())
+    await hosts.join([joined])
+    newer = swarm.programs(DATABASE, SOLO)
+
+    await hosts.power_off(manager)
+    hosts.disk(manager).restore(snapshot)
+    with hosts.cut_links((manager, other) for other in (worker, joined)):
+        await hosts.power_on(manager)
+        await until(lambda: len(swarm.programs(DATABASE)) > 1, what="the manager has started its old database")
+    start_s = time.time()
+    issue = await _wait_for_issue(swarm, Condition.STATE_OUTDATED)
+    await until(lambda: len(swarm.programs(DATABASE)) <= 1, what="the old database has stopped")
+    yield Figure("the old database stops after", time.time() - start_s, _NOTICE_S, "s")
+    await asyncio.sleep(_OBSERVE_S)
+    yield Figure("newer tasks that were removed", len(set(newer).difference(swarm.programs(DATABASE, SOLO))), 0)
+    os.kill((crashed := swarm.programs(SOLO)[0]).pid, signal.SIGKILL)
+    await until(lambda: set(swarm.programs(SOLO)) - {crashed}, what="a crashed task restarts in place")
+    for command in (("alert", "issues"), ("node", "ls"), ("service", "rm", DATABASE.name)):
+        await swarm.cli(*command, check=False)
+    await swarm.cli("info", on=joined, check=False)
+
+    await swarm.cli(*issue.remedies[0].command)
+    await swarm.cli(*(await _wait_for_issue(swarm, Condition.DATA_MISSING)).remedies[0].command)
+    await until(lambda: set(swarm.programs(DATABASE)).difference(newer), what="the database runs again")
+    yield Figure("databases on the old copy", sum(task.host != worker.name for task in swarm.programs(DATABASE)), 0)
+    copies = [await host.client.volumes.list() for host in (manager, worker)]
+    yield Figure("copies of the volume that were removed", copies.count([]), 0)
+    yield Figure("issues that are left", len(await _issues(swarm, Condition.STATE_OUTDATED)), 0)
 
 
 async def _runs_manager(host: Node) -> bool:

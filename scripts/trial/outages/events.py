@@ -18,7 +18,7 @@ from typing import Final
 from scripts.cluster import Node, until
 from scripts.trial.deployment import TrialError
 from scripts.trial.outages import figures
-from scripts.trial.outages.copies import cloned_manager, cloned_worker
+from scripts.trial.outages.copies import cloned_manager, cloned_worker, restored_manager
 from scripts.trial.outages.crashes import no_managers
 from scripts.trial.outages.figures import Figure
 from scripts.trial.outages.services import API, BALLAST, DATABASE, JOB, SCHEDULER, SOLO, WEB
@@ -208,4 +208,5 @@ OUTAGES: Final = (
     Outage("cloned-worker", cloned_worker, managers=1, workers=1),
     Outage("cloned-leader", cloned_manager, managers=3, workers=0),
     Outage("cloned-only-manager", cloned_manager, managers=1, workers=1),
+    Outage("restored-manager", restored_manager, managers=1, workers=1),
 )

@@ -207,9 +207,12 @@ class UpdateClusterRequest(_message.Message):
     REQUEST_ID_FIELD_NUMBER: _builtins.int
     VERSION_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    ACCEPT_OLDER_STATE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     version: _builtins.int
     """the cluster version that was read; a mismatch fails with OUT_OF_SEQUENCE"""
+    accept_older_state: _builtins.bool
+    """Continue with the managers' state, although nodes have seen a newer one. `version` and `spec` are then ignored."""
     @_builtins.property
     def spec(self) -> _types_pb2.ClusterSpec: ...
     def __init__(
@@ -218,10 +221,11 @@ class UpdateClusterRequest(_message.Message):
         request_id: _builtins.str = ...,
         version: _builtins.int = ...,
         spec: _types_pb2.ClusterSpec | None = ...,
+        accept_older_state: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older_state", b"accept_older_state", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -206,6 +206,9 @@ class ManagerMessage(_message.Message):
     HEARTBEAT_ACK_FIELD_NUMBER: _builtins.int
     PROBE_FIELD_NUMBER: _builtins.int
     REFUSAL_FIELD_NUMBER: _builtins.int
+    STATE_MARK_FIELD_NUMBER: _builtins.int
+    state_mark: _builtins.bytes
+    """Identifies the state that this message was built from. The worker keeps the latest mark, and does not read it."""
     @_builtins.property
     def welcome(self) -> Global___Welcome:
         """first, once"""
@@ -286,10 +289,11 @@ class ManagerMessage(_message.Message):
         heartbeat_ack: Global___Heartbeat | None = ...,
         probe: Global___Probe | None = ...,
         refusal: Global___Refusal | None = ...,
+        state_mark: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "probe", b"probe", "refusal", b"refusal", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "probe", b"probe", "refusal", b"refusal", "security", b"security", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["assignments", b"assignments", "drain", b"drain", "edge", b"edge", "endpoints", b"endpoints", "firewall", b"firewall", "heartbeat_ack", b"heartbeat_ack", "log_request", b"log_request", "log_settings", b"log_settings", "log_subscription", b"log_subscription", "managers", b"managers", "message", b"message", "name_question", b"name_question", "network_keys", b"network_keys", "node", b"node", "probe", b"probe", "refusal", b"refusal", "security", b"security", "state_mark", b"state_mark", "stats_period", b"stats_period", "status_ack", b"status_ack", "tunnel_request", b"tunnel_request", "version_sampling", b"version_sampling", "welcome", b"welcome"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["welcome", "assignments", "endpoints", "drain", "status_ack", "log_subscription", "managers", "node", "network_keys", "security", "name_question", "tunnel_request", "stats_period", "edge", "version_sampling", "log_request", "log_settings", "firewall", "heartbeat_ack", "probe", "refusal"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015
@@ -314,6 +318,7 @@ class Hello(_message.Message):
     SUPPORTS_TUNNELS_FIELD_NUMBER: _builtins.int
     ANSWERS_PROBES_FIELD_NUMBER: _builtins.int
     CLONE_ID_FIELD_NUMBER: _builtins.int
+    STATE_MARK_FIELD_NUMBER: _builtins.int
     protocol_min: _builtins.int
     protocol_max: _builtins.int
     addr: _builtins.str
@@ -328,6 +333,8 @@ class Hello(_message.Message):
     """the worker understands `Probe` and `Refusal`"""
     clone_id: _builtins.str
     """from the last `Refusal`, until the worker is welcomed again"""
+    state_mark: _builtins.bytes
+    """the latest that the worker was sent"""
     @_builtins.property
     def description(self) -> _types_pb2.NodeDescription: ...
     @_builtins.property
@@ -352,10 +359,11 @@ class Hello(_message.Message):
         supports_tunnels: _builtins.bool = ...,
         answers_probes: _builtins.bool = ...,
         clone_id: _builtins.str = ...,
+        state_mark: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "endpoints_applied", b"endpoints_applied"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "answers_probes", b"answers_probes", "boot_id", b"boot_id", "clone_id", b"clone_id", "data_addr", b"data_addr", "description", b"description", "endpoints_applied", b"endpoints_applied", "feature_level", b"feature_level", "manager_addr", b"manager_addr", "protocol_max", b"protocol_max", "protocol_min", b"protocol_min", "reports", b"reports", "supports_tunnels", b"supports_tunnels"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "answers_probes", b"answers_probes", "boot_id", b"boot_id", "clone_id", b"clone_id", "data_addr", b"data_addr", "description", b"description", "endpoints_applied", b"endpoints_applied", "feature_level", b"feature_level", "manager_addr", b"manager_addr", "protocol_max", b"protocol_max", "protocol_min", b"protocol_min", "reports", b"reports", "state_mark", b"state_mark", "supports_tunnels", b"supports_tunnels"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -413,15 +421,18 @@ class Probe(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     ID_FIELD_NUMBER: _builtins.int
+    WANTS_INVENTORY_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    wants_inventory: _builtins.bool
     def __init__(
         self,
         *,
         id: _builtins.int = ...,
+        wants_inventory: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "wants_inventory", b"wants_inventory"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -431,16 +442,46 @@ Global___Probe: _TypeAlias = Probe  # noqa: Y015
 class ProbeReply(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class TasksEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     ID_FIELD_NUMBER: _builtins.int
+    TASKS_FIELD_NUMBER: _builtins.int
+    VOLUMES_FIELD_NUMBER: _builtins.int
     id: _builtins.int
+    @_builtins.property
+    def tasks(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """Only with `wants_inventory`: the name, such as `db.1`, of each task that has not stopped, by id; and the volumes."""
+
+    @_builtins.property
+    def volumes(self) -> Global___LocalVolumeNames: ...
     def __init__(
         self,
         *,
         id: _builtins.int = ...,
+        tasks: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        volumes: Global___LocalVolumeNames | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "tasks", b"tasks", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -453,16 +494,22 @@ class Refusal(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     CLONE_ID_FIELD_NUMBER: _builtins.int
+    STOP_TASKS_FIELD_NUMBER: _builtins.int
     clone_id: _builtins.str
     """the machine is a clone: it stores this id, and stops its tasks and its manager"""
+    @_builtins.property
+    def stop_tasks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the managers have older state than another node, which supersedes these tasks"""
+
     def __init__(
         self,
         *,
         clone_id: _builtins.str = ...,
+        stop_tasks: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clone_id", b"clone_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clone_id", b"clone_id", "stop_tasks", b"stop_tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

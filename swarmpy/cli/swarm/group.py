@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
-from swarmpy.cli.confirmation import yes_option
+from swarmpy.cli.confirmation import confirm_on_terminal, yes_option
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
@@ -41,6 +41,7 @@ from swarmpy.cli.swarm.upgrade import upgrade
 from swarmpy.errors import InvalidSpecError, precondition
 from swarmpy.model import features
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.issues import Condition
 from swarmpy.model.states import Availability, Defaults, NodeRole, enum_name
 from swarmpy.units import parse_lifetime_s
 
@@ -285,18 +286,23 @@ for _command in (adopt, ca, reconnect, restore, snapshot, status, unlock, unlock
 
 @swarm.command()
 @add_flags(UPDATE_FLAGS)
+@click.option("--accept-older-state", is_flag=True, help="Continue with the state of restored managers.")
 @click.option("-d", "--detach", is_flag=True, help="With --mesh: exit immediately instead of following the progress.")
 @click.option("--force", is_flag=True, help="With --mesh: proceed even if members or packages are missing.")
 @yes_option
 @unsupported_flags("external-ca=")
 @click.pass_obj
-def update(session: Session, /, detach: bool, force: bool, yes: bool, **values: Any) -> int:
+def update(session: Session, /, accept_older_state: bool, detach: bool, force: bool, yes: bool, **values: Any) -> int:
     """Update the swarm's settings.
 
     --mesh converts the swarm node by node. It lists the tasks that will be replaced, and asks first. The managers run
     the conversion, so it continues if this command is interrupted.
     """
     flags, mesh_names = FlagValues(values, UPDATE_FLAGS), tuple(flag.name for flag in MESH_FLAGS)
+    if accept_older_state:
+        if flags.any_except() or detach or force:
+            raise usage_error("--accept-older-state cannot be combined with other settings: change those afterwards")
+        return _accept_older_state(session, yes=yes)
     if not flags.any_except():
         raise usage_error(f"nothing to update: specify one of {_format_flag_names(flag.name for flag in UPDATE_FLAGS)}")
     if flags.any(*mesh_names):
@@ -329,6 +335,18 @@ def update(session: Session, /, detach: bool, force: bool, yes: bool, **values: 
     if flags.optional_bool("firewall") is False:
         session.echo("ufw and its rules stay as they are. Maintain them yourself, or run `ufw disable` on each node.")
     _confirm_firewalls(session, flags)
+    return 0
+
+
+def _accept_older_state(session: Session, *, yes: bool) -> int:
+    for issue in session.run(lambda client: client.cluster.issues()):
+        if issue.condition == Condition.STATE_OUTDATED:
+            warning = f"{issue.cause}.\nTasks that the managers do not expect will be removed. All volumes stay."
+            if not confirm_on_terminal(session, warning, yes=yes):
+                return 1
+    session.run(lambda client: client.cluster.accept_older_state())
+    session.echo("The swarm continues with the managers' state. Deploy your newer changes again.")
+    session.echo("A replica whose data has a newer copy waits for your choice: see `swarmpy alert issues`.")
     return 0
 
 

@@ -33,6 +33,7 @@ from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.model import absence, run_once
 from swarmpy.model.operation import OperationKind
 from swarmpy.model.spec import ServiceMode
+from swarmpy.model.state_history import StateHistory
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import VerdictState
 from swarmpy.reasons import Reason
@@ -347,6 +348,18 @@ BUGS = {
         (Patch(CloneGuard, "admit", lambda _: _admit_every_machine),),
         needed=set(),
         symptom="rule 50: ",
+        seed=60_000,
+    ),
+    "a history is known by its revision alone": Bug(
+        (Patch(StateHistory, "contains", lambda _: lambda history, mark, revision: mark.revision <= revision),),
+        needed=set(),
+        symptom="rule 51: ",
+        seed=60_000,
+    ),
+    "accepting older state returns a database to its old copy": Bug(
+        (Patch(transitions, "mark_outdated", always(None)),),
+        needed=set(),
+        symptom="rule 51: the database has left",
         seed=60_000,
     ),
     "an undo leaves a renamed service removed": Bug(

@@ -47,7 +47,9 @@ from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
 from swarmpy.manager.orchestrator.reaper import TaskReaper
+from swarmpy.manager.policy.halt import check_not_halted
 from swarmpy.manager.reboots.loop import RebootRunner
+from swarmpy.manager.recovery.history import HistoryMonitor
 from swarmpy.manager.recovery.new_cluster import RecoveringManagerInfo, force_new_cluster
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.snapshot import Snapshot, SnapshotReader
@@ -105,7 +107,7 @@ class SimulatedCluster:
         self.ca = FakeCa(self.clock, self.dns)
         self._random_bytes, self._request_ids = random_bytes, itertools.count(1)
         self._api_store = GuardedStore(
-            store, (check_roles, check_changes, check_quotas), (partial(track_deploys, self.clock),)
+            store, (check_roles, check_changes, check_quotas), (check_not_halted, partial(track_deploys, self.clock))
         )
         self._servicers: dict[str, object] = {
             "Control": control_servicer(
@@ -123,13 +125,18 @@ class SimulatedCluster:
         self.failing_services: set[str] = set()  # the ids of those that fail their requests
         self.requests: list[SmokeTest] = []  # all that leaders have sent to tasks
         self.drops_requests = False
+        self._election = asyncio.Lock()
         self._term: list[asyncio.Task] = []
         self.clients: list[asyncio.Task] = []
         self.extra_loops: list[Callable[[Scheduler], Coroutine[object, object, None]]] = []  # for the next leaders
 
     async def elect_leader(self) -> None:
         """Replace everything that a leader keeps in memory."""
-        await self.stop_leader()
+        async with self._election:
+            await self.stop_leader()
+            self._start_leader()
+
+    def _start_leader(self) -> None:
         store, clock, random_bytes = self.store, self.clock, self._random_bytes
         dispatcher = Dispatcher(store, clock)
         self._sessions = sessions = DispatcherServicer(
@@ -181,6 +188,8 @@ class SimulatedCluster:
         if self.orders_certificates:
             orders = AcmeOrders(store, clock, os.urandom, dispatcher, self.ca.connect, run_inline, self.dns)
             loops += (CertificateLoop(store, clock, os.urandom, orders),)
+        history = HistoryMonitor(store, clock, os.urandom, lambda: self.start_client(self.elect_leader()))
+        loops = (history, dispatcher) if history.is_halted else (history, *loops)
         work = [*(loop.run() for loop in loops), *(worker.connect(sessions) for worker in self.machines)]
         work += (start(scheduler) for start in self.extra_loops)
         self._term = [self._group.create_task(one) for one in work]
@@ -195,6 +204,13 @@ class SimulatedCluster:
         force_new_cluster(state, state.index + 1, founder, now_s=self.clock.now(), is_restore=True)
         await self.store.restore(Snapshot(state))
         await put(self.store, NODES, structs.replace(self.node(MANAGER), manager=None))  # Raft is not simulated
+        await self.elect_leader()
+
+    async def restore_disk(self, snapshot: Snapshot, machine: Worker) -> None:
+        """Boot the manager's machine from an earlier copy of its disk, of which the managers are not told."""
+        await self.stop_leader()
+        await self.store.restore(snapshot)
+        self.workers[MANAGER], machine.is_reachable = machine, True
         await self.elect_leader()
 
     def add_worker(self, name: str) -> Worker:

@@ -1,19 +1,25 @@
-"""Machines that are cloned in a provider's panel, the operations around that, and rule 50.
+"""Machines that are cloned or restored in a provider's panel, the operations around that, and rules 50 and 51.
 
 Rule 50: once two machines with one identity have each been heard after the other, only the earlier one runs tasks, and
 an issue names both until its command has picked one. A reboot, a new address or a restored disk is no such issue.
+
+Rule 51: a restored manager removes no newer task, and leaves no replica on outdated data. One issue says so, until an
+admin accepts the older state or restores a newer snapshot. A manager that has lost nothing raises no issue.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.spec import ContainerSpec, Mount, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.spec import ContainerSpec, Mount, Placement, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Defaults, MountType
+from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.actor import Actor, operation
+from tests.sim.production.cluster import MANAGER
 from tests.sim.production.model import ADMIN, image
 from tests.sim.production.rules import TaskObserver
 from tests.sim.production.terminal import run_command
@@ -40,6 +46,7 @@ class Copies(Actor):
     async def step(self) -> None:
         await super().step()
         await self._recover()
+        assert await self._issue(Condition.STATE_OUTDATED) is None, "rule 51: the swarm is halted without a reason"
 
     @operation(1)
     async def reboot_quickly(self) -> None:
@@ -85,6 +92,65 @@ class Copies(Actor):
         self._check_serving(kept, instead_of=rejected)
         assert await self._issue(Condition.NODE_CLONED) is None, "rule 50: the command has not ended the issue"
         rejected.disconnect(loses_power=True)
+
+    @operation(3)
+    async def restore_manager(self) -> None:
+        """Restore the manager's disk to before a deploy and a move. The workers may return only after it has acted."""
+        cluster, number = self.cluster, self.model.next_number()
+        if self.rng.random() < 0.7:
+            await self._move_database(MANAGER)
+        old_state, old_disk = cluster.store.snapshot(), cluster.workers[MANAGER].copy_disk(MANAGER, 1000 * number)
+        await self._disturb()
+        home = self.rng.choice([name for name in cluster.workers if name not in (MANAGER, self._database_node())])
+        spec = self._spec(f"new{number}")
+        await self._create(replace(spec, task=replace(spec.task, placement=Placement((f"node.id=={home}",)))))
+        await self._move_database(home)
+        new_state, workers = cluster.store.snapshot(), [one for one in cluster.workers.values() if one.name != MANAGER]
+        newer = [_running(worker) for worker in workers]
+
+        self._note(f"the manager's disk is restored; the database is on {home}")
+        for worker in workers:
+            worker.disconnect(loses_power=False)
+        await cluster.restore_disk(old_state, old_disk)
+        await cluster.wait(self.rng.choice([0, 5, 60]))
+        for worker in workers:
+            worker.is_reachable = True
+        await self._disturb()
+        assert [_running(worker) for worker in workers] == newer, "rule 51: newer tasks were removed"
+        await self._check_halted(home, spec.name)
+
+        if self.rng.random() < 0.3:
+            self._note("a newer snapshot is restored")
+            await cluster.restore_state(new_state)
+            await cluster.wait(10)
+            await self._call(ADMIN, "RemoveService", ref=spec.name)
+        else:
+            await self._run(*(await cluster.issues())[0].remedies[0].command)
+        await self._disturb()
+        await self._recover()
+        assert self._database_node() == home, f"rule 51: the database has left its newest data on {home}"
+
+    async def _check_halted(self, home: str, new_service: str) -> None:
+        issues = await self.cluster.issues()
+        assert [issue.condition for issue in issues] == [Condition.STATE_OUTDATED], f"rule 51: {issues}"
+        assert f"{new_service}.1" in issues[0].cause, f"rule 51: {issues[0].cause}"
+        assert [task.node for task in self.cluster.serving(DATABASE)] == [home], "rule 51: outdated data is served"
+        try:
+            await self.cluster.call(ADMIN, "RemoveService", ref=WEB)
+        except SwarmError as error:
+            assert error.reason is Reason.STATE_OUTDATED, f"rule 51: {error.message}"
+        else:
+            raise AssertionError("rule 51: a halted swarm has accepted a change")
+
+    def _database_node(self) -> str:
+        return self.cluster.serving(DATABASE)[0].node
+
+    async def _move_database(self, node: str) -> None:
+        if self._database_node() != node:
+            await self._run("volume", "move", "--detach", DATABASE, f"--to={node}")
+            await self.cluster.wait_until(lambda: not self.cluster.transfers(), _LIMIT_S)
+            await self._recover()
+        self.cluster.workers[node].ensure_volume(DATABASE, is_empty=False)
 
     async def _restart(self, machine: Worker) -> None:
         """Restart a machine or its swarmpyd, for long enough that another could take its place."""

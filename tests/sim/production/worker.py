@@ -51,6 +51,7 @@ from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.programs.monitor import explain_faults
+from swarmpy.worker.session.messages import inventory as inventory_reply
 from swarmpy.worker.session.messages import local_volumes
 from swarmpy.worker.volume import inventory
 from tests.sim.production.mesh import MeshDevice
@@ -173,6 +174,7 @@ class Worker:
     def __init__(self, name: str, clock: Clock, observer: Observer) -> None:
         self.name, self._clock, self._observer = name, clock, observer
         self.addr, self.clone_id, self._is_welcomed = name, "", False
+        self.state_mark = b""
         self._probe_reply: pb.WorkerMessage | None = None
         self.processes: dict[str, Process] = {}
         self.crashed_tasks: set[str] = set()
@@ -218,6 +220,7 @@ class Worker:
                 self._announced = description, data_addr = self._self_description()
                 hello = pb.Hello(protocol_min=1, protocol_max=1, addr=self.addr, data_addr=data_addr)
                 hello.boot_id, hello.answers_probes, hello.clone_id = str(self.boots), True, self.clone_id
+                hello.state_mark = self.state_mark
                 hello.description.CopyFrom(to_proto(description))
                 for process in self.processes.values():
                     process.restart = None  # an exit that is reported is final
@@ -244,7 +247,7 @@ class Worker:
     def copy_disk(self, addr: str, boots: int) -> Worker:
         """Return a machine at `addr` that has this node's disk as it is now, and is switched off."""
         copy = Worker(self.name, self._clock, self._observer)
-        copy.addr, copy.boots, copy.clone_id = addr, boots, self.clone_id
+        copy.addr, copy.boots, copy.clone_id, copy.state_mark = addr, boots, self.clone_id, self.state_mark
         copy.volumes, copy.removals = dict(self.volumes), set(self.removals)
         copy.processes = {key: dataclasses.replace(process) for key, process in self.processes.items()}
         copy._versions, copy._assignments = dict(self._versions), dict(self._assignments)
@@ -444,12 +447,15 @@ class Worker:
     async def write(self, message: pb.ManagerMessage) -> None:
         """Receive a message. The worker is its own session's gRPC context."""
         kind = message.WhichOneof("message") if self.has_session else None
+        if kind and message.state_mark:
+            self.state_mark = message.state_mark
         if kind == "welcome":
             self.clone_id, self._is_welcomed = "", True
         elif kind == "probe" and self._is_welcomed:
             self._send(probe_reply=pb.ProbeReply(id=message.probe.id))
         elif kind == "probe":
-            self._probe_reply = pb.WorkerMessage(probe_reply=pb.ProbeReply())
+            names = {key: f"{one.version.name}.{one.slot}" for key, one in self.processes.items() if one.is_running}
+            self._probe_reply = inventory_reply(names, VolumeReport(self.volumes))
         elif kind == "refusal":
             self._obey(message.refusal)
         elif kind == "assignments":
@@ -471,9 +477,9 @@ class Worker:
                 self.routes[route.spec.host] = route.service_id, from_proto(route.spec, RouteSpec)
 
     def _obey(self, refusal: pb.Refusal) -> None:
-        if refusal.clone_id:
-            self.clone_id = refusal.clone_id
-            for process in self.processes.values():
+        self.clone_id = refusal.clone_id or self.clone_id
+        for process in self.processes.values():
+            if refusal.clone_id or process.id in refusal.stop_tasks:
                 self._stop(process)
 
     def _assign(self, assignments: pb.Assignments) -> None:

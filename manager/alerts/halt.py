@@ -1,0 +1,59 @@
+"""The issue of a swarm that is halted, because nodes have seen newer state than the managers have. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from swarmpy.manager.alerts.silent_nodes import SWARM
+from swarmpy.manager.policy import remedies
+from swarmpy.manager.policy.halt import unaccepted_states
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.newer_copies import outdated_claims
+from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.state_history import NewerState
+
+_MAX_SHOWN: Final = 10
+
+
+def halt_issue(view: StoreView) -> ClusterIssue | None:
+    if not (states := unaccepted_states(view)):
+        return None
+    nodes = f"node {states[0].name} has" if len(states) == 1 else f"nodes {_listed([s.name for s in states])} have"
+    outdated = {
+        f"{claim.location} is older than its copy on node {state.name}" for claim, state in outdated_claims(view)
+    }
+    differences = [*sorted(outdated), *(text for state in states for text in _differences(view, state))]
+    return ClusterIssue(
+        key=issue_key(Condition.STATE_OUTDATED, SWARM),
+        severity=Severity.CRITICAL.value,
+        kind=SWARM,
+        object_id=SWARM,
+        name=SWARM,
+        summary="the swarm is halted, because its managers have older state than its nodes",
+        cause=f"{nodes} seen changes that the managers lack, as after a restore of their disks: "
+        + (_listed(differences, "; ") or "the same tasks run there, but their routes or endpoints may differ"),
+        fix=(
+            "to keep the changes, run `swarmpy swarm leave --force` on each manager, and restore a newer snapshot with "
+            "`swarmpy swarm restore URL` or `swarmpy swarm snapshot restore FILE`; to give them up, run "
+            f"{remedies.ACCEPT_OLDER_STATE.quoted}, which removes the unexpected tasks and keeps all volumes"
+        ),
+        remedies=(remedies.ACCEPT_OLDER_STATE,),
+        since=min(state.since for state in states),
+        condition=Condition.STATE_OUTDATED.value,
+    )
+
+
+def _differences(view: StoreView, state: NewerState) -> Iterator[str]:
+    if view.get(NODES, state.id) is None:
+        yield f"node {state.name} has joined since, and would have to join again"
+    if state.tasks:
+        yield f"node {state.name} runs unexpected tasks ({_listed(state.tasks)})"
+    if state.volumes:
+        yield f"node {state.name} has newer volumes ({_listed(list(state.volumes))})"
+
+
+def _listed(texts: Sequence[str], separator: str = ", ") -> str:
+    hidden = len(texts) - _MAX_SHOWN
+    return separator.join(texts[:_MAX_SHOWN]) + (f"{separator}and {hidden} more" if hidden > 0 else "")

@@ -1,0 +1,120 @@
+"""The leader's answer to a hello while a node has seen newer state than the managers have.
+
+No node gets a session then. Each behaves as it does without managers: it keeps its tasks, networks and routes, and
+restarts crashed tasks in place. That holds for nodes of earlier releases too.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from itertools import islice
+from typing import Final
+
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.clock import Clock
+from swarmpy.errors import Code
+from swarmpy.manager.dispatcher.handshake import Handshake
+from swarmpy.manager.policy.halt import halted_error, is_halted, newer_mark
+from swarmpy.manager.policy.overlap import must_not_overlap
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import NEWER_STATES, NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.newer_copies import outdated_claims, unknown_writes
+from swarmpy.manager.volumes.reports import report_from_proto
+from swarmpy.manager.volumes.users import volume_users
+from swarmpy.model.state_history import NewerState
+from swarmpy.model.states import NodeState
+from swarmpy.model.task import Task, sanitize_text
+
+MAX_DIFFERENCES: Final = 1000
+"""How many tasks, and how many volumes, are stored for one node."""
+_MAX_NAME_LENGTH: Final = 255
+_log: Final = structlog.get_logger()
+
+
+class HaltGuard:
+    """Halts the swarm for a node that proves newer state, and refuses every session until the halt has ended.
+
+    Args:
+        expect_reconnect: keeps a node, given its id, from being marked down before its next attempt.
+    """
+
+    def __init__(self, store: Store, clock: Clock, expect_reconnect: Callable[[str], None]) -> None:
+        self._store, self._clock, self._expect_reconnect = store, clock, expect_reconnect
+
+    async def admit(self, handshake: Handshake) -> None:
+        """Return unless the swarm is halted, or this hello halts it.
+
+        Raises:
+            SwarmError: UNAVAILABLE with the reason STATE_OUTDATED.
+        """
+        node_id, hello = handshake.node_id, handshake.hello
+        if newer_mark(self._store.view(), node_id, hello.state_mark) is not None:
+            inventory = await handshake.probe(pb.Probe(wants_inventory=True))
+            # A deposed leader lacks newer state too, but its write fails.
+            await self._store.update(partial(_record, handshake, inventory, self._clock.now()))
+        elif not is_halted(self._store.view()):
+            return
+        if not hello.clone_id:
+            self._expect_reconnect(node_id)
+            await self._store.update(partial(_mark_waiting, node_id))
+        refusal = pb.Refusal(stop_tasks=superseded_tasks(self._store.view(), node_id))
+        await handshake.refuse(refusal, halted_error(Code.UNAVAILABLE))
+
+
+def superseded_tasks(view: StoreView, node_id: str) -> list[str]:
+    """Return the ids of a node's tasks that use outdated data, or must not run beside a newer task elsewhere."""
+    if view.get(NEWER_STATES, node_id) is not None:
+        return []
+    volumes = {claim.source for claim, _ in outdated_claims(view) if claim.node_id == node_id}
+    found = {user.task.id for user in volume_users(view, volumes) if user.task.node_id == node_id} if volumes else set()
+    newer = {name for state in view.all(NEWER_STATES) for name in state.tasks}
+    tasks = (task for task in view.find(TASKS, "node_id", node_id) if not task.state.is_stopped)
+    return sorted(task.id for task in tasks if task.id in found or _is_second_copy(view, task, newer))
+
+
+def _is_second_copy(view: StoreView, task: Task, newer: set[str]) -> bool:
+    service = view.get(SERVICES, task.service_id)
+    if service is None or not must_not_overlap(service, view.get(SERVICE_VERSIONS, task.service_version_id), task):
+        return False
+    if service.spec.at_most_one:
+        return any(name.rpartition(".")[0] == service.name for name in newer)
+    return f"{service.name}.{task.slot_id}" in newer
+
+
+def _record(handshake: Handshake, inventory: pb.ProbeReply, now: float, tx: Transaction) -> None:
+    node_id, hello = handshake.node_id, handshake.hello
+    if (mark := newer_mark(tx, node_id, hello.state_mark)) is None:
+        return  # an admin has accepted the older state during the probe
+    node, report = tx.get(NODES, node_id), report_from_proto(inventory.volumes)
+    expected = {task.id for task in tx.find(TASKS, "node_id", node_id) if task.is_wanted}
+    tasks = sorted({_checked(name) for task_id, name in inventory.tasks.items() if task_id not in expected})
+    volumes = islice(({} if report is None else unknown_writes(tx, node_id, report)).items(), MAX_DIFFERENCES)
+    name = _checked(hello.description.hostname) if node is None else node.name
+    state = NewerState(
+        node_id, name, mark, now, tuple(tasks[:MAX_DIFFERENCES]), {_checked(key): slot for key, slot in volumes}
+    )
+    if (before := tx.get(NEWER_STATES, node_id)) is None:
+        _log.error("newer_state_reported", node=node_id, revision=mark.revision, consequence="the swarm is halted")
+        tx.create(NEWER_STATES, state)
+        return
+    # A worker that has just started may not have listed its volumes yet.
+    state = replace(state, since=before.since, version=before.version, volumes=state.volumes or before.volumes)
+    if state != before:
+        tx.update(NEWER_STATES, state)
+
+
+def _mark_waiting(node_id: str, tx: Transaction) -> None:
+    """Store a node as unconfirmed, as a restore does. Its next session then gets all endpoints again."""
+    if (node := tx.get(NODES, node_id)) is not None and is_halted(tx) and not node.is_unconfirmed:
+        message = "it keeps its tasks while the swarm is halted: see `swarmpy alert issues`"
+        tx.update(NODES, replace(node, state=NodeState.UNKNOWN, message=message, absence=None, boot_id=""))
+
+
+def _checked(name: str) -> str:
+    return sanitize_text(name[:_MAX_NAME_LENGTH])
