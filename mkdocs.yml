@@ -44,6 +44,7 @@ nav:
           - reference/upgrading.md
           - reference/backups.md
           - reference/recovery.md
+          - reference/provider-snapshots.md
           - reference/moving.md
           - reference/operations.md
           - reference/alerts.md

@@ -185,13 +185,7 @@ class Manager:
         self._forwarder = LeaderForwarder(self._leader_tracker, self._channels.get, clock)
         self._audit_writer = AuditWriter(self._store, self._forwarder, random_bytes)
         self._audit = AuditTrail(self._store, clock, self._audit_writer.append)
-        recorders = (
-            check_not_halted,
-            partial(track_deploys, clock),
-            self._audit.record_changes,
-            self._release_log_reserve,
-        )
-        self._api_store = GuardedStore(self._store, (check_roles, check_changes, check_quotas), recorders)
+        self._api_store = self._create_api_store()
         tracker = self._leader_tracker
         self._dispatcher = Dispatcher(
             self._store, clock, lambda: tracker.leader_addr, lambda: tracker.addresses, tracker.read_barrier
@@ -234,6 +228,10 @@ class Manager:
     @cached_property
     def _full_log_monitor(self) -> FullLogMonitor:
         return FullLogMonitor(self._store, self._raft, self._clock, self._stats.reports)
+
+    def _create_api_store(self) -> GuardedStore:
+        recorders = (partial(track_deploys, self._clock), self._audit.record_changes, self._release_log_reserve)
+        return GuardedStore(self._store, (check_roles, check_changes, check_quotas), (check_not_halted, *recorders))
 
     def _release_log_reserve(self, _tx: Transaction, _caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
         if may_free_space(changes):

@@ -49,7 +49,7 @@ class GuardedStore:
 
     Args:
         checks: hooks that may reject a transaction. They run in order, for callers other than admins.
-        recorders: hooks that record a transaction, as in the audit log. They run after the checks, for every caller.
+        recorders: hooks that run after the checks, for every caller. Most record the transaction, as in the audit log.
     """
 
     def __init__(self, store: Store, checks: Sequence[WriteHook], recorders: Sequence[WriteHook]) -> None:

@@ -86,7 +86,9 @@ def for_rejoined_node(node: Node) -> IssueAdvice:
 def for_unreachable_manager(node: Node) -> IssueAdvice:
     return IssueAdvice(
         "its manager does not respond to the leader, so the cluster tolerates one manager failure less",
-        f"run `swarmpy swarm status`, and check `swarmpy info` and `journalctl -u swarmpyd` on {node.name}",
+        f"run `swarmpy swarm status`, and check `swarmpy info` and `journalctl -u swarmpyd` on {node.name}. "
+        f"If that log has `raft_entries_lost` and the manager does not catch up, run `swarmpy node demote {node.name}` "
+        "and promote the node again",
     )
 
 

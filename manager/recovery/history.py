@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 import structlog
 from msgspec.structs import replace
@@ -31,6 +31,7 @@ from swarmpy.model.states import TaskState
 KEY_BYTES: Final = 32
 FULL_LOG_RETRY_S: Final = 5.0
 _log: Final = structlog.get_logger()
+_Change: TypeAlias = tuple[Table[Any], str, Any]
 
 
 class HistoryMonitor:
@@ -94,9 +95,9 @@ class HistoryMonitor:
             await store.update_each(task_ids, partial(_stop_task, f"node {state.name} has newer data"))
         await store.update_each(list(restored_rows(store.view())), _write)
         view = store.view()
-        nodes = ((NODES, node.id, replace(node, reboot=None)) for node in view.all(NODES) if node.reboot)
-        upgrades = ((UPGRADES, upgrade.id, after_recovery(upgrade)) for upgrade in view.all(UPGRADES))
-        await store.update_each([*nodes, *upgrades], _write)
+        ended: list[_Change] = [(UPGRADES, upgrade.id, after_recovery(upgrade)) for upgrade in view.all(UPGRADES)]
+        ended += ((NODES, node.id, replace(node, reboot=None)) for node in view.all(NODES) if node.reboot)
+        await store.update_each(ended, _write)
         await store.update_each([(NEWER_STATES, state.id, None) for state in store.view().all(NEWER_STATES)], _write)
         _log.warning("older_state_accepted", outdated_volumes=sorted({claim.source for claim, _ in outdated}))
 
@@ -106,7 +107,7 @@ def _stop_task(reason: str, tx: Transaction, task_id: str) -> None:
         tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
 
 
-def _write(tx: Transaction, change: tuple[Table[Any], str, Any]) -> None:
+def _write(tx: Transaction, change: _Change) -> None:
     table, row_id, row = change
     if (stored := tx.get(table, row_id)) is None:
         return

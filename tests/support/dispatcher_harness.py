@@ -71,9 +71,9 @@ class DispatcherHarness:
         finally:
             call.cancel()
 
-    def session(self) -> Any:
+    def session(self, node_id: str = "n1") -> Any:
         """Open a session call without sending anything."""
-        return dispatcher_pb2_grpc.DispatcherStub(self.channel).Session(metadata=(("node", "n1"),))
+        return dispatcher_pb2_grpc.DispatcherStub(self.channel).Session(metadata=(("node", node_id),))
 
     def task(self, task_id: str = "t1") -> Task:
         row = self.store.view().get(TASKS, task_id)

@@ -404,7 +404,7 @@ class Membership:
             identity = msgspec.structs.replace(with_addresses(before, addresses, self._node_env), clone_id="")
             try:
                 self._update_addresses(identity)
-                kept = await self._recovery.force()
+                kept = await self._recovery.force(is_stopped=bool(before.clone_id))
             except BaseException:
                 self._update_addresses(before)
                 await (self._manager.stop() if before.clone_id else self._manager.restart())

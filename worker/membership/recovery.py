@@ -65,8 +65,11 @@ class ClusterRecovery:
             "whose managers have lost quorum; if quorum was lost only seconds ago, try again"
         )
 
-    async def force(self) -> tuple[str, ...]:
+    async def force(self, *, is_stopped: bool = False) -> tuple[str, ...]:
         """Restart the manager as a single-member cluster. Return messages for the user about what state survived.
+
+        Args:
+            is_stopped: swarmpyd does not run the manager, as on a clone.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the manager refuses; UNAVAILABLE if it does not come up in time.
@@ -74,8 +77,7 @@ class ClusterRecovery:
         order = RecoveryOrder(id=new_id(self._random_bytes), kind=RecoveryKind.FORCE)
         self._write_order(order)
         try:
-            await self._manager.run()  # a clone's manager is stopped
-            await self._manager.restart()
+            await (self._manager.run() if is_stopped else self._manager.restart())
             return await self._wait_for_report(order)
         finally:
             # Delete the recovery request, so that the manager does not execute it at a later start, when there may be a

@@ -39,6 +39,8 @@ async def cloned_worker(swarm: Swarm) -> AsyncIterator[Figure]:
     await until(lambda: swarm.programs(DATABASE), what="the database runs again")
     yield _tasks_on(swarm, clone)
 
+    # A simulated host's images belong to the path of its state directory, which differs from the original's.
+    await swarm.cli("image", "import", str(hosts.root / "image.tar"), on=clone, quiet=True)
     await swarm.cli(*issue.remedies[1].command)
     await until(lambda: not swarm.programs(DATABASE), what="the original has stopped its task")
     # The database has run since the copy was made, so its older data must be chosen explicitly.

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
-from swarmpy.cli.confirmation import confirm_on_terminal, yes_option
+from swarmpy.cli.confirmation import yes_option
 from swarmpy.cli.flags.flag import Flag, add_flags
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
@@ -18,6 +18,7 @@ from swarmpy.cli.node.firewall import confirm_firewalls
 from swarmpy.cli.node.hosts import HOST_FORMAT, archive_option, open_installer
 from swarmpy.cli.output.formats import json_option, show_json
 from swarmpy.cli.session import Session
+from swarmpy.cli.swarm import older_state
 from swarmpy.cli.swarm.adopt import adopt
 from swarmpy.cli.swarm.ca import ca
 from swarmpy.cli.swarm.edge_flags import (
@@ -41,7 +42,6 @@ from swarmpy.cli.swarm.upgrade import upgrade
 from swarmpy.errors import InvalidSpecError, precondition
 from swarmpy.model import features
 from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.issues import Condition
 from swarmpy.model.states import Availability, Defaults, NodeRole, enum_name
 from swarmpy.units import parse_lifetime_s
 
@@ -302,7 +302,7 @@ def update(session: Session, /, accept_older_state: bool, detach: bool, force: b
     if accept_older_state:
         if flags.any_except() or detach or force:
             raise usage_error("--accept-older-state cannot be combined with other settings: change those afterwards")
-        return _accept_older_state(session, yes=yes)
+        return older_state.accept(session, yes=yes)
     if not flags.any_except():
         raise usage_error(f"nothing to update: specify one of {_format_flag_names(flag.name for flag in UPDATE_FLAGS)}")
     if flags.any(*mesh_names):
@@ -335,18 +335,6 @@ def update(session: Session, /, accept_older_state: bool, detach: bool, force: b
     if flags.optional_bool("firewall") is False:
         session.echo("ufw and its rules stay as they are. Maintain them yourself, or run `ufw disable` on each node.")
     _confirm_firewalls(session, flags)
-    return 0
-
-
-def _accept_older_state(session: Session, *, yes: bool) -> int:
-    for issue in session.run(lambda client: client.cluster.issues()):
-        if issue.condition == Condition.STATE_OUTDATED:
-            warning = f"{issue.cause}.\nTasks that the managers do not expect will be removed. All volumes stay."
-            if not confirm_on_terminal(session, warning, yes=yes):
-                return 1
-    session.run(lambda client: client.cluster.accept_older_state())
-    session.echo("The swarm continues with the managers' state. Deploy your newer changes again.")
-    session.echo("A replica whose data has a newer copy waits for your choice: see `swarmpy alert issues`.")
     return 0
 
 

@@ -22,6 +22,9 @@ class FakeManager:
     async def run(self) -> None:
         await self._note("run")
 
+    async def stop(self) -> None:
+        await self._note("stop")
+
     async def erase(self) -> None:
         await self._note("forget")
 
@@ -45,6 +48,14 @@ async def test_role_is_reconciled_at_startup() -> None:
         async with run_control_loops(duty_of(manager, clock)):
             await clock.advance(100.0)
         assert manager.calls == [call]
+
+
+async def test_clone_stops_its_manager_and_keeps_the_state() -> None:
+    manager, clock = FakeManager(), FakeClock()
+    reconciler = ManagerRoleReconciler(manager, lambda: NodeRole.MANAGER, clock, manager.lock, is_clone=lambda: True)
+    async with run_control_loops(reconciler):
+        await settle()
+    assert manager.calls == ["stop"]
 
 
 async def test_role_change_is_applied() -> None:

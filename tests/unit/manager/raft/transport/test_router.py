@@ -156,3 +156,20 @@ async def test_snapshot_read_error_stops_the_raft_thread(monkeypatch: pytest.Mon
         await board.work[0]
     assert reader.closed and board.told == [(2, False)]
     board.files.shutdown()
+
+
+async def test_second_address_of_a_member_is_ignored_while_the_first_is_connected() -> None:
+    board = Board()
+    router, original, clone = board.switchboard, InboundPeerStream(2, "a:1"), InboundPeerStream(2, "b:1")
+    router.set_peers({2: RaftPeer("n2", "a:1")})
+    router._links[2][1].channel = object()  # type: ignore[assignment]  # only its presence is read
+    router.opened(original)
+    router.opened(clone)
+    assert router.decode_inbound(clone, encode_batch([HEARTBEAT])) == []
+    assert (board.sent_back(ANSWER), addresses(board, 2)) == (original, ["a:1"])
+
+    router._links[2][1].channel = None  # the member has really moved
+    assert router.decode_inbound(clone, encode_batch([HEARTBEAT])) == [HEARTBEAT]
+    assert (board.sent_back(ANSWER), addresses(board, 2)[0]) == (clone, "b:1")
+    router.set_peers({})
+    board.files.shutdown()

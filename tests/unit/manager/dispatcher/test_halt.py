@@ -1,0 +1,116 @@
+"""Tests of the halt that a node's newer state causes, over real gRPC streams."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.api.v1 import dispatcher_pb2 as pb
+from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.alerts.halt import halt_issue
+from swarmpy.manager.policy.halt import accept_older_state, is_halted, newer_mark
+from swarmpy.manager.store.tables import CLUSTERS, SERVICES, STATE_HISTORY
+from swarmpy.model import features
+from swarmpy.model.cluster import Cluster
+from swarmpy.model.state_history import HISTORY_ID, MAX_EPOCHS, Epoch, StateHistory, StateMark
+from swarmpy.reasons import Reason
+from tests.support.dispatcher_harness import DispatcherHarness, ScriptedWorker, run_dispatcher
+from tests.support.store import put
+
+HISTORY = StateHistory(HISTORY_ID, b"key", (Epoch("a", 1), Epoch("c", 3)))
+LOST = StateMark("a", 3)
+
+
+@pytest.fixture
+async def harness(tmp_path: Path) -> AsyncIterator[DispatcherHarness]:
+    async with run_dispatcher(tmp_path) as harness:
+        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.STATE_HISTORY))
+        await put(harness.store, STATE_HISTORY, HISTORY)
+        yield harness
+
+
+async def connect(harness: DispatcherHarness, node_id: str, **hello: object) -> ScriptedWorker:
+    worker = ScriptedWorker(harness.session(node_id))
+    await worker.hello(welcome=False, **hello)
+    return worker
+
+
+async def report_newer_state(harness: DispatcherHarness, node_id: str, mark: StateMark = LOST) -> SwarmError:
+    worker = await connect(harness, node_id, answers_probes=True, state_mark=HISTORY.sign(mark, node_id))
+    assert (await worker.next("probe")).wants_inventory
+    await worker.send(probe_reply=pb.ProbeReply(tasks={"new": "web.2"}))
+    return await worker.wait_for_end()
+
+
+@pytest.mark.parametrize(
+    ("mark", "is_contained"),
+    [(StateMark("a", 2), True), (StateMark("c", 9), True), (LOST, False), (StateMark("b", 5), False)],
+)
+def test_history_is_compared_by_epoch_and_revision(mark: StateMark, is_contained: bool) -> None:
+    assert HISTORY.contains(mark, revision=9) is is_contained
+
+
+def test_mark_from_before_the_oldest_epoch_is_trusted() -> None:
+    history = HISTORY
+    for number in range(MAX_EPOCHS):
+        history = history.with_epoch(Epoch(str(number), 10 + number))
+    assert len(history.epochs) == MAX_EPOCHS
+    assert history.contains(StateMark("c", 9), revision=1000)
+
+
+@pytest.mark.parametrize(
+    "claim",
+    [b"", b"newer", replace(HISTORY, key=b"guess").sign(LOST, "n1"), HISTORY.sign(LOST, "n2")],
+    ids=["none", "garbage", "wrong key", "of another node"],
+)
+async def test_mere_claim_halts_nothing(harness: DispatcherHarness, claim: bytes) -> None:
+    async with harness.worker(answers_probes=True, state_mark=claim) as worker:
+        assert (await worker.next("assignments")).complete
+    assert not is_halted(harness.store.view())
+
+
+async def test_assignments_carry_a_mark_that_the_history_contains(harness: DispatcherHarness) -> None:
+    async with harness.worker() as worker:
+        while not (message := await worker.read()).HasField("assignments"):
+            pass
+    assert HISTORY.verify(message.state_mark, "n1") == StateMark("c", harness.store.revision)
+
+
+async def test_halt_refuses_nodes_of_earlier_releases_too(harness: DispatcherHarness) -> None:
+    assert (await report_newer_state(harness, "n2")).reason is Reason.STATE_OUTDATED
+    older = await connect(harness, "n1")
+    assert (await older.wait_for_end()).reason is Reason.STATE_OUTDATED
+    assert harness.node("n1").is_unconfirmed and harness.node("n2").is_unconfirmed
+
+
+async def test_node_that_joined_later_is_not_told_that_it_was_removed(harness: DispatcherHarness) -> None:
+    assert (await (await connect(harness, "n9")).wait_for_end()).code is Code.NODE_REMOVED
+    assert (await report_newer_state(harness, "n9")).reason is Reason.STATE_OUTDATED
+    issue = halt_issue(harness.store.view())
+    assert issue is not None and "has joined since" in issue.cause and "web.2" in issue.cause
+
+
+@pytest.mark.parametrize(("at_most_one", "stopped"), [(False, []), (True, ["t1"])])
+async def test_only_a_copy_that_must_not_overlap_is_stopped(
+    harness: DispatcherHarness, at_most_one: bool, stopped: list[str]
+) -> None:
+    (service,) = harness.store.view().all(SERVICES)
+    await put(harness.store, SERVICES, replace(service, spec=replace(service.spec, at_most_one=at_most_one)))
+    await report_newer_state(harness, "n2")
+    worker = await connect(harness, "n1", answers_probes=True)
+    assert list((await worker.next("refusal")).stop_tasks) == stopped
+
+
+async def test_acceptance_covers_nodes_that_report_later_even_if_the_clock_is_behind(
+    harness: DispatcherHarness,
+) -> None:
+    mark = StateMark("b", 5, recovered_at=1000.0)
+    with pytest.raises(SwarmError, match="nothing to accept"):
+        await harness.store.update(lambda tx: accept_older_state(tx, 1.0))
+    await report_newer_state(harness, "n2", mark)
+    await harness.store.update(lambda tx: accept_older_state(tx, 1.0))
+    assert halt_issue(harness.store.view()) is None
+    assert newer_mark(harness.store.view(), "n1", HISTORY.sign(mark, "n1")) is None
