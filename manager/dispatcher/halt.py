@@ -18,7 +18,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code
 from swarmpy.manager.dispatcher.handshake import Handshake
-from swarmpy.manager.policy.halt import halted_error, is_halted, newer_mark
+from swarmpy.manager.policy.halt import halted_error, is_halted, must_stop_first, newer_mark
 from swarmpy.manager.policy.overlap import must_not_overlap
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NEWER_STATES, NODES, SERVICE_VERSIONS, SERVICES, TASKS
@@ -28,7 +28,7 @@ from swarmpy.manager.volumes.newer_copies import outdated_claims, unknown_writes
 from swarmpy.manager.volumes.reports import report_from_proto
 from swarmpy.manager.volumes.users import volume_users
 from swarmpy.model.state_history import NewerState
-from swarmpy.model.states import NodeState
+from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task, sanitize_text
 
 MAX_DIFFERENCES: Final = 1000
@@ -63,14 +63,29 @@ class HaltGuard:
         if not hello.clone_id:
             self._expect_reconnect(node_id)
             await self._store.update(partial(_mark_waiting, node_id))
-        refusal = pb.Refusal(stop_tasks=superseded_tasks(self._store.view(), node_id))
-        await handshake.refuse(refusal, halted_error(Code.UNAVAILABLE))
+        stop_tasks = [] if hello.clone_id else await self._store.update(partial(_tasks_to_stop, handshake))
+        await handshake.refuse(pb.Refusal(stop_tasks=stop_tasks), halted_error(Code.UNAVAILABLE))
 
 
-def superseded_tasks(view: StoreView, node_id: str) -> list[str]:
-    """Return the ids of a node's tasks that use outdated data, or must not run beside a newer task elsewhere."""
-    if view.get(NEWER_STATES, node_id) is not None:
+def _tasks_to_stop(handshake: Handshake, tx: Transaction) -> list[str]:
+    """Return the ids of the tasks that a node must stop. After an acceptance, record when they have stopped."""
+    node_id = handshake.node_id
+    if (state := tx.get(NEWER_STATES, node_id)) is None:
+        return _superseded_tasks(tx, node_id)
+    if not must_stop_first(tx, state):
         return []
+    live = {report.task_id for report in handshake.hello.reports if report.status.state <= TaskState.RUNNING}
+    if not (unexpected := live - _expected_tasks(tx, node_id)):
+        tx.update(NEWER_STATES, replace(state, tasks=()))
+    return sorted(unexpected)
+
+
+def _expected_tasks(view: StoreView, node_id: str) -> set[str]:
+    return {task.id for task in view.find(TASKS, "node_id", node_id) if task.is_wanted}
+
+
+def _superseded_tasks(view: StoreView, node_id: str) -> list[str]:
+    """Return the ids of a node's tasks that use outdated data, or must not run beside a newer task elsewhere."""
     volumes = {claim.source for claim, _ in outdated_claims(view) if claim.node_id == node_id}
     found = {user.task.id for user in volume_users(view, volumes) if user.task.node_id == node_id} if volumes else set()
     newer = {name for state in view.all(NEWER_STATES) for name in state.tasks}
@@ -92,7 +107,7 @@ def _record(handshake: Handshake, inventory: pb.ProbeReply, now: float, tx: Tran
     if (mark := newer_mark(tx, node_id, hello.state_mark)) is None:
         return  # an admin has accepted the older state during the probe
     node, report = tx.get(NODES, node_id), report_from_proto(inventory.volumes)
-    expected = {task.id for task in tx.find(TASKS, "node_id", node_id) if task.is_wanted}
+    expected = _expected_tasks(tx, node_id)
     tasks = sorted({_checked(name) for task_id, name in inventory.tasks.items() if task_id not in expected})
     volumes = islice(({} if report is None else unknown_writes(tx, node_id, report)).items(), MAX_DIFFERENCES)
     name = _checked(hello.description.hostname) if node is None else node.name

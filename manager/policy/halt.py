@@ -15,7 +15,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
-from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, NEWER_STATES, STATE_HISTORY
+from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, NEWER_STATES, SERVICES, STATE_HISTORY
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster
 from swarmpy.model.backup_target import BackupTarget, Ownership
@@ -54,6 +54,12 @@ def unaccepted_states(view: StoreView) -> list[NewerState]:
     """Return the reports that wait for an admin, by their nodes' names."""
     waiting = (state for state in view.all(NEWER_STATES) if not _is_given_up(view, state.mark))
     return sorted(waiting, key=lambda state: (state.name, state.id))
+
+
+def must_stop_first(view: StoreView, state: NewerState) -> bool:
+    """Return whether a node must stop its tasks before an acceptance ends the halt, as one must never run twice."""
+    services = (service for name in state.tasks for service in view.find(SERVICES, "name", name.rpartition(".")[0]))
+    return _is_given_up(view, state.mark) and any(service.spec.at_most_one for service in services)
 
 
 def halted_error(code: Code) -> SwarmError:

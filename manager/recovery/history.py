@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.policy.halt import is_halted, unaccepted_states
+from swarmpy.manager.policy.halt import is_halted, must_stop_first, unaccepted_states
 from swarmpy.manager.recovery.new_cluster import restored_rows
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NEWER_STATES, NODES, STATE_HISTORY, TASKS, UPGRADES, Table
@@ -30,6 +30,8 @@ from swarmpy.model.states import TaskState
 
 KEY_BYTES: Final = 32
 FULL_LOG_RETRY_S: Final = 5.0
+MAX_STOP_WAIT_S: Final = 120.0
+POLL_INTERVAL_S: Final = 0.5
 _log: Final = structlog.get_logger()
 _Change: TypeAlias = tuple[Table[Any], str, Any]
 
@@ -59,6 +61,7 @@ class HistoryMonitor:
                 self._restart_loops()
                 await asyncio.get_running_loop().create_future()
             if self.is_halted and not unaccepted_states(self._store.view()):
+                await self._wait_for_stops()
                 await self._end_halt()
             await watch.next()
             watch.drain()
@@ -83,6 +86,15 @@ class HistoryMonitor:
                     raise
                 _log.info("epoch_not_stored", reason=error.message)
                 await self._clock.sleep(FULL_LOG_RETRY_S)
+
+    async def _wait_for_stops(self) -> None:
+        """Wait, for a limited time, until the nodes have stopped the tasks that must not overlap with a replacement."""
+        deadline_s = self._clock.monotonic() + MAX_STOP_WAIT_S
+        while self._clock.monotonic() < deadline_s:
+            view = self._store.view()
+            if not any(must_stop_first(view, state) for state in view.all(NEWER_STATES)):
+                return
+            await self._clock.sleep(POLL_INTERVAL_S)
 
     async def _end_halt(self) -> None:
         """Make the changes of a restore from a snapshot. The reports are deleted last, so a new leader repeats all."""

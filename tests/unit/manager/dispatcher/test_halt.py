@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
+from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.halt import halt_issue
 from swarmpy.manager.policy.halt import accept_older_state, is_halted, newer_mark
+from swarmpy.manager.recovery.history import POLL_INTERVAL_S, HistoryMonitor
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, STATE_HISTORY
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.state_history import HISTORY_ID, MAX_EPOCHS, Epoch, StateHistory, StateMark
+from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
-from tests.support.dispatcher_harness import DispatcherHarness, ScriptedWorker, run_dispatcher
+from tests.support.clock import settle
+from tests.support.cluster import random_source, run_control_loops
+from tests.support.dispatcher_harness import DispatcherHarness, ScriptedWorker, report, run_dispatcher
 from tests.support.store import put
 
 HISTORY = StateHistory(HISTORY_ID, b"key", (Epoch("a", 1), Epoch("c", 3)))
@@ -114,3 +120,20 @@ async def test_acceptance_covers_nodes_that_report_later_even_if_the_clock_is_be
     await harness.store.update(lambda tx: accept_older_state(tx, 1.0))
     assert halt_issue(harness.store.view()) is None
     assert newer_mark(harness.store.view(), "n1", HISTORY.sign(mark, "n1")) is None
+
+
+async def test_acceptance_waits_until_the_only_copy_has_stopped(harness: DispatcherHarness) -> None:
+    (service,) = harness.store.view().all(SERVICES)
+    await put(harness.store, SERVICES, replace(service, spec=replace(service.spec, at_most_one=True)))
+    await report_newer_state(harness, "n2")
+    restarted = asyncio.Event()
+    async with run_control_loops(HistoryMonitor(harness.store, harness.clock, random_source(), restarted.set)):
+        await harness.store.update(lambda tx: accept_older_state(tx, 1.0))
+        for state, stopped in ((TaskState.RUNNING, ["new"]), (TaskState.SHUTDOWN, [])):
+            await settle()
+            assert is_halted(harness.store.view())
+            worker = await connect(harness, "n2", answers_probes=True, reports=[report("new", state)])
+            assert list((await worker.next("refusal")).stop_tasks) == stopped
+            await harness.clock.advance(POLL_INTERVAL_S)
+        await until(restarted.is_set)
+    assert not is_halted(harness.store.view())
