@@ -91,6 +91,8 @@ def _local_options(options: dict[str, str], keys: Keys, path: str, diagnostics: 
         diagnostics.warn(node, f"{path}.driver_opts.size", "is ignored: local volumes have no quota")
     options = normalize_volume_options(options)
     if problem := find_option_error(options):
+        if options.get("device", "").startswith("."):
+            problem += "; to keep the data in an ordinary volume, remove `driver_opts`"
         diagnostics.error(keys["driver_opts"], f"{path}.driver_opts", problem)
     return options
 
