@@ -113,7 +113,7 @@ def _published_ports(service: Service) -> Iterator[ServicePort]:
 
 
 def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
-    """Return warnings for a spec that was just stored.
+    """Return warnings for a spec that was just stored, or that a transaction is about to store.
 
     They say why no current node can run the service's tasks or serve its routes, and what happens to its data.
     """
@@ -140,7 +140,8 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
             "no node is large enough for the reservation "
             f"({reserved.nano_cpus / 1e9:g} CPUs, {reserved.memory_bytes} bytes of memory): the tasks will wait"
         )
-    before = next((service.previous_spec for service in view.find(SERVICES, "name", spec.name)), None)
+    named = view.find(SERVICES, "name", spec.name)
+    before = next((service.previous_spec if service.spec == spec else service.spec for service in named), None)
     warnings += spec_warnings(view, spec, before)
     return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec), *_firewall_warnings(view, spec)]
 

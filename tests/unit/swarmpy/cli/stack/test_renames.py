@@ -8,9 +8,10 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError
 from swarmpy.legacy import steps
 from swarmpy.manager.api.rename_checks import SAME_DEPLOY_S
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.states import Defaults, TaskState
+from swarmpy.model.node import Node, NodeDescription
+from swarmpy.model.states import Defaults, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import VolumeClaim, claim_id
 from tests.support.store import put
@@ -177,6 +178,15 @@ async def test_a_service_may_switch_volumes_on_purpose(project, volumes, db):
     await add_claim(project, "shop_restored", service="")
     write(project, volumes, db=db)
     assert "Updating service shop_db" in (await project.deploy()).out
+
+
+async def test_a_deploy_warns_of_the_data_that_it_leaves(project):
+    await put(project.api.store, NODES, Node(id="n1", description=NodeDescription("node1"), state=NodeState.READY))
+    await deploy_with_data(project)
+    write(project, "rows: {name: chosen}", db=ROWS)
+    assert "will no longer mount volume shop_data" in (await project.deploy()).err
+    write(project, "rows: {name: chosen}", db=f"{ROWS}, environment: [A=1]")
+    assert "shop_data" not in (await project.deploy()).err
 
 
 async def test_with_dockers_defaults_a_renamed_volume_is_a_warning(project):
