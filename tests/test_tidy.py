@@ -102,6 +102,7 @@ PURE: Final = (
     "worker/firewall/other_programs.py",
     "worker/firewall/plan.py",
     "worker/programs/containerd.py",
+    "worker/programs/silence.py",
     "swarmpy/shipping/bind_mounts.py",
     "swarmpy/shipping/images.py",
     "swarmpy/shipping/platforms.py",

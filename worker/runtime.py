@@ -18,6 +18,7 @@ import msgspec
 import structlog
 
 from swarmpy.addresses import parse_address
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.clock import Clock, until_tick_s
 from swarmpy.daemon.cgroups import RECORD as CGROUPS_RECORD
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
@@ -29,7 +30,7 @@ from swarmpy.daemon.publish_drivers import RECORD as PUBLISHING_RECORD
 from swarmpy.digest import hex_digest
 from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
-from swarmpy.files import write_atomic
+from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import proc
 from swarmpy.model.network_keys import KeyRing
 from swarmpy.model.node import RESOURCE_PREFIX, Capability, NodeDescription
@@ -66,6 +67,7 @@ from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.link.support import networking_unsupported_reason
 from swarmpy.worker.network.mesh.controller import MeshController
+from swarmpy.worker.programs.disk import NodeDisks, probes_for
 from swarmpy.worker.programs.monitor import ProgramMonitor
 from swarmpy.worker.programs.table import node_programs
 from swarmpy.worker.reserve.guard import keep_reserve
@@ -133,6 +135,10 @@ class TaskRuntime:
         self._node_file = read_node_file(node_env.state_dir)
         no_network = networking_unsupported_reason(node_env.data_addr)
         self._machine = self._probe_machine(no_network)
+        self._journal_writer = BackgroundWriter()
+        make_directory(node_env.state_dir / "worker")
+        directories = (node_env.state_dir / "worker", node_env.state_dir / "containerd" / "root")
+        self._disks = NodeDisks(probes_for(directories, clock), self._journal_writer, clock)
         self.programs = self._make_program_monitor()
         self.names = TaskDnsClient(node_env.state_dir / "run" / "dataplane.sock", clock=clock, rng=rng)
         self._publish_driver = read_publish_driver(node_env.state_dir)
@@ -191,9 +197,21 @@ class TaskRuntime:
             with closing(AsyncSupervisorClient(socket_path(state_dir))) as supervisor:
                 await supervisor.call("restart", process="containerd")
 
+        async def ping_containerd() -> None:
+            if self.containers is not None:
+                await self.containers.client.containers.list("id==none")
+
         programs = node_programs(runtimes, has_own_containerd=self._containerd.private)
         containerd = self._containerd if has_containers else None
-        return ProgramMonitor(programs, state_dir, containerd, restart_containerd, self._clock)
+        return ProgramMonitor(
+            programs,
+            state_dir,
+            containerd,
+            restart_containerd,
+            self._clock,
+            disks=self._disks,
+            ping_containerd=ping_containerd,
+        )
 
     async def describe(self) -> NodeDescription:
         """Return the node description that is reported to the managers."""
@@ -305,7 +323,8 @@ class TaskRuntime:
     def _make_runner(self, executors: Mapping[Runtime, Executor], records: ContainerRecordStore) -> TaskRunner:
         return TaskRunner(
             executors=executors,
-            journal=FileJournal(self._node_env.state_dir / "worker" / "tasks"),
+            journal=FileJournal(self._node_env.state_dir / "worker" / "tasks", self._journal_writer),
+            wait_for_disk=self._disks.wait_for_write,
             timers=self.timers,
             clock=self._clock,
             rng=self._rng,

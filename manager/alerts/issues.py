@@ -262,7 +262,8 @@ def _record_serving_nodes(
     for node in view.all(NODES):
         problems = route_problems.get(node.id)
         is_expected = problems or (has_edge and serves_routes(node, settings))
-        if is_expected and not programs.has_fault(node, ProgramUse.ROUTES):
+        is_explained = programs.has_fault(node, ProgramUse.ROUTES) or programs.has_fault(node, ProgramUse.DISK)
+        if is_expected and not is_explained:
             _record(findings, "node", node, _check_serving_node(node, problems))
 
 

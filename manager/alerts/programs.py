@@ -1,4 +1,4 @@
-"""The issues of a node whose external programs, such as HAProxy, are missing, broken or waiting for a restart. Pure."""
+"""The issues of a node whose disk or programs, such as HAProxy, are missing, broken or waiting for a restart. Pure."""
 
 from __future__ import annotations
 

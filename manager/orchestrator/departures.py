@@ -74,6 +74,11 @@ def _can_hand_over(context: ServiceContext, task: Task) -> bool:
     return task.state is TaskState.RUNNING and not context.is_job and not must_not_rerun(context, task)
 
 
+def _moves_only_for_fault(context: ServiceContext, task: Task) -> bool:
+    node = context.node(task.node_id)
+    return node is not None and not node.is_drained and context.moves_for_fault(task)
+
+
 def _drain_deadline(context: ServiceContext, _task: Task, successor: Task) -> float:
     is_stuck = (successor.pending_reason and not successor.node_id) or successor.restarts >= MAX_SUCCESSOR_RESTARTS
     return 0.0 if is_stuck else context.deadline(successor.created_at, HANDOVER_TIMEOUT_S)
@@ -132,6 +137,7 @@ _NODE_CORDONED: Final = Departure(  # it has no deadline, because a reboot can w
     reason=ServiceContext.eviction_reason,
     keeps_serving=_can_hand_over,
 )
+_NODE_FAULTY: Final = replace(_NODE_CORDONED, applies=_moves_only_for_fault)  # a task that serves is better than none
 _NODE_DRAINED: Final = replace(_NODE_CORDONED, applies=ServiceContext.is_leaving, deadline=_drain_deadline)
 _UNHEALTHY: Final = Departure(
     Urgency.NOW,
@@ -161,6 +167,7 @@ _STAYS: Final = Departure(
 DEPARTURES: Final = (
     _NODE_LOST,
     _NODE_CORDONED,
+    _NODE_FAULTY,
     _NODE_DRAINED,
     _UNHEALTHY,
     _SMOKE_TEST_FAILED,

@@ -187,13 +187,17 @@ def _takes_over_from_lost(context: ServiceContext, task: Task, lost: Task, *, st
 
 
 def _holds_head_until(context: ServiceContext, task: Task, head: Task) -> float:
-    """A task that may be writing to the slot's data, or whose silent node the swarm waits for, has no time limit."""
+    """A task that may be writing to the slot's data, or whose silent node the swarm waits for, has no time limit.
+
+    If a fault of its node keeps it from stopping, it is given up like a task on a down node.
+    """
     if task is head:
         return restart_delay_end(head, context.service.spec.restart, context.now)
     stopping = msgspec.structs.replace(task, desired_state=TaskState.SHUTDOWN)
     if not context.is_stopping(stopping):
         return 0.0
-    if context.is_exclusive(task) or context.ruling(stopping).is_waiting:
+    may_be_given_up = context.moves_for_fault(task) and not context.service.spec.at_most_one
+    if (context.is_exclusive(task) and not may_be_given_up) or context.ruling(stopping).is_waiting:
         return math.inf
     # The task was asked to stop when the head was created, or when the head became READY (by its node's clock).
     prepared_at = min(head.status_at, context.now) if head.state is TaskState.READY else 0.0

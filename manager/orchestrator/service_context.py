@@ -25,8 +25,9 @@ from swarmpy.model import features
 from swarmpy.model.absence import UNAFFECTED, FateDecision, SlotData, TaskFate, rule_on_task
 from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.host_programs import ProgramFault, describe_faults
 from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.required_capabilities import blocking_faults
+from swarmpy.model.required_capabilities import blocking_faults, evicting_faults
 from swarmpy.model.restart import RestartDecision, plan_restart
 from swarmpy.model.rollout_progress import is_canary, is_retired, is_update_open, requested_action, rollout_stage
 from swarmpy.model.rollout_status import RolloutAction, RolloutStage
@@ -35,7 +36,7 @@ from swarmpy.model.second_tries import gets_second_tries
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Placement, TaskSpec
-from swarmpy.model.states import Runtime, TaskState, UpdateOrder, UpdateState
+from swarmpy.model.states import RestartCondition, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
@@ -219,9 +220,43 @@ class ServiceContext:
         return [task for task in tasks if task.is_wanted and not self.is_lost(task)]
 
     def is_leaving(self, task: Task) -> bool:
-        """Return whether a task that is not lost must leave its node, which is drained or cordoned."""
+        """Return whether a task that is not lost must leave its node, which is drained, cordoned or faulty."""
+        if (node := self.node(task.node_id)) is None:
+            return False
+        return (node.is_drained or self.moves_for_reboot(task) or self.moves_for_fault(task)) and not self.is_lost(task)
+
+    def moves_for_fault(self, task: Task) -> bool:
+        """Return whether a task leaves a node whose disk or containerd does not work.
+
+        It stays if it has data there, if it could not run again, or if no other node is better.
+        """
+        if not self.is_on_faulty_node(task) or not task.slot or self.is_job:
+            return False
+        if self.service.spec.restart.condition is RestartCondition.NONE and task.state >= TaskState.STARTING:
+            return False
+        return self._has_working_node and not self._has_local_data(task)
+
+    def is_on_faulty_node(self, task: Task) -> bool:
+        """Return whether the task's node is up, and has a fault that harms the task even while it runs."""
+        return bool(self._evicting_faults(task))
+
+    def _evicting_faults(self, task: Task) -> list[ProgramFault]:
         node = self.node(task.node_id)
-        return node is not None and (node.is_drained or self.moves_for_reboot(task)) and not self.is_lost(task)
+        if node is None or node.is_down or not node.description.program_faults:
+            return []
+        is_enabled = cluster_level(self._view()) >= features.FAULT_EVICTIONS
+        return evicting_faults(node.description.program_faults, self.service.spec.task) if is_enabled else []
+
+    @cached_property
+    def _has_working_node(self) -> bool:
+        candidates = (node.id for node in self.nodes() if node.takes_tasks and self.fits_placement(node.id))
+        return not all(map(self.needs_repair, candidates))
+
+    def _has_local_data(self, task: Task) -> bool:
+        """Data counts even if the task may leave it behind on a down node, because a fault may end in a moment."""
+        affinity = placement_affinity(self._view(), task)
+        here = (claim for claim in affinity.claims if claim.node_id == task.node_id)
+        return bool(affinity.binding) or not all(claim.is_known_remote for claim in here)
 
     def moves_for_reboot(self, task: Task) -> bool:
         """Return whether a task must move only because its node is cordoned, as for a reboot.
@@ -253,13 +288,16 @@ class ServiceContext:
         return ruling
 
     def next_ruling(self, tasks: Iterable[Task]) -> tuple[float, bool]:
-        """Return when to decide again about failing tasks and those on down nodes, and if one waits for data."""
+        """Return when to decide again about failing tasks and those on down or faulty nodes.
+
+        The second value is whether a task waits for a node that can take it over, such as one with its data.
+        """
         at, awaits_data = math.inf, False
         for task in (task for task in tasks if task.occupies_node):
             ruling = self.ruling(task)
             is_polled = ruling.fate is TaskFate.AWAITS_NETWORK or task.may_need_successor
             at = min(at, ruling.until, self.now + self._need_poll_interval_s if is_polled else math.inf)
-            awaits_data |= ruling.fate is TaskFate.AWAITS_DATA
+            awaits_data |= ruling.fate is TaskFate.AWAITS_DATA or self.is_on_faulty_node(task)
         return at, awaits_data
 
     @cached_property
@@ -336,12 +374,14 @@ class ServiceContext:
         return (node := self.node(node_id)) is not None and node.takes_tasks
 
     def eviction_reason(self, task: Task) -> str:
-        """Return the stop reason for a task whose node is down, removed or being drained."""
+        """Return the stop reason for a task whose node is down, removed, faulty or being drained."""
         node = self.node(task.node_id)
         if node is None:
             return f"node {task.node_id} was removed"
         if node.is_down:
             return f"node {node.name} is down"
+        if not node.is_drained and (faults := self._evicting_faults(task)):
+            return f"on node {node.name}, {describe_faults(faults)}"
         return f"node {node.name} is {node.cordon_reason if self.moves_for_reboot(task) else 'drained'}"
 
     @cached_property

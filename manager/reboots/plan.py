@@ -162,7 +162,7 @@ def _faults_after_boot(node: Node, service: Service) -> list[ProgramFault]:
     A fault that names no package to install is ignored, because the reboot itself may fix it.
     """
     uses = program_uses(service.spec.task)
-    needed = {*uses, ProgramUse.BOOT} if uses else set()
+    needed = {*uses, ProgramUse.BOOT} if ProgramUse.CONTAINERS in uses else set()
     return [fault for fault in faults_for(node.description.program_faults, needed) if fault.package]
 
 

@@ -58,7 +58,8 @@ def place_near_data(
             if not is_in_use and not (obstacle := nodes.try_to_assign(task, node_id)):
                 chosen[task.id] = node_id
                 break
-            if obstacle is not None and Reason.PROGRAM_FAULT in obstacle.causes:  # the node is up, with intact data
+            has_data = bool(affinity.binding) or not all(claim.is_known_remote for claim in claims)
+            if has_data and obstacle is not None and Reason.PROGRAM_FAULT in obstacle.causes:  # the data is intact
                 detail = f"{obstacle}, which `swarmpy alert issues` describes"
                 waiting[_waiting_reason(claims[0], detail, obstacle.causes)].append(task.id)
                 break

@@ -1,4 +1,4 @@
-"""A simulated host's disk: ext4 on a loop device, which can fill up, stall and lose power."""
+"""A simulated host's disk: ext4 on a loop device, which can fill up, stall, turn read-only and lose power."""
 
 from __future__ import annotations
 
@@ -73,6 +73,11 @@ class Disk:
         self.unmount()
         image.replace(self.image)
         self.mount()
+
+    def turn_read_only(self) -> None:
+        """Refuse all writes, as ext4 does after an error. That lasts until the file system is mounted again."""
+        with self._open_root():
+            subprocess.run(["mount", "-o", "remount,abort", self.directory], check=True)
 
     async def stall(self, duration_s: float) -> None:
         """Block all writes for a while."""

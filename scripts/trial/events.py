@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from scripts.cluster import Node, until
-from scripts.trial import images
+from scripts.trial import images, sick_hosts
 from scripts.trial.accounting import WRITING_CLIENTS, AfterBackup, Loss, Period
 from scripts.trial.deployment import TrialError
 from scripts.trial.manager_replacement import replace_manager
@@ -382,6 +382,10 @@ EVENTS: Final = (
     Event("mesh-conversion", mesh_conversion),
     Event("replace-manager", replace_manager),
     Event("full-disk", full_disk, primary_on=_data_host),
+    Event("stalled-disk", sick_hosts.stalled_disk, primary_on=_data_host),
+    Event("read-only-disk", sick_hosts.read_only_disk, primary_on=_data_host),
+    Event("hung-containerd", sick_hosts.hung_containerd, keeps_serving=True),
+    Event("hung-shim", sick_hosts.hung_shim, keeps_serving=True),
     Event("cold-start", cold_start),
     Event("snapshot-restore", snapshot_restore),
     Event("backup", backup, keeps_serving=True),

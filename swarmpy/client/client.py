@@ -570,18 +570,22 @@ class Client:
         """Choose a manager again for the next call. A manager that hangs or has no quorum does not disconnect."""
         if self.remote is not None and self._transport.is_connected:
             await self.remote.check_control()
+            if self.remote.has_one_host:
+                await self._check_member()
 
     async def _check_member(self) -> None:
-        """Raise if this node was removed from the swarm.
+        """Raise if this node was removed from the swarm, or if its disk keeps its manager from working.
 
-        The node's own manager process cannot know that, because the other managers just stop contacting it.
+        The node's own manager process cannot know of a removal, because the other managers just stop contacting it.
         """
         try:
-            node = await self.node.info(timeout_s=1.0)
+            node = await self.node.info(timeout_s=2.0)  # the node waits up to a second for containerd
         except SwarmError:
             return  # the original error is more informative
         if node.error_reason == Reason.NODE_REMOVED:
             raise node_removed()
+        if problem := reach.describe_disk_problem(node):
+            raise SwarmError(Code.UNAVAILABLE, problem)
 
     async def _info(self) -> NodeInfo:
         return await self.node.info()

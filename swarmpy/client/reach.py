@@ -68,11 +68,30 @@ async def check_control(sockets: Sockets, info: Callable[[], Awaitable[NodeInfo]
         )
     if node.state == "locked":
         raise locked()
+    if problem := describe_disk_problem(node):
+        raise precondition(problem)
     if reason := startup_error.read_startup_error(sockets.control.parent, "manager"):
         raise precondition(f"this node's manager is not running: {reason}")
     raise SwarmError(
         Code.UNAVAILABLE,
         f"this node's manager is not listening on {sockets.control}: it is starting or restarting; try again",
+    )
+
+
+def describe_disk_problem(node: NodeInfo) -> str:
+    """Return the cause and the remedy if a node's disk keeps its manager from working; otherwise an empty string.
+
+    The manager cannot report that itself, because it hangs or has stopped. The node's worker still responds.
+    """
+    from swarmpy.model.host_programs import ProgramUse, describe_faults, describe_repair, faults_for
+
+    faults = faults_for(node.description.program_faults, (ProgramUse.DISK,))
+    if not faults or node.role is not NodeRole.MANAGER:
+        return ""
+    meanwhile = "use another manager, and " if len(node.managers) > 1 else ""
+    return (
+        f"the manager on {node.description.hostname} cannot work, because {describe_faults(faults)}: {meanwhile}"
+        f"as root on {node.description.hostname}, {describe_repair(faults)}"
     )
 
 

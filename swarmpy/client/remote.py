@@ -274,6 +274,10 @@ class RemoteSockets:
     def manager_host(self) -> SshHost | None:
         return self._connection.manager_host
 
+    @property
+    def has_one_host(self) -> bool:
+        return len(self._connection.context.hosts) == 1
+
     async def check_control(self) -> None:
         """Choose a manager. If the choice has changed, end the connection to the previous manager."""
         async with self._lock:

@@ -334,6 +334,9 @@ CLONES: Final = 12
 STATE_HISTORY: Final = 12
 """Minimum feature level for noticing that a node has seen newer state than the managers have."""
 
+FAULT_EVICTIONS: Final = 12
+"""Minimum feature level at which tasks leave a node whose disk or containerd does not work."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

@@ -25,6 +25,7 @@ class ProgramUse(enum.StrEnum):
 
     An OCI runtime that a task names has the use `runtime:NAME`, and the node's default runtime has `DEFAULT_RUNTIME`.
     `BOOT` is the next start of containerd: a running containerd keeps working even if its binary is gone.
+    Every task needs `DISK`. `SUPERVISION` is noticing that a container has exited, and running its checks.
     """
 
     BOOT = "boot"
@@ -35,14 +36,19 @@ class ProgramUse(enum.StrEnum):
     MESH = "mesh"
     TRANSFERS = "transfers"
     BACKUPS = "backups"
+    DISK = "disk"
+    SUPERVISION = "supervision"
 
 
 CONTAINERD_USES: Final = frozenset({ProgramUse.BOOT, ProgramUse.CONTAINERS, ProgramUse.DEFAULT_RUNTIME})
 """The purposes for which every node with containers needs containerd, its shim and the default runtime."""
 
+DISK: Final = "the disk"
+"""The name under which a node reports a fault of its disk."""
+
 
 class ProgramFault(Model, frozen=True):
-    """A program that is missing or broken on a node.
+    """A program that is missing, broken or hung on a node, or the node's disk if that takes no writes.
 
     Attributes:
         problem: completes a sentence that starts with the program's name, such as `is missing`.
@@ -74,6 +80,10 @@ def describe_repair(faults: Sequence[ProgramFault]) -> str:
     if packages := dict.fromkeys(fault.package for fault in faults if fault.package):
         steps.append(f"run `apt-get install --reinstall {' '.join(packages)}`")
     return ", and ".join(dict.fromkeys(steps))
+
+
+def explain_faults(faults: Sequence[ProgramFault]) -> str:
+    return f"on this node, {describe_faults(faults)}: as root, {describe_repair(faults)}"
 
 
 def is_supported(program: str, version: str) -> bool:

@@ -96,8 +96,9 @@ def accepts_zstd(feature_level: int, nodes: Iterable[Node]) -> bool:
 def program_uses(task: TaskSpec) -> tuple[str, ...]:
     """Return the `ProgramUse` values that must work on a node for a task to start there."""
     if task.runtime is Runtime.PROCESS:
-        return ()
-    return (ProgramUse.CONTAINERS, runtime_use(task), *([ProgramUse.INIT] if task.container.init else []))
+        return (ProgramUse.DISK,)
+    init = (ProgramUse.INIT,) if task.container.init else ()
+    return (ProgramUse.DISK, ProgramUse.CONTAINERS, runtime_use(task), *init)
 
 
 def runtime_use(task: TaskSpec) -> str:
@@ -108,6 +109,11 @@ def runtime_use(task: TaskSpec) -> str:
 def blocking_faults(faults: Iterable[ProgramFault], task: TaskSpec) -> list[ProgramFault]:
     """Return the program faults that keep a node from starting a task."""
     return faults_for(faults, program_uses(task))
+
+
+def evicting_faults(faults: Iterable[ProgramFault], task: TaskSpec) -> list[ProgramFault]:
+    """Return the faults that also harm a task that is already running, so that it is better off on another node."""
+    return faults_for(blocking_faults(faults, task), (ProgramUse.DISK, ProgramUse.SUPERVISION))
 
 
 def needed_permissions(isolation: Isolation) -> tuple[str, ...]:

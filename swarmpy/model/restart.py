@@ -90,7 +90,8 @@ def plan_restart(task: Task, policy: RestartPolicy, now: float, *, is_excused: b
     # Also treat the window as expired if it starts far in the future, which means that the clock was set back.
     expired = 0 < policy.window_s < abs(now - task.attempts_since)
     attempts = 0 if expired else task.attempts
-    is_attempt = not (is_excused or task.was_rejected_transiently) and task.health_action is not HealthAction.RESTART
+    is_nodes_fault = task.was_rejected_transiently or task.has_program_fault
+    is_attempt = not (is_excused or is_nodes_fault) and task.health_action is not HealthAction.RESTART
     if policy.max_attempts and attempts >= policy.max_attempts and is_attempt:
         return None
     consecutive = 0 if uptime_s(task, now) >= BACKOFF_RESET_S else task.restarts

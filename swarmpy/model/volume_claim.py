@@ -112,6 +112,11 @@ class VolumeClaim(Model, frozen=True):
         return self.source.startswith("/")
 
     @property
+    def is_known_remote(self) -> bool:
+        """Whether the node has reported that the path is no directory on its own disk, as with an NFS mount."""
+        return self.is_directory and self.is_local is False
+
+    @property
     def label(self) -> str:
         """`volume db` or `directory /srv/db`, for messages."""
         return source_label(self.source)

@@ -20,6 +20,7 @@ from tests.sim.production.simulation import (
     FIRST_OUTAGE_SEED,
     FIRST_PROGRAM_SEED,
     FIRST_STACK_SEED,
+    SICK_SEEDS,
     run_seed,
 )
 from tests.sim.raft.planted import patched
@@ -36,6 +37,7 @@ FIXED_SEEDS = (
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 6),
     *DIRECTORY_SEEDS[:4],
     *COPY_SEEDS[:6],
+    *SICK_SEEDS[:3],
     *REGRESSION_SEEDS,
 )
 SOAK_SEEDS = (
@@ -43,6 +45,7 @@ SOAK_SEEDS = (
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 400),
     *DIRECTORY_SEEDS[:100],
     *COPY_SEEDS[:100],
+    *SICK_SEEDS[:100],
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 200),
 )
 if "SWARMPY_SEED" in os.environ:

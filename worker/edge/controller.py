@@ -12,6 +12,7 @@ import msgspec
 import structlog
 
 from swarmpy.api.v1 import edge_pb2
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import write_atomic
@@ -99,6 +100,7 @@ class EdgeController:
         self._on_client_waiting = on_client_waiting
         self._wake = asyncio.Event()
         # The routes and certificates. While they are unknown (None), HAProxy is not reconfigured.
+        self._writer = BackgroundWriter()
         self._state = self._saved = None if state_path is None else load_state(state_path)
         self._revision = 0
         self._table = build_table(self._state or EMPTY)
@@ -443,14 +445,19 @@ class EdgeController:
         """Write the routes and certificates to disk if they changed. Return the error message, if any, in a list."""
         if state is None or state is self._saved or self._state_path is None:
             return []
-        try:
+        path = self._state_path
+
+        def write() -> None:
             if state.routes:
-                await asyncio.to_thread(write_atomic, self._state_path, msgspec.msgpack.encode(state))
+                write_atomic(path, msgspec.msgpack.encode(state))
             else:
-                await asyncio.to_thread(self._state_path.unlink, missing_ok=True)
+                path.unlink(missing_ok=True)
+            self._saved = state
+
+        try:
+            await self._writer.write_async(path, write)
         except (SwarmError, OSError) as error:
             return [f"routes will not survive a reboot without managers: {error}"]
-        self._saved = state
         return []
 
 

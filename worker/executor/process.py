@@ -310,7 +310,7 @@ class ProcessExecutor:
         await self._kill_leftover(assignment.id)
         if self._logs.is_unfinished(assignment.id):
             self._reopen_log(assignment)
-        self._logs.finish(assignment.id)
+        await self._logs.finish(assignment.id)
         if has_own_network(assignment):
             await self._detach(assignment.id)
         self._files.release(assignment.id)
@@ -320,7 +320,7 @@ class ProcessExecutor:
 
     async def remove(self, task_id: str) -> None:
         await self._kill_leftover(task_id)
-        self._logs.finish(task_id)
+        await self._logs.finish(task_id)
         await self._detach(task_id)
         self._files.release(task_id)
         await self._cgroups.remove(task_id)

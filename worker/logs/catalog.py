@@ -47,7 +47,7 @@ class LogCatalog:
 
     async def purge(self, task_id: str) -> int:
         """Delete what a task has logged so far, and return its size. Raises OSError."""
-        return self.store.clear(task_id) + await self._archive.purge(task_id)
+        return await self.store.clear(task_id) + await self._archive.purge(task_id)
 
 
 def _logged_task(task: Assignment) -> LoggedTask:

@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model.logs.log_options import DRIVERS, find_problems, has_local_copy, parse_file_count, parse_file_size
 from swarmpy.model.spec import LogDriver
@@ -63,10 +63,21 @@ def log_options(driver: LogDriver) -> LogOptions:
     )
 
 
-class LogFile:
-    """Appends lines to a task's log. On a full disk it drops them, and logs their count once space is available."""
+class LogBlock(NamedTuple):
+    """Encoded lines that were read at the Unix time `at`."""
 
-    def __init__(self, directory: Path, options: LogOptions, clock: Clock) -> None:
+    at: float
+    data: bytes
+    lines: int
+
+
+class LogFile:
+    """Appends lines to a task's log. If the disk refuses them, it drops them, and later logs their count.
+
+    Encoding does not touch the disk. The other methods block, and must all be called from one thread.
+    """
+
+    def __init__(self, directory: Path, options: LogOptions) -> None:
         """
         Args:
             directory: holds `json.log`, `json.log.1` (older) and so on; created if missing.
@@ -74,69 +85,59 @@ class LogFile:
         directory.mkdir(parents=True, exist_ok=True)
         self._path = directory / options.layout.file_name
         self._options = options
-        self._clock = clock
         self._descriptor: int | None = None
         self._size_bytes = 0
         self._unchecked_bytes = 0
         self._has_shrunk = False
-        self._lost_lines = 0
+        self._lost_lines, self._loss_cause = 0, ""
         self.dropped_lines = 0
-        self.listeners: list[Callable[[], None]] = []
-        self.last_error_line = b""
 
-    def append(self, stream: Stream, pieces: Sequence[bytes]) -> None:
-        """Store complete lines (ending in a newline) and fragments of long lines."""
-        if not pieces:
-            return
-        if stream is Stream.STDERR:
-            self.last_error_line = next((p for p in reversed(pieces) if p.strip()), self.last_error_line)
-        if not self._options.keep:
-            return
-        self._store(self._clock.now(), stream, pieces)
-        for listener in self.listeners:
-            listener()
-
-    def _store(self, now: float, stream: Stream, pieces: Sequence[bytes]) -> None:
-        attributes = self._options.attributes
-        block = self._options.layout.encode(now, stream, pieces, attributes)
-        if len(block) > self._options.max_size_bytes and len(pieces) > 1:
+    def encode(self, at: float, stream: Stream, pieces: Sequence[bytes]) -> list[LogBlock]:
+        """Return the blocks to write for some lines; none if the task keeps no log."""
+        if not pieces or not self._options.keep:
+            return []
+        data = self._options.layout.encode(at, stream, pieces, self._options.attributes)
+        if len(data) > self._options.max_size_bytes and len(pieces) > 1:
             # Encoding inflates very short lines, so one batch can exceed the maximum file size. Split it.
             half = len(pieces) // 2
-            self._store(now, stream, pieces[:half])
-            self._store(now, stream, pieces[half:])
-            return
-        if self._lost_lines:
-            text = f"[swarmpy: {self._lost_lines} lines were dropped here: no space left on the node's disk]\n"
-            block = self._options.layout.encode(now, Stream.STDERR, [text.encode()], attributes) + block
-        if self._write(block):
-            self._lost_lines = 0
-        else:
-            self._lost_lines += len(pieces)
-            self.dropped_lines += len(pieces)
+            return self.encode(at, stream, pieces[:half]) + self.encode(at, stream, pieces[half:])
+        return [LogBlock(at, data, len(pieces))]
 
-    def close(self) -> None:
-        """Close the file and notify its followers. The next line opens it again."""
-        self._close_descriptor()
-        for listener in self.listeners:
-            listener()
+    def encode_gap(self, at: float, lines: int, cause: str) -> LogBlock:
+        """Return the notice that stands in for dropped lines."""
+        text = f"[swarmpy: {lines} lines were dropped here: {cause}]\n"
+        return LogBlock(
+            at, self._options.layout.encode(at, Stream.STDERR, [text.encode()], self._options.attributes), 1
+        )
 
-    def _write(self, block: bytes) -> bool:
-        """Write all of `block` or nothing. Return False on failure, such as a full disk."""
-        try:
-            self._unchecked_bytes += len(block)
-            if self._unchecked_bytes > _DISK_CHECK_BYTES:
-                self._stop_growing_if_disk_is_low()
-            if self._size_bytes and self._size_bytes + len(block) > self._options.max_size_bytes:
-                self._rotate()
-            descriptor = self._open()
-            written = os.write(descriptor, block)
-            if written == len(block):
-                self._size_bytes += written
-                return True
+    def write(self, blocks: Iterable[LogBlock], *, closes: bool = False) -> None:
+        """Write blocks, and close the file if `closes` is set. The next write opens it again."""
+        for block in blocks:
+            gap = self.encode_gap(block.at, self._lost_lines, self._loss_cause).data if self._lost_lines else b""
+            try:
+                self._write(gap + block.data)
+            except OSError as error:
+                is_full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+                self._loss_cause = "no space left on the node's disk" if is_full else "the node could not write them"
+                self._lost_lines += block.lines
+                self.dropped_lines += block.lines
+            else:
+                self._lost_lines = 0
+        if closes:
+            self._close_descriptor()
+
+    def _write(self, data: bytes) -> None:
+        """Write all of `data` or nothing. Raises OSError."""
+        self._unchecked_bytes += len(data)
+        if self._unchecked_bytes > _DISK_CHECK_BYTES:
+            self._stop_growing_if_disk_is_low()
+        if self._size_bytes and self._size_bytes + len(data) > self._options.max_size_bytes:
+            self._rotate()
+        descriptor = self._open()
+        if os.write(descriptor, data) < len(data):
             os.ftruncate(descriptor, self._size_bytes)
-        except OSError:
-            return False  # the caller counts the lines and reports them in the log later
-        return False
+            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        self._size_bytes += len(data)
 
     def _open(self) -> int:
         if self._descriptor is None:

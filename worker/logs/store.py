@@ -6,7 +6,7 @@ import asyncio
 import os
 import random
 from collections.abc import Callable, Iterator, Sequence
-from concurrent.futures import Executor
+from concurrent.futures import Executor, wait
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -21,6 +21,7 @@ from swarmpy.model.spec import LogDriver
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.logs.archive import LogArchive
+from swarmpy.worker.logs.buffer import LogBuffer, LogWriteThread
 from swarmpy.worker.logs.file import LogFile, LogOptions, log_options
 from swarmpy.worker.logs.format import LineSplitter, Stream
 from swarmpy.worker.logs.reader import LogReadExecutor
@@ -35,6 +36,7 @@ from swarmpy.worker.logs.tap import AttachOutputBuffer
 READ_BYTES: Final = 32 * 1024
 MAX_FIFO_BYTES: Final = 1024 * 1024
 FINISH_TIMEOUT_S: Final = 5.0
+CLOSE_TIMEOUT_S: Final = 2.0
 _FIFO: Final = {Stream.STDOUT: "stdout", Stream.STDERR: "stderr"}
 _log = structlog.get_logger()
 
@@ -51,6 +53,7 @@ class TaskLog:
         directory: Path,
         options: LogOptions,
         clock: Clock,
+        thread: LogWriteThread,
         sender: LogSender | None,
         taps: Sequence[AttachOutputBuffer],
     ) -> None:
@@ -63,7 +66,8 @@ class TaskLog:
         self._taps = taps
         self._paused = False
         self._ignores_backpressure = False
-        self.file = LogFile(directory / "logs", options, clock)
+        self.buffer = LogBuffer(LogFile(directory / "logs", options), thread, clock, self.resume)
+        self._last_error_line = b""
         self._sender = sender
         self.closed = False
         self._splitters = {stream: LineSplitter() for stream in Stream}
@@ -90,7 +94,7 @@ class TaskLog:
             loop.add_reader(descriptor, self._read, stream)
 
     def resume(self) -> None:
-        """Resume reading the task's output, unless an attached client's buffer or the log driver's queue is full."""
+        """Resume reading the task's output, unless the file, an attached client or the log driver is behind."""
         if self._paused and not self._must_wait():
             self._paused = False
             for stream, descriptor in self._descriptors.items():
@@ -106,7 +110,7 @@ class TaskLog:
 
     def _must_wait(self) -> bool:
         is_full = any(tap.is_full for tap in self._taps) or (self._sender is not None and self._sender.is_full)
-        return is_full and not self._ignores_backpressure
+        return (is_full or self.buffer.must_wait) and not self._ignores_backpressure
 
     def _pause(self) -> None:
         self._paused = True
@@ -118,26 +122,36 @@ class TaskLog:
         if Stream.STDERR in self._descriptors:
             self._drain(Stream.STDERR)
         partial_line = self._splitters[Stream.STDERR].buffered
-        return (partial_line if partial_line.strip() else self.file.last_error_line).decode("utf-8", "replace").strip()
+        return (partial_line if partial_line.strip() else self._last_error_line).decode("utf-8", "replace").strip()
 
-    def finish(self) -> None:
-        """Drain the FIFOs of an exited task, close the log and notify its followers."""
+    def drain(self) -> None:
+        """Read the rest of an exited task's output."""
         for stream in list(self._descriptors):
             self._drain(stream)
-        self.close()
 
-    def close(self) -> None:
-        """Stop reading. Unread data stays in the FIFOs for the next worker."""
+    def stop_reading(self) -> None:
+        """Close the FIFOs and the log driver. Unread data stays in the FIFOs for the next worker."""
         for descriptor in self._descriptors.values():
             asyncio.get_running_loop().remove_reader(descriptor)
             os.close(descriptor)
         self._descriptors.clear()
         for stream, splitter in self._splitters.items():  # the next worker reads the rest of a partial line
             self._write(stream, splitter.flush())
-        self.closed = True
-        self.file.close()
         if self._sender is not None:
             self._sender.close()
+            self._sender = None
+
+    def mark_closed(self) -> None:
+        """Notify the followers that the file is complete."""
+        self.closed = True
+        self.buffer.notify()
+
+    def remove_fifos(self) -> None:
+        try:
+            for stream in Stream:
+                self.fifo(stream).unlink(missing_ok=True)
+        except OSError as error:  # on a read-only disk, the task must still release its ports and networks
+            _log.warning("log_fifo_cleanup_failed", task=self._directory.name, error=str(error))
 
     def _drain(self, stream: Stream) -> None:
         """Drain a FIFO, up to its maximum capacity: a process that outlived the task could keep writing forever."""
@@ -160,7 +174,9 @@ class TaskLog:
         return bool(data)
 
     def _write(self, stream: Stream, pieces: Sequence[bytes]) -> None:
-        self.file.append(stream, pieces)
+        if stream is Stream.STDERR:
+            self._last_error_line = next((piece for piece in reversed(pieces) if piece.strip()), self._last_error_line)
+        self.buffer.append(stream, pieces)
         if self._sender is not None:
             self._sender.append(stream, pieces)
 
@@ -178,6 +194,7 @@ class LogStore:
         executor: Executor | None = None,
         drivers: LogDrivers | None = None,
         processes: ForkServerClient | None = None,
+        thread: LogWriteThread | None = None,
     ) -> None:
         """
         Args:
@@ -189,6 +206,7 @@ class LogStore:
         self.processes = processes or ForkServerClient()
         self.drivers = drivers or LogDrivers(clock, random.Random())
         self.archive = LogArchive(tasks_directory.with_name("logs"), clock)
+        self._thread = thread or LogWriteThread()
         self._tasks = tasks_directory
         self._clock = clock
         self._open: dict[str, TaskLog] = {}
@@ -199,9 +217,9 @@ class LogStore:
 
     @property
     def totals(self) -> tuple[int, int]:
-        """Bytes read from tasks, and lines dropped because the disk was full, since the worker started."""
+        """Bytes read from tasks, and lines dropped because of the disk, since the worker started."""
         read = sum(log.read_bytes for log in self._open.values())
-        dropped = sum(log.file.dropped_lines for log in self._open.values())
+        dropped = sum(log.buffer.dropped_lines for log in self._open.values())
         return self._read_bytes + read, self._dropped_lines + dropped
 
     async def run(self) -> None:
@@ -222,15 +240,20 @@ class LogStore:
         driver = task.version.task.log_driver
         return driver if task.local or driver != LogDriver() else self.archive.settings.default_driver
 
-    def clear(self, task_id: str) -> int:
+    async def clear(self, task_id: str) -> int:
         """Delete a task's log files and return their size. A running task continues in a new file. Raises OSError."""
-        if (log := self._open.get(task_id)) is not None:
-            log.file.close()
-        size_bytes = 0
-        for path in list_oldest_first(self.directory(task_id)):
-            size_bytes += path.stat().st_size
-            path.unlink()
-        return size_bytes
+        close = None if (log := self._open.get(task_id)) is None else log.buffer.close()
+
+        def delete() -> int:
+            if close is not None:
+                close()
+            size_bytes = 0
+            for path in list_oldest_first(self.directory(task_id)):
+                size_bytes += path.stat().st_size
+                path.unlink()
+            return size_bytes
+
+        return await asyncio.shield(self._thread.run(delete))
 
     def get(self, task_id: str) -> TaskLog | None:
         """Return the open log of a task; None before it is prepared and after it has ended."""
@@ -242,7 +265,7 @@ class LogStore:
         If that log is not open, return the list of callbacks that are called when any log is opened.
         """
         log = self._open.get(task_id)
-        return self._opened_listeners if log is None else log.file.listeners
+        return self._opened_listeners if log is None else log.buffer.listeners
 
     @contextmanager
     def tap(self, task_id: str) -> Iterator[AttachOutputBuffer]:
@@ -291,11 +314,11 @@ class LogStore:
             if log.closed:
                 closed.set()
 
-        log.file.listeners.append(on_change)
+        log.buffer.listeners.append(on_change)
         try:
             await wait_with_timeout(self._clock, FINISH_TIMEOUT_S, closed.wait())
         finally:
-            log.file.listeners.remove(on_change)
+            log.buffer.listeners.remove(on_change)
 
     def is_unfinished(self, task_id: str) -> bool:
         """Return whether a previous worker left a task's FIFOs without draining them."""
@@ -334,7 +357,7 @@ class LogStore:
                 options, sender = log_options(LogDriver()), None
             taps = self._taps.setdefault(task_id, [])
             try:
-                log = TaskLog(self._tasks / task_id, options, self._clock, sender, taps)
+                log = TaskLog(self._tasks / task_id, options, self._clock, self._thread, sender, taps)
             except OSError:
                 if sender is not None:
                     sender.close()
@@ -342,7 +365,7 @@ class LogStore:
             try:
                 log.open(asyncio.get_running_loop(), owner)
             except OSError:
-                log.close()
+                log.stop_reading()
                 raise
             self._open[task_id] = log
             for listener in self._opened_listeners:
@@ -363,33 +386,34 @@ class LogStore:
         except ValueError as error:
             raise invalid(f"a log option {error}") from error
 
-    def finish(self, task_id: str) -> None:
+    async def finish(self, task_id: str) -> None:
         """Read a task's remaining output, close its log, end attached streams and remove its FIFOs.
 
         The log need not be open.
         """
-        log = self._open.pop(task_id, None)
-        if log is not None:
-            log.finish()
+        if (log := self._open.get(task_id)) is not None:
+            log.drain()
+            log.stop_reading()
+            await asyncio.shield(self._thread.run(log.buffer.close()))
+            await self._thread.run(log.remove_fifos)
+            if self._open.get(task_id) is log:  # otherwise another caller has finished it meanwhile
+                del self._open[task_id]
+                self._read_bytes += log.read_bytes
+                self._dropped_lines += log.buffer.dropped_lines
+                log.mark_closed()
         for tap in self._taps.get(task_id, ()):
             tap.end()
         if not self._taps.get(task_id):
             self._taps.pop(task_id, None)
-        if log is None:
-            return
-        self._read_bytes += log.read_bytes
-        self._dropped_lines += log.file.dropped_lines
-        try:
-            for stream in Stream:
-                log.fifo(stream).unlink(missing_ok=True)
-        except OSError as error:  # on a read-only disk, the task must still release its ports and networks
-            _log.warning("log_fifo_cleanup_failed", task=task_id, error=str(error))
 
     def close(self) -> None:
-        """Stop reading all logs. The tasks keep running."""
-        for log in self._open.values():
-            log.close()
-        self._open.clear()
+        """Stop reading all logs, and wait briefly until their buffers are written. The tasks keep running."""
+        logs, self._open = list(self._open.values()), {}
+        for log in logs:
+            log.stop_reading()
+        wait([self._thread.submit(log.buffer.close()) for log in logs], CLOSE_TIMEOUT_S)
+        for log in logs:
+            log.mark_closed()
 
 
 def _attributes(driver: LogDriver, source: LogSource) -> dict[str, str]:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Final
 
 import structlog
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import SwarmError
 from swarmpy.files import write_atomic
 from swarmpy.model.spec import Mount
@@ -27,7 +29,7 @@ class NodeHostname:
     def __init__(self, node_env: NodeEnvironment, machine_name: Callable[[], str] = socket.gethostname) -> None:
         self._machine_name = machine_name if node_env.follows_hostname else lambda: node_env.hostname
         self._path = node_env.state_dir / "worker" / "hostname"
-        self._is_pinned = False
+        self._is_pinned, self._writer = False, BackgroundWriter()
         self.value = node_env.hostname
         self.refresh(())
 
@@ -36,7 +38,7 @@ class NodeHostname:
         try:
             pinned = self._path.read_text(errors="replace").strip() if self._path.exists() else ""
             if not pinned and any("Node.Hostname" in mount.source for mount in mounts):
-                write_atomic(self._path, f"{self.value}\n".encode())
+                self._writer.write(self._path, partial(write_atomic, self._path, f"{self.value}\n".encode()))
                 pinned = self.value
         except (OSError, SwarmError) as error:
             _log.warning("hostname_check_failed", error=str(error))

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import os
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import structlog
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.security import identity as identities
@@ -31,6 +33,7 @@ class IdentityStore:
     """
 
     def __init__(self, state_dir: Path, clock: Clock) -> None:
+        self._writer = BackgroundWriter()
         self._state_dir, self._clock = state_dir, clock
         self._stored: node_key.StoredKey | None = None
         self._key = b""
@@ -77,9 +80,14 @@ class IdentityStore:
 
     def save(self, identity: Identity) -> None:
         """Store the identity, with its key encrypted if autolock is on. Raise `SwarmError` on a disk error."""
+        self._writer.flush()
         identities.save(self._state_dir, identity, self._key)
         self._node_id = identity.node_id
         self._key_changed.set()
+
+    def save_managers(self, identity: Identity) -> None:
+        """Store an identity of which only the list of managers has changed. This does not wait for a stalled disk."""
+        self._writer.write(identities.FILE, partial(identities.save, self._state_dir, identity, self._key))
 
     def seal(self, purpose: str, data: bytes) -> bytes:
         """Encrypt data that is written to disk for this node's manager. Without a node key, return it unchanged."""
@@ -146,6 +154,7 @@ class IdentityStore:
 
     async def erase(self) -> None:
         """Erase the identity, the manager's stored state and the node key."""
+        self._writer.flush()
         identities.erase(self._state_dir)
         node_key.key_file_path(self._state_dir).unlink(missing_ok=True)
         if self._key:

@@ -485,8 +485,11 @@ class Membership:
     def _save_identity(self, identity: Identity) -> None:
         if self._identity is None or self._identity.node_id != identity.node_id:
             return  # a late update from a previous membership
-        self._identity = identity
-        self._keys.save(identity)
+        before, self._identity = self._identity, identity
+        if identity == msgspec.structs.replace(before, managers=identity.managers, contact_addr=identity.contact_addr):
+            self._keys.save_managers(identity)
+        else:
+            self._keys.save(identity)
 
     def _is_clone(self) -> bool:
         return self._identity is not None and bool(self._identity.clone_id)

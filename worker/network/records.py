@@ -10,6 +10,7 @@ The files are under `run/`, which the supervisor clears after a reboot, when no 
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from types import MappingProxyType
 from typing import Final
@@ -17,6 +18,7 @@ from typing import Final
 import msgspec
 import structlog
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import SwarmError
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.worker.network.port_publisher import DnatRoute
@@ -32,7 +34,7 @@ class DnatRouteRecord:
     """A file that lists the DNAT routes of published ports that may have connections. Never raises."""
 
     def __init__(self, path: Path) -> None:
-        self._path = path
+        self._path, self._writer = path, BackgroundWriter()
 
     def read(self) -> frozenset[DnatRoute]:
         try:
@@ -41,12 +43,14 @@ class DnatRouteRecord:
             return frozenset()  # no routes yet, or written by an earlier release
 
     def write(self, routes: frozenset[DnatRoute]) -> None:
-        if not routes and not self._path.exists():
-            return
         try:
-            write_atomic(self._path, _ENCODER.encode(sorted(routes)), durable=False)
+            self._writer.write(self._path, partial(self._replace, _ENCODER.encode(sorted(routes)), bool(routes)))
         except SwarmError as error:
             _log.warning("dnat_routes_save_failed", error=error.message)
+
+    def _replace(self, data: bytes, has_routes: bool) -> None:
+        if has_routes or self._path.exists():
+            write_atomic(self._path, data, durable=False)
 
 
 class TaskNetworkConfigStore:

@@ -1,4 +1,4 @@
-"""Decides when to restart containerd after an upgrade, and when to report the running containerd as faulty. No I/O.
+"""Decides when to restart containerd after an upgrade or a hang, and when to report it as faulty. No I/O.
 
 containerd outlives swarmpyd, but starts the installed shim for each container. After an upgrade the old containerd may
 therefore be unable to start any container. A restart affects no container, since each depends only on its own shim.
@@ -11,18 +11,27 @@ therefore be unable to start any container. A restart affects no container, sinc
 
 A downgrade is left to the next reboot: containerd 1.7 cannot talk to the shims of containerd 2, and kills their
 containers. That happens when Debian's package replaces Docker's.
+
+A containerd that hangs is restarted under the same conditions, unless the disk is what it waits for. Tasks leave the
+node only if no restart is possible, or if it has not helped.
 """
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.model.host_programs import ProgramFault, ProgramUse
 from swarmpy.worker.programs.running import ProcessState
+from swarmpy.worker.programs.silence import Silence
 
 STOPPED_AFTER_S: Final = 15.0
 """How long containerd may be stopped before a fault is reported. A task's start is retried twice as long."""
+RESTART_WAIT_S: Final = 60.0
+"""How long a restart may take to cure a hang, before the node's tasks are better off elsewhere."""
+HANG_RESTART_INTERVAL_S: Final = 600.0
+"""The shortest time between two restarts for a hang. A containerd with many containers may be slow to start."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,6 +43,9 @@ class ContainerdObservation:
         are_files_usable: containerd, the shim and the runtime are known to run, and `is_downgrade` has been determined.
         is_installing: the package manager is at work.
         is_downgrade: the installed containerd is of an earlier release than the running one.
+        is_silent: containerd has not responded to the latest request, which involves neither a shim nor a write.
+        is_working: one of its threads is running, or is waiting for the CPU, the disk or memory.
+        is_disk_suspect: the node's disk has a fault, or is slow to respond.
     """
 
     state: ProcessState
@@ -41,9 +53,12 @@ class ContainerdObservation:
     are_files_usable: bool = True
     is_installing: bool = False
     is_downgrade: bool = False
+    is_silent: bool = False
+    is_working: bool = False
+    is_disk_suspect: bool = False
 
 
-class ContainerdUpgradePolicy:
+class ContainerdRestartPolicy:
     """Decides when to restart containerd, from a series of observations. An external containerd is never restarted.
 
     Attributes:
@@ -57,6 +72,7 @@ class ContainerdUpgradePolicy:
         self._stopped_since_s: float | None = None
         self._restarted_for: object = None
         self._has_failed_start = False
+        self._silence, self._hang_restarted_s = Silence(), -math.inf
         self.fault: ProgramFault | None = None
         self.is_waiting = False
 
@@ -73,20 +89,37 @@ class ContainerdUpgradePolicy:
             self._stopped_since_s = None
         elif self._stopped_since_s is None:
             self._stopped_since_s = now_s
-        self.fault = self._find_fault(now_s)
+        self._observe_silence(observation, now_s)
         is_new = observation.files != self._restarted_for  # restarting twice for the same files would not help
         is_safe = self._is_own and observation.are_files_usable and not observation.is_downgrade
         self.is_waiting = is_outdated and is_new and is_safe
-        return self.is_waiting and not observation.is_installing and observation.files == previous.files
+        may_cure = is_safe and self.is_hung and now_s >= self._hang_restarted_s + HANG_RESTART_INTERVAL_S
+        self.fault = self._find_fault(now_s, expects_cure=may_cure or now_s < self._hang_restarted_s + RESTART_WAIT_S)
+        is_due = (self.is_waiting and observation.files == previous.files) or may_cure
+        return is_due and not observation.is_installing and not observation.is_disk_suspect
 
-    def record_restart(self) -> None:
+    @property
+    def is_hung(self) -> bool:
+        return self._silence.is_hung
+
+    def record_restart(self, now_s: float) -> None:
         self._restarted_for = self._previous.files
+        if self.is_hung:
+            self._hang_restarted_s = now_s
 
-    def _find_fault(self, now_s: float) -> ProgramFault | None:
+    def _observe_silence(self, observation: ContainerdObservation, now_s: float) -> None:
+        if not observation.is_silent or (observation.is_disk_suspect and not self._silence.is_fault):
+            self._silence.end()
+        elif observation.state is not ProcessState.STOPPED:
+            self._silence.observe(now_s, is_working=observation.is_working)
+
+    def _find_fault(self, now_s: float, *, expects_cure: bool) -> ProgramFault | None:
         other = f"the containerd that serves {self._socket}"
         if self._stopped_since_s is not None and now_s - self._stopped_since_s >= STOPPED_AFTER_S:
             problem = "is not running"
             action = "find the cause in `journalctl -u swarmpyd`" if self._is_own else f"start {other}"
+        elif self._silence.is_fault:
+            return self._hang_fault(other, expects_cure=expects_cure)
         elif self._previous.is_downgrade:
             problem = "was downgraded, and the earlier release cannot take over the running containers"
             uses = (ProgramUse.CONTAINERS,) if self._has_failed_start else ()
@@ -98,3 +131,13 @@ class ContainerdUpgradePolicy:
         else:
             return None
         return ProgramFault("containerd", problem, (ProgramUse.CONTAINERS,), action=action)
+
+    def _hang_fault(self, other: str, *, expects_cure: bool) -> ProgramFault:
+        if expects_cure:
+            action = "wait a minute while the node restarts it"
+            return ProgramFault("containerd", "does not respond", (ProgramUse.CONTAINERS,), action=action)
+        action = (
+            "find the cause in `journalctl -u swarmpyd`, or reboot the node" if self._is_own else f"restart {other}"
+        )
+        uses = (ProgramUse.CONTAINERS, ProgramUse.SUPERVISION)
+        return ProgramFault("containerd", "does not respond", uses, action=action)

@@ -1,38 +1,45 @@
-"""Tracks which of this node's programs, such as containerd and runc, are unusable right now."""
+"""Tracks the faults of this node: programs that are unusable, such as containerd or runc, and its disk."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import structlog
 from msgspec.structs import replace
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon import haproxy
-from swarmpy.errors import SwarmError, precondition
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.model.host_programs import (
     CONTAINERD_USES,
+    DISK,
     ProgramFault,
     ProgramUse,
     describe_faults,
     describe_repair,
+    explain_faults,
     faults_for,
 )
 from swarmpy.reasons import Reason
 from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs import packages, table
-from swarmpy.worker.programs.containerd import ContainerdObservation, ContainerdUpgradePolicy
+from swarmpy.worker.programs.containerd import ContainerdObservation, ContainerdRestartPolicy
+from swarmpy.worker.programs.disk import NodeDisks
 from swarmpy.worker.programs.installed import InstalledProgram
 from swarmpy.worker.programs.running import (
     ListenerCache,
     ProcessState,
     inspect_process,
     is_downgrade,
+    is_working,
     listener_pid,
     process_search_path,
 )
@@ -46,6 +53,9 @@ TEST_WAIT_S: Final = 3.0
 
 The wait is short, because the node connects to the managers only after its first check.
 """
+PING_INTERVAL_S: Final = 10.0
+PING_WAIT_S: Final = 4.0
+"""After this long without a response, containerd's silence is measured."""
 MARK_RETRY_S: Final = 60.0
 KNOWN_PROGRAMS_FILE: Final = "worker/known-programs"
 """Lists the programs ever found on this node. A missing optional program is a fault only if it is listed here."""
@@ -61,7 +71,7 @@ _log: Final = structlog.get_logger()
 
 
 class ProgramMonitor:
-    """Watches the host's programs, and has the node's own containerd restarted after an upgrade.
+    """Watches the host's programs and disk, and has the node's own containerd restarted after an upgrade or a hang.
 
     Attributes:
         faults: the current faults, once `is_checked` is set.
@@ -76,21 +86,29 @@ class ProgramMonitor:
         restart_containerd: Callable[[], Awaitable[None]],
         clock: Clock,
         environ: Mapping[str, str] = os.environ,
+        *,
+        disks: NodeDisks | None = None,
+        ping_containerd: Callable[[], Awaitable[object]] | None = None,
     ) -> None:
         """
         Args:
             programs: includes HAProxy.
             containerd: None on a node without containers.
+            disks: None leaves the disk unwatched.
+            ping_containerd: makes a request that involves no shim and no write, with a deadline. None sends none.
         """
         self._installed = {program.name: InstalledProgram(program, environ) for program in programs}
         self._known_path = state_dir / KNOWN_PROGRAMS_FILE
         self._haproxy_sockets = [state_dir / "run" / name for name in (haproxy.SOCKET, haproxy.PROXY_PROTOCOL_SOCKET)]
+        self._writer = BackgroundWriter()
         self._known = _read_names(self._known_path)
         socket_path = None if containerd is None else containerd.socket
         self._listener = None if socket_path is None else ListenerCache(socket_path)
         is_own = containerd is not None and containerd.private
-        self._containerd = ContainerdUpgradePolicy(str(socket_path), is_own=is_own)
+        self._containerd = ContainerdRestartPolicy(str(socket_path), is_own=is_own)
         self._restart_containerd, self._clock = restart_containerd, clock
+        self._disks, self._ping_containerd = disks, ping_containerd
+        self._unanswered_since_s = math.inf
         self._retested_s: dict[str, float] = {}
         self._marking_fault: ProgramFault | None = None
         self._is_downgrade: dict[object, bool] = {}  # keyed by fingerprint; holds only the latest files
@@ -136,6 +154,10 @@ class ProgramMonitor:
         A test that is slow or hangs keeps running in the background, and a later check reports its result.
         """
         async with asyncio.TaskGroup() as group:
+            if self._disks is not None:
+                group.create_task(self._disks.run())
+            if self._listener is not None and self._ping_containerd is not None:
+                group.create_task(self._keep_pinging(self._ping_containerd))
             while True:
                 self._follow_external_path()
                 tests = [
@@ -149,6 +171,15 @@ class ProgramMonitor:
                 self.is_checked.set()
                 idle_s = until_tick_s(self._clock, CHECK_INTERVAL_S)
                 await self._clock.sleep(UPGRADE_CHECK_INTERVAL_S if self._containerd.is_waiting else idle_s)
+
+    async def _keep_pinging(self, ping: Callable[[], Awaitable[object]]) -> None:
+        """Send containerd a request now and then. Any response counts, also an error."""
+        while True:
+            await self._clock.sleep(until_tick_s(self._clock, PING_INTERVAL_S))
+            self._unanswered_since_s = self._clock.monotonic()
+            while not await _gets_response(ping):
+                await self._clock.sleep(UPGRADE_CHECK_INTERVAL_S)
+            self._unanswered_since_s = math.inf
 
     async def keep_packages(self) -> None:
         """Protect the programs' packages from `apt-get autoremove`, at first and whenever a program changes."""
@@ -232,25 +263,28 @@ class ProgramMonitor:
         own, needed = self._installed.get(table.CONTAINERD.name), self._installed_for(CONTAINERD_USES)
         state = await inspect_process(self._listener.pid(), "" if own is None else own.path)
         files = tuple(installed.fingerprint for installed in needed)
-        observation = ContainerdObservation(state, files)
+        is_silent = self._clock.monotonic() - self._unanswered_since_s >= PING_WAIT_S
         if state is ProcessState.CURRENT and self._was_outdated:
             self._announce_change()  # containerd was upgraded, and its version is part of the node's description
         if state is not ProcessState.STOPPED:
             self._was_outdated = state is ProcessState.OUTDATED
+        is_suspect = state is ProcessState.OUTDATED or is_silent
+        is_usable = not (is_suspect and any(installed.fault or installed.has_changed for installed in needed))
+        is_older: bool | None = False
         if own is not None and state is ProcessState.OUTDATED:
-            are_tested = not any(installed.fault or installed.has_changed for installed in needed)
-            if are_tested and files not in self._is_downgrade:
-                try:
-                    self._is_downgrade = {files: await is_downgrade(self._listener.socket_path, own.path)}
-                except OSError as error:  # the next check compares the versions again
-                    _log.warning("containerd_version_unknown", error=str(error))
-            observation = ContainerdObservation(
-                state,
-                files,
-                are_files_usable=are_tested and files in self._is_downgrade,
-                is_installing=packages.is_busy(),
-                is_downgrade=self._is_downgrade.get(files, False),
-            )
+            if is_usable:
+                await self._compare_versions(self._listener.socket_path, own.path, files)
+            is_older = self._is_downgrade.get(files)
+        observation = ContainerdObservation(
+            state,
+            files,
+            are_files_usable=is_usable and is_older is not None,
+            is_installing=is_suspect and own is not None and packages.is_busy(),
+            is_downgrade=bool(is_older),
+            is_silent=is_silent,
+            is_working=is_silent and is_working(self._listener.pid()),
+            is_disk_suspect=self._disks is not None and self._disks.is_suspect,
+        )
         if not self._containerd.observe(observation, self._clock.monotonic(), has_failed_start=has_failed_start):
             return
         try:
@@ -258,12 +292,26 @@ class ProgramMonitor:
         except SwarmError as error:  # swarmpyd is down; the next check requests the restart again
             _log.warning("containerd_restart_failed", error=error.message)
         else:
-            _log.info("containerd_restarted", reason="its program was replaced")
-            self._containerd.record_restart()
+            reason = "it did not respond" if self._containerd.is_hung else "its program was replaced"
+            _log.info("containerd_restarted", reason=reason)
+            self._containerd.record_restart(self._clock.monotonic())
+
+    async def _compare_versions(self, socket_path: Path, installed_path: str, files: object) -> None:
+        if files not in self._is_downgrade:
+            try:
+                self._is_downgrade = {files: await is_downgrade(socket_path, installed_path)}
+            except OSError as error:  # the next check compares the versions again
+                _log.warning("containerd_version_unknown", error=str(error))
 
     def _find_faults(self) -> Iterator[ProgramFault]:
-        """Yield a fault for each unusable program. Faults of containerd's binary and of its process are merged."""
+        """Yield a fault for each unusable program. Faults of containerd's binary and of its process are merged.
+
+        A fault of the disk comes first. It stands for that of containerd's process, which it may have caused.
+        """
         process_fault = self._containerd.fault
+        if self._disks is not None and (disk_fault := self._disks.fault) is not None:
+            process_fault = None
+            yield disk_fault
         for name, installed in self._installed.items():
             fault = installed.fault
             if fault is not None and process_fault is not None and name == process_fault.program:
@@ -277,10 +325,7 @@ class ProgramMonitor:
             return
         self._known |= names
         try:
-            make_directory(self._known_path.parent)
-            await asyncio.to_thread(
-                write_atomic, self._known_path, "\n".join(sorted(self._known)).encode(), durable=False
-            )
+            await self._writer.write_async(self._known_path, partial(_write_names, self._known_path, set(self._known)))
         except SwarmError as error:  # for example, the disk is full; the write is retried after a worker restart
             _log.warning("known_programs_write_failed", error=error.message)
 
@@ -289,7 +334,7 @@ class ProgramMonitor:
             return
         for fault in faults:
             if fault not in self.faults:
-                level = _log.warning if fault.program in self._known else _log.info
+                level = _log.warning if fault.program in (*self._known, DISK) else _log.info
                 level("program_fault", program=fault.program, problem=fault.problem)
         for program in {fault.program for fault in self.faults} - {fault.program for fault in faults}:
             _log.info("program_repaired", program=program)
@@ -301,8 +346,17 @@ class ProgramMonitor:
         self._changed = asyncio.Event()
 
 
-def explain_faults(faults: Sequence[ProgramFault]) -> str:
-    return f"on this node, {describe_faults(faults)}: as root, {describe_repair(faults)}"
+async def _gets_response(request: Callable[[], Awaitable[object]]) -> bool:
+    try:
+        await request()
+    except SwarmError as error:
+        return error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED)
+    return True
+
+
+def _write_names(path: Path, names: set[str]) -> None:
+    make_directory(path.parent)
+    write_atomic(path, "\n".join(sorted(names)).encode(), durable=False)
 
 
 def _read_names(path: Path) -> set[str]:

@@ -88,6 +88,13 @@ async def is_downgrade(socket_path: Path, installed: str) -> bool:
     return bool(new and old and version_key(new[1].decode()) < version_key(old[1].decode()))
 
 
+def is_working(pid: int | None) -> bool:
+    """Return whether a thread of a process is running, or is waiting for the CPU, the disk or memory."""
+    threads = (path.name for path in Path(f"/proc/{pid}/task").glob("*")) if pid else ()
+    states = (proc.read(pid or 0, f"task/{thread}/stat").rpartition(b") ")[2] for thread in threads)
+    return any(state.startswith((b"R", b"D")) for state in states)
+
+
 def process_search_path(pid: int | None) -> str:
     """Return the PATH of a process; empty if that is not known."""
     variables = os.fsdecode(proc.read(pid, "environ")).split("\0") if pid else ()

@@ -58,7 +58,9 @@ class WorkerMetrics(Collector):
         read_bytes, dropped = self._logs.totals
         yield CounterMetricFamily("swarmpy_worker_log_read_bytes", "Bytes of output read from tasks", read_bytes)
         yield CounterMetricFamily(
-            "swarmpy_worker_log_dropped_lines", "Log lines dropped because the disk was full", dropped
+            "swarmpy_worker_log_dropped_lines",
+            "Log lines dropped because the disk was full, read-only or stalled",
+            dropped,
         )
         yield CounterMetricFamily(
             "swarmpy_worker_log_driver_dropped_lines",

@@ -12,6 +12,8 @@ from functools import partial
 from typing import Any, Final, TypeVar
 
 from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import SwarmError, invalid, precondition
 from swarmpy.ids import new_id
 from swarmpy.model.container import Container, ContainerStatus
@@ -88,7 +90,7 @@ class ExecProcess:
         """
         paths = {"stdin": "", "stdout": "", "stderr": ""}
         if not params.detach:
-            stdout, stderr = self._files.create_fifos(self.id)
+            stdout, stderr = await run_in_dedicated_thread(partial(self._files.create_fifos, self.id))
             outputs = {Stream.STDOUT: stdout} if params.tty else {Stream.STDOUT: stdout, Stream.STDERR: stderr}
             self.output = OutputReader(outputs, lent=params.lend_pipes)
             paths.update(stdout=str(stdout), stderr="" if params.tty else str(stderr))
@@ -200,7 +202,7 @@ class ExecProcess:
             self.stdin.close()
         if self.output is not None:
             self.output.finish()
-        self._files.remove_fifos(self.id)
+        BackgroundWriter().write(self.id, partial(self._files.remove_fifos, self.id))
 
 
 async def call_with_retry(call: Callable[[], Awaitable[T]]) -> T | None:

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import msgspec
 import structlog
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.files import write_atomic
 from swarmpy.model.base import Model
 from swarmpy.model.container import ContainerConfig, PortBinding
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.machine.transient_errors import read_record
 
+SAVE_WAIT_S: Final = 5.0
+"""How long a change waits for a stalled disk. It is then written when the disk returns."""
 _SUFFIX: Final = ".msgpack"
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _log = structlog.get_logger()
@@ -104,7 +108,7 @@ class ContainerRecordStore:
         Args:
             directory: created if missing. Nothing else may write to it.
         """
-        self._directory = directory
+        self._directory, self._writer = directory, BackgroundWriter(SAVE_WAIT_S)
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def load(self) -> list[ContainerRecord]:
@@ -131,10 +135,12 @@ class ContainerRecordStore:
         Raises:
             SwarmError: RESOURCE_EXHAUSTED, the disk is full or cannot be written.
         """
-        write_atomic(self._path(record.id), _ENCODER.encode(record))
+        path = self._path(record.id)
+        self._writer.write(path, partial(write_atomic, path, _ENCODER.encode(record)))
 
     def remove(self, container_id: str) -> None:
-        self._path(container_id).unlink(missing_ok=True)
+        path = self._path(container_id)
+        self._writer.write(path, partial(path.unlink, missing_ok=True))
 
     def _path(self, container_id: str) -> Path:
         return self._directory / f"{container_id}{_SUFFIX}"

@@ -2,17 +2,22 @@
 
 Files are replaced atomically by rename, so they survive a worker crash intact. They are not fsynced: no task survives a
 machine crash, and a task whose file is missing is reported as lost.
+
+While the disk stalls, changes wait in memory. The operations that rely on a record first wait for the same writer
+(`worker/programs/disk.py`).
 """
 
 from __future__ import annotations
 
 import contextlib
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
 import msgspec
 import structlog
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.container import CheckResult
@@ -95,12 +100,12 @@ def _strip_credentials(record: TaskRecord) -> TaskRecord:
 class FileJournal:
     """A journal that stores each record in `<directory>/<task id>.msgpack`."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, writer: BackgroundWriter | None = None) -> None:
         """
         Args:
             directory: created if missing. Nothing else may write to it.
         """
-        self._directory = directory
+        self._directory, self._writer = directory, writer or BackgroundWriter()
         directory.mkdir(parents=True, exist_ok=True, mode=0o700)
 
     def load(self) -> list[TaskRecord]:
@@ -119,18 +124,25 @@ class FileJournal:
 
     def save(self, record: TaskRecord) -> None:
         path = self._path(record.assignment.id)
+        self._writer.write(path, partial(self._replace, path, _ENCODER.encode(_strip_credentials(record))))
+
+    def remove(self, task_id: str) -> None:
+        path = self._path(task_id)
+        self._writer.write(path, partial(self._unlink, path))
+
+    def _replace(self, path: Path, data: bytes) -> None:
         temporary = path.with_suffix(".tmp")
         try:
-            temporary.write_bytes(_ENCODER.encode(_strip_credentials(record)))
+            temporary.write_bytes(data)
             temporary.replace(path)
         except OSError as error:
             with contextlib.suppress(OSError):
                 temporary.unlink(missing_ok=True)
             raise self._write_error(error) from error
 
-    def remove(self, task_id: str) -> None:
+    def _unlink(self, path: Path) -> None:
         try:
-            self._path(task_id).unlink(missing_ok=True)
+            path.unlink(missing_ok=True)
         except OSError as error:
             raise self._write_error(error) from error
 

@@ -7,11 +7,13 @@ while no manager is reachable.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 import structlog
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.clock import Clock
 from swarmpy.daemon.state import TASKS_STOPPED
 from swarmpy.model.local_restart import ACKNOWLEDGEMENT_WAIT_S
@@ -57,6 +59,7 @@ class ManagerContact:
         self._session_wait_s = ACKNOWLEDGEMENT_WAIT_S
         self.has_shut_down = self._has_marker(TASKS_STOPPED)
         """Whether swarmpyd has stopped all tasks since the last session. The tasks then wait for a manager."""
+        self._writer = BackgroundWriter()
         self._lost_s = -NEVER if self._has_marker(_WITHOUT_MANAGERS) else NEVER
         self._earliest_s = -NEVER if self.is_lost else clock.monotonic() + FIRST_SESSION_WAIT_S
 
@@ -95,10 +98,8 @@ class ManagerContact:
     def _set_marker(self, name: str, *, exists: bool) -> None:
         if self._run_dir is None:
             return
+        path = self._run_dir / name
         try:
-            if exists:
-                (self._run_dir / name).touch()
-            else:
-                (self._run_dir / name).unlink(missing_ok=True)
+            self._writer.write(path, path.touch if exists else partial(path.unlink, missing_ok=True))
         except OSError as error:
-            _log.warning("marker_write_failed", path=str(self._run_dir / name), error=str(error))
+            _log.warning("marker_write_failed", path=str(path), error=str(error))

@@ -17,7 +17,7 @@ from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.model.endpoints import HostPort, PortHistory, Transport
 from swarmpy.model.local_restart import plan_local_restart
 from swarmpy.model.spec import RestartPolicy
-from swarmpy.model.states import HealthAction, Runtime, TaskState, enum_name
+from swarmpy.model.states import HealthAction, RestartCondition, Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
@@ -44,10 +44,14 @@ _NAMING_ATTEMPTS: Final = 15
 _CLEANUP_OPERATIONS: Final = frozenset(
     {TaskOperationKind.SIGNAL, TaskOperationKind.KILL, TaskOperationKind.RELEASE, TaskOperationKind.REMOVE}
 )
+_WRITING_OPERATIONS: Final = frozenset(
+    {TaskOperationKind.PREPARE, TaskOperationKind.START, TaskOperationKind.RELEASE, TaskOperationKind.REMOVE}
+)
 _log = structlog.get_logger()
 
 ServiceListener = Callable[[Assignment, TaskStatus, TaskStatus | None], None]
 KeepLog = Callable[[Assignment, TaskStatus], Awaitable[None]]
+WaitForDisk = Callable[[], Awaitable[SwarmError | None]]
 
 
 class TaskOperations:
@@ -64,12 +68,14 @@ class TaskOperations:
         restart_obstacle: Callable[[TrackedTask], str],
         keep_log: KeepLog | None = None,
         starts: StartMonitor | None = None,
+        wait_for_disk: WaitForDisk | None = None,
     ) -> None:
         """
         Args:
             on_local: called with a local task's status whenever it changes.
             on_service: called with the previous and the new status of a service task.
             restart_obstacle: returns why a task cannot be restarted in place, whatever its policy; usually empty.
+            wait_for_disk: raises a retryable error while the disk stalls, and returns an error if it refuses writes.
         """
         self._restart_obstacle = restart_obstacle
         self._executors = executors
@@ -80,6 +86,7 @@ class TaskOperations:
         self._on_service = on_service
         self._keep_log = keep_log
         self._starts = starts
+        self._wait_for_disk = wait_for_disk
         self._methods = {
             TaskOperationKind.ACCEPT: self._accept,
             TaskOperationKind.PREPARE: self._prepare,
@@ -103,6 +110,13 @@ class TaskOperations:
             SwarmError: the operation failed. Pass the error to `handle_failure`.
         """
         with error_boundary(f"{operation.name.lower()} task {tracked.id}"):
+            if operation in _WRITING_OPERATIONS and self._wait_for_disk is not None:
+                refusal = await self._wait_for_disk()
+                # A cleanup still frees what it can, and a start whose outcome is unknown must be seen through.
+                if refusal is not None and tracked.status.state < TaskState.STARTING:
+                    raise refusal
+                if tracked.is_withdrawn and operation not in _CLEANUP_OPERATIONS:
+                    return
             await self._methods[operation](tracked)
         tracked.failing_since_s = None
 
@@ -414,6 +428,12 @@ class TaskOperations:
             eviction=tracked.eviction,
             is_interrupted=tracked.restart.request is not UserRequest.NONE,
         )
+        if (
+            outcome.state is TaskState.FAILED
+            and outcome.reason is Reason.NONE
+            and await self._has_disk_refused(tracked)
+        ):
+            outcome = dataclasses.replace(outcome, reason=Reason.PROGRAM_FAULT)
         if self._starts is not None:
             has_finished = outcome.state is TaskState.COMPLETE and tracked.restart.request is UserRequest.NONE
             await self._starts.after_exit(tracked, has_finished=has_finished)
@@ -421,6 +441,19 @@ class TaskOperations:
             self._set_final_state(tracked, outcome)
         else:
             self.await_restart(tracked, pending)
+
+    async def _has_disk_refused(self, tracked: TrackedTask) -> bool:
+        """Return whether a failed task's disk refuses writes, so that the failure says nothing about its version.
+
+        The failure of a job, or of a task that is never restarted, always counts, because its work may be half done.
+        """
+        restart = tracked.assignment.restart
+        if self._wait_for_disk is None or restart is None or restart.policy.condition is RestartCondition.NONE:
+            return False
+        try:
+            return await self._wait_for_disk() is not None
+        except SwarmError:  # the disk stalls
+            return True
 
     def _plan_restart(self, tracked: TrackedTask, outcome: TaskOutcome) -> PendingRestart | None:
         """Plan to restart an exited task on this node in case no manager responds.

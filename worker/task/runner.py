@@ -32,7 +32,7 @@ from swarmpy.worker.task.health import HealthLog
 from swarmpy.worker.task.health_monitor import HealthMonitor
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.manager_contact import WAITS_AFTER_REBOOT, ManagerContact, describe_ended_tasks
-from swarmpy.worker.task.operations import RETRY_TIMEOUT_S, KeepLog, TaskOperations
+from swarmpy.worker.task.operations import RETRY_TIMEOUT_S, KeepLog, TaskOperations, WaitForDisk
 from swarmpy.worker.task.orphans import OrphanProcessReaper
 from swarmpy.worker.task.outcome import Eviction, no_record_error
 from swarmpy.worker.task.reports import TaskStatusOutbox
@@ -82,6 +82,7 @@ class TaskRunner:
         keep_log: KeepLog | None = None,
         starts: StartMonitor | None = None,
         contact: ManagerContact | None = None,
+        wait_for_disk: WaitForDisk | None = None,
     ) -> None:
         """
         Args:
@@ -97,6 +98,7 @@ class TaskRunner:
             keep_log: saves a service task's log before its files are deleted; None deletes the log too.
             starts: observes the start of service containers; None on a node without containers.
             contact: tracks the contact with the managers. The default has no state from earlier workers.
+            wait_for_disk: see `TaskOperations`.
         """
         self.contact = contact or ManagerContact(clock)
         self._executors = executors
@@ -117,7 +119,9 @@ class TaskRunner:
         self._down_listener: Callable[[frozenset[str], frozenset[str]], None] | None = None
         self.recovered, self.has_tasks = asyncio.Event(), asyncio.Event()
         callbacks = self._notify_local, self._notify_service, self._restart_obstacle
-        self._operations = TaskOperations(executors, journal, self.reports, clock, *callbacks, keep_log, starts)
+        self._operations = TaskOperations(
+            executors, journal, self.reports, clock, *callbacks, keep_log, starts, wait_for_disk
+        )
         self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health, self.contact)
 
     def subscribe(self, listener: LocalTaskListener) -> None:

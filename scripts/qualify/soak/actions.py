@@ -245,6 +245,17 @@ async def stalled_disk(production: Production, step: Step) -> None:
     await production.hosts.disk(production.hosts[step.host]).stall(step.duration_s)
 
 
+async def read_only_disk(production: Production, step: Step) -> None:
+    """Turn a host's disk read-only, and then reboot the host."""
+    host = production.hosts[step.host]
+    production.hosts.disk(host).turn_read_only()
+    try:
+        await asyncio.sleep(step.duration_s)
+    finally:
+        await production.hosts.power_off(host)
+        await production.hosts.power_on(host)
+
+
 _WEB: Final = frozenset({"web"})
 _NODES: Final = frozenset({"availability"})
 _DATA: Final = frozenset({"data"})
@@ -274,4 +285,5 @@ ACTIONS: Final = (
     Action("manager-kills", manager_kills, is_fault=True, restarts_host=True),
     Action("full-disk", full_disk, cards=2, is_fault=True),
     Action("stalled-disk", stalled_disk, cards=2, is_fault=True),
+    Action("read-only-disk", read_only_disk, is_fault=True, restarts_host=True),
 )

@@ -62,6 +62,7 @@ BOUNDS: Final = {
     "power-cut": Bound(RECONNECT_S + STARTUP_GRACE_S, (NODE_DOWN_S, RECONNECT_S)),
     "full-disk": Bound(FAILED_RETRY_DELAY_S + MAX_BACKOFF_S + STARTUP_GRACE_S, (0.0, 0.0)),
     "stalled-disk": Bound(RECONNECT_S + MAX_BACKOFF_S + STARTUP_GRACE_S, None),
+    "read-only-disk": Bound(RECONNECT_S + MAX_BACKOFF_S + STARTUP_GRACE_S, None),
 }
 
 

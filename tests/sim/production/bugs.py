@@ -362,6 +362,12 @@ BUGS = {
         symptom="rule 51: the database has left",
         seed=60_000,
     ),
+    "tasks stay on a node whose disk has failed": Bug(
+        (Patch(ServiceContext, "moves_for_fault", always(False)),),
+        needed=set(),
+        symptom="rule 80: .* have not left",
+        seed=80_000,
+    ),
     "an undo leaves a renamed service removed": Bug(
         (Patch(undoing, "_is_one_off", always(True)),),
         needed=set(),

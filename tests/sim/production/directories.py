@@ -21,9 +21,9 @@ from tests.sim.production.worker import LOCAL_DISK, Process
 from tests.support.store import put
 
 DATA, UPLOADS = f"{LOCAL_DISK}db", f"{LOCAL_DISK}uploads"
-_HELD = {"db": DATA, "app": UPLOADS, "cron": UPLOADS, "nginx": UPLOADS}
-_FREE = {"media": "/mnt/nfs/media", "clock": "/etc/localtime", "agent": "/var/run/docker.sock"}
-_SOURCES = _HELD | _FREE
+HELD = {"db": DATA, "app": UPLOADS, "cron": UPLOADS, "nginx": UPLOADS}
+FREE = {"media": "/mnt/nfs/media", "clock": "/etc/localtime", "agent": "/var/run/docker.sock"}
+_SOURCES = HELD | FREE
 _LIMIT_S = 180
 
 
@@ -61,7 +61,7 @@ class Directories(Actor):
         for _ in range(3):
             await self.cluster.wait(self.rng.choice([0, 3, 20]))
             await super().step()
-        await self._await_serving(_FREE, away=node)
+        await self._await_serving(FREE, away=node)
         if self.model.data_nodes[path] == node and self.rng.random() < 0.3:
             await self._abandon(path, node)
         self.cluster.workers[node].is_reachable = True
@@ -71,18 +71,18 @@ class Directories(Actor):
 
     @operation(3)
     async def deploy(self) -> None:
-        await self._update(ADMIN, self._spec(self.rng.choice(list(_HELD))))
+        await self._update(ADMIN, self._spec(self.rng.choice(list(HELD))))
 
     @operation(1)
     async def stop_and_start(self) -> None:
-        spec = self.cluster.service(self._names[self.rng.choice(list(_HELD))]).spec
+        spec = self.cluster.service(self._names[self.rng.choice(list(HELD))]).spec
         await self._update(ADMIN, replace(spec, mode=ServiceMode(replicas=0)))
         await self.cluster.wait(3)
         await self._update(ADMIN, spec)
 
     @operation(2)
     async def remove_and_create(self) -> None:
-        roles = self.rng.sample(list(_HELD), self.rng.choice([1, len(_HELD)]))
+        roles = self.rng.sample(list(HELD), self.rng.choice([1, len(HELD)]))
         for role in roles:
             await self._call(ADMIN, "RemoveService", ref=self._names[role])
             if self.rng.random() < 0.5:
@@ -97,7 +97,7 @@ class Directories(Actor):
     async def _abandon(self, path: str, node: str) -> None:
         await self.cluster.wait(60)
         del self.model.data_nodes[path]
-        roles = [role for role, source in _HELD.items() if source == path]
+        roles = [role for role, source in HELD.items() if source == path]
         for role in roles:  # the first release normally covers the others
             await self._call(ADMIN, "ReleaseService", may_refuse=True, ref=self._names[role])
         await self._await_serving(roles, away=node)

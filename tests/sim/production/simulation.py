@@ -31,6 +31,7 @@ from tests.sim.production.project_files import check_files
 from tests.sim.production.rules import TaskObserver, check_firewalls, check_rules
 from tests.sim.production.secret_variables import check_variables
 from tests.sim.production.sharing import SharingOperations
+from tests.sim.production.sick_nodes import SickNodes
 from tests.sim.production.stacks import Stacks
 from tests.sim.production.virtual_time import VirtualTimeLoop
 
@@ -51,6 +52,8 @@ DIRECTORY_SEEDS = range(50_000, 51_000)
 """These seeds have the services of `directories.py` instead."""
 COPY_SEEDS = range(60_000, 61_000)
 """These seeds have the services and the faults of `copies.py` instead."""
+SICK_SEEDS = range(80_000, 81_000)
+"""These seeds have the same services as the directory seeds, and the faults of `sick_nodes.py`."""
 FILES = BackupPolicy(schedule="@hourly")
 DUMP = replace(FILES, mode=BackupMode.DUMP, dump_command=("save",), restore_command=("load",))
 
@@ -76,6 +79,8 @@ def run_seed(seed: int, needed: Set[str] = frozenset()) -> Outcome:
             return runner.run(_simulate_steps(seed, Directories, DirectoryObserver))
         if seed in COPY_SEEDS:
             return runner.run(_simulate_steps(seed, Copies, CopyObserver))
+        if seed in SICK_SEEDS:
+            return runner.run(_simulate_steps(seed, SickNodes, DirectoryObserver))
         if seed >= FIRST_STACK_SEED:
             return runner.run(_simulate_stacks(seed))
         return runner.run((_simulate_outages if seed >= FIRST_OUTAGE_SEED else _simulate)(seed, needed))

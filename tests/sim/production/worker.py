@@ -33,7 +33,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model import local_restart
 from swarmpy.model.endpoints import HostPort, decoder
 from swarmpy.model.firewall import FirewallSettings
-from swarmpy.model.host_programs import ProgramFault, ProgramUse
+from swarmpy.model.host_programs import ProgramFault, ProgramUse, explain_faults
 from swarmpy.model.image_volumes import unnamed_data_paths
 from swarmpy.model.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
 from swarmpy.model.mounts import local_mounts
@@ -50,7 +50,6 @@ from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.dataplane.endpoints import EndpointTable
-from swarmpy.worker.programs.monitor import explain_faults
 from swarmpy.worker.session.messages import inventory as inventory_reply
 from swarmpy.worker.session.messages import local_volumes
 from swarmpy.worker.volume import inventory
@@ -193,7 +192,7 @@ class Worker:
         self.refused_versions: set[tuple[str, str]] = set()  # a service and an image whose new tasks fail
         self.start_faults: dict[str, str] = {}  # by service, how its new tasks fail here: one of `START_FAULTS`
         self.returns_at: float | None = None
-        self.has_runtime = True
+        self.has_runtime = self._can_stop = True
         self.pull_time_s = 0.0
         self._next_session_at = 0.0
         self.release, self._created_at = __version__, 0.0
@@ -273,7 +272,13 @@ class Worker:
         if is_noticed:
             self._description = replace(self._description, program_faults=(MISSING_RUNTIME,))
 
+    def fall_sick(self, fault: ProgramFault, *, can_stop: bool) -> None:
+        """Report a fault of the disk or of containerd. Until `repair_runtime`, no task starts."""
+        self.has_runtime, self._can_stop = False, can_stop
+        self._description = replace(self._description, program_faults=(fault,))
+
     def repair_runtime(self) -> None:
+        self._can_stop = True
         self.has_runtime, self._description = True, replace(self._description, program_faults=())
 
     def set_memory(self, memory_bytes: int) -> None:
@@ -555,14 +560,16 @@ class Worker:
         self._set_status(process, state=TaskState.FAILED, ready=False, error=error, reason=Reason.TASK_LOST.value)
 
     def _reject_for_runtime(self, process: Process) -> None:
-        self.break_runtime()
-        self._reject(process, explain_faults([MISSING_RUNTIME]), Reason.PROGRAM_FAULT)
+        self.break_runtime(is_noticed=not self.has_noticed_fault)
+        self._reject(process, explain_faults(self._description.program_faults), Reason.PROGRAM_FAULT)
 
     def _reject(self, process: Process, message: str, reason: Reason) -> None:
         status = {"error": message, "not_ready_reason": message, "reason": reason.value}
         self._set_status(process, state=TaskState.REJECTED, **status)
 
     def _stop(self, process: Process) -> None:
+        if process.is_running and not self._can_stop:
+            return
         if process.status.ready:
             self._observer.stopping(process)
         if process.is_running and "-slowstop" in process.image:

@@ -16,8 +16,8 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.linux import proc
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
+from swarmpy.worker.executor.container.hung_shims import kill_shim
 from swarmpy.worker.executor.container.start_errors import is_aborted_start_error, translate_start_error
 from swarmpy.worker.volume.mount_syscalls import unmount_below
 
@@ -28,7 +28,6 @@ RUNC_ROOT: Final = Path("/run/containerd/runc")
 """The default state directory of runc under the containerd shim."""
 
 _BUNDLES: Final = "io.containerd.runtime.v2.task"
-_SHIM: Final = b"containerd-shim"
 _log = structlog.get_logger()
 
 
@@ -90,7 +89,7 @@ class AbortedStartTracker:
         if now_s - self._since_s.setdefault(task_id, now_s) < ROLLBACK_TIMEOUT_S or not self.bundles.is_dir():
             return
         _log.warning("aborted_start_cleared", task=task_id, after_s=round(now_s - self._since_s[task_id]))
-        await asyncio.to_thread(self._kill_shim, task_id)
+        await asyncio.to_thread(kill_shim, self._namespace, task_id)
         await self._cgroups.remove(task_id)
         await asyncio.to_thread(self._remove_leftovers, task_id)
         self.forget(task_id)
@@ -99,12 +98,6 @@ class AbortedStartTracker:
         """Stop tracking a container that is no longer blocked."""
         self._suspected.discard(task_id)
         self._since_s.pop(task_id, None)
-
-    def _kill_shim(self, task_id: str) -> None:
-        for pid in proc.all_pids():
-            args = proc.read(pid, "cmdline").split(b"\0")
-            if _SHIM in args[0] and {self._namespace.encode(), task_id.encode()} <= set(args):
-                proc.kill(pid)
 
     def _remove_leftovers(self, task_id: str) -> None:
         bundle = self.bundles / task_id

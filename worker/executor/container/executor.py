@@ -13,11 +13,14 @@ from typing import Final
 
 import structlog
 
+from swarmpy.aio.cancellation import race, run_to_completion
+from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.model import network
 from swarmpy.model.endpoints import HostPort
+from swarmpy.model.host_programs import ProgramUse, faults_for
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.required_capabilities import program_uses, runtime_use
 from swarmpy.model.spec import TaskSpec
@@ -32,6 +35,7 @@ from swarmpy.worker.executor.container.bindings import PortReservations
 from swarmpy.worker.executor.container.exit_watcher import ContainerExitWatcher
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief, is_out_of_space
+from swarmpy.worker.executor.container.hung_shims import SIGNAL_EXIT_BASE, HungShims
 from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos, kill_exec_tree
@@ -65,7 +69,6 @@ STARTS_PER_CORE: Final = 4
 """Concurrent container starts per CPU core. A start is mostly CPU-bound: it runs a shim, and runs runc twice."""
 PERMIT_EXPIRY_S: Final = 5.0
 
-_SIGNAL_EXIT_BASE: Final = 128
 _OUTPUT_FLUSH_DELAY_S: Final = 0.02
 _log = structlog.get_logger()
 
@@ -120,6 +123,7 @@ class ContainerExecutor:
         self._probes = ExecProber(
             client.tasks, kill_exec_tree, lambda: client.containers.list("id==none"), unfinished.bundles
         )
+        self._hung_shims = HungShims(unfinished.bundles, clock)
         self._bindings = PortReservations(ports)
         self.window_sizes: dict[str, tuple[int, int]] = {}
         self._start_semaphore = ExpiringSemaphore(STARTS_PER_CORE * (os.cpu_count() or 1), PERMIT_EXPIRY_S)
@@ -132,7 +136,10 @@ class ContainerExecutor:
         self._listener = listener
         try:
             with hold_probe_fifos(self._directories.root):
-                await self._exit_watcher.run(listener)
+                report = partial(self._exit_watcher.report_exit, listener)
+                await race(
+                    self._exit_watcher.run(listener), self._hung_shims.watch(self._exit_watcher.pids.items, report)
+                )
         finally:
             self._logs.close()
 
@@ -147,7 +154,7 @@ class ContainerExecutor:
             oom_limit_bytes=self._cgroups.oom_limit(task_id),
             oom_kills=self._cgroups.oom_kills(task_id),
             last_output=log.last_error_line() if log is not None else "",
-            by_signal=exited.status > _SIGNAL_EXIT_BASE,
+            by_signal=exited.status > SIGNAL_EXIT_BASE,
         )
 
     async def check_programs(self, task: TaskSpec) -> None:
@@ -225,11 +232,15 @@ class ContainerExecutor:
         if image is None:
             image = await self._preparer.ensure_image(assignment, partial(self._on_pull_event, assignment.id))
             build_argv(assignment.version.task.container, image.config)  # validate before creating anything
-            self._directories.create(assignment.id, None)
-            files.create_directory()
-            files.save_image(image, durable=assignment.local)
+            await run_to_completion(run_in_dedicated_thread(partial(self._save_image, assignment, image)))
         self._configs[assignment.id] = image.config
         return image
+
+    def _save_image(self, assignment: Assignment, image: Image) -> None:
+        self._directories.create(assignment.id, None)
+        files = self._files(assignment.id)
+        files.create_directory()
+        files.save_image(image, durable=assignment.local)
 
     def _on_pull_event(self, task_id: str, event: PullEvent) -> None:
         if self._listener is not None and (event.trouble or event.is_progress):
@@ -348,10 +359,31 @@ class ContainerExecutor:
 
     async def signal(self, task_id: str, number: int) -> bool:
         self._signalled.add(task_id)
-        delivered = await self._client.tasks.kill(task_id, number)
+        try:
+            delivered = await self._client.tasks.kill(task_id, number)
+        except SwarmError as error:
+            is_unsupervised = bool(faults_for(self._programs.faults, [ProgramUse.SUPERVISION]))
+            is_hung = error.code is Code.DEADLINE_EXCEEDED or is_unsupervised
+            if not is_hung or not await self._signal_without_shim(task_id, number):
+                raise
+            return True
         if delivered and number == signal.SIGKILL:
             await ignore_not_found(self._resume_if_paused(task_id))
         return delivered
+
+    async def _signal_without_shim(self, task_id: str, number: int) -> bool:
+        """Signal a container although its shim or containerd hangs. Return False if nothing is known of its process."""
+        if (pid := self._exit_watcher.pids.get(task_id)) is None:
+            return False
+        if self._hung_shims.signal(task_id, pid, number):
+            return True
+        if not pid or proc.read_stat(pid) is not None:
+            return False
+        if number == signal.SIGKILL and self._listener is not None:  # the grace period has passed without an exit event
+            problem = "exit status lost: containerd or the container's shim does not respond"
+            self._listener.exited(task_id, TaskExitResult.lost(self._clock.now(), problem))
+            await self._hung_shims.kill_shim(task_id)
+        return True
 
     async def _resume_if_paused(self, task_id: str) -> None:
         """Resume a paused container so that SIGKILL takes effect."""
@@ -385,7 +417,9 @@ class ContainerExecutor:
                 raise
         attachment = files.attachment()
         address = attachment.address if attachment is not None and attachment.address else self._data_addr
-        return await probe(check, address, attachment.netns if attachment is not None else "")
+        result = await probe(check, address, attachment.netns if attachment is not None else "")
+        is_excused = not result.passed and faults_for(self._programs.faults, [ProgramUse.DISK])
+        return replace(result, is_nodes_fault=True) if is_excused else result
 
     async def _run_check_command(
         self, assignment: Assignment, files: ContainerFiles, check: HealthCheckConfig

@@ -55,6 +55,11 @@ class ContainerExitWatcher:
         """Record a container's PID. Exits of other PIDs belong to an earlier start and are ignored."""
         self._pids[task_id] = self._recent_pids[task_id] = pid
 
+    @property
+    def pids(self) -> Mapping[str, int]:
+        """The main process of each started container; 0 if its shim did not respond."""
+        return self._pids
+
     def erase(self, task_id: str) -> None:
         self._pids.pop(task_id, None)
         self._recent_pids.pop(task_id, None)

@@ -9,9 +9,11 @@ import signal
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import Code, SwarmError
 from swarmpy.reasons import Reason
 from swarmpy.suppress import suppress_code
@@ -97,6 +99,7 @@ class ExecProber:
         self._ping = ping
         self._bundles = bundles
         self._kill_tree = kill_tree
+        self._writer = BackgroundWriter()  # a check waits for a stalled disk, but the event loop does not
         self._start_semaphore = ExpiringSemaphore(MAX_CONCURRENT_STARTS, PERMIT_EXPIRY_S)
 
     async def run(self, task_id: str, files: ContainerFiles, check: HealthCheckConfig) -> ProbeResult:
@@ -120,7 +123,8 @@ class ExecProber:
         self, task_id: str, files: ContainerFiles, check: HealthCheckConfig, process: dict[str, Any]
     ) -> ProbeResult:
         exec_id = probe_exec_id(check.argv)
-        stdout, stderr = files.create_fifos(exec_id)
+        stdout, stderr = files.fifo_paths(exec_id)
+        await self._writer.run(stdout, partial(files.create_fifos, exec_id))
         output = _OutputCollector()
         try:
             output.listen(stdout)
@@ -141,7 +145,7 @@ class ExecProber:
             return replace(result, output=output.text() or result.output)
         finally:
             output.close()
-            files.remove_fifos(exec_id)
+            await self._writer.write_async(stdout, partial(files.remove_fifos, exec_id))
 
     async def _execute(
         self, task_id: str, exec_id: str, process: dict[str, Any], check: HealthCheckConfig, fifos: tuple[str, str]
@@ -180,7 +184,8 @@ class ExecProber:
             await self._clean_up(task_id, exec_id)
             await asyncio.sleep(_RETRY_DELAY_S)
         # runc leaves this temporary file if it is killed or the disk is full, and then refuses to reuse the exec ID.
-        await asyncio.to_thread((self._bundles / task_id / f".{exec_id}.pid").unlink, missing_ok=True)
+        pid_file = self._bundles / task_id / f".{exec_id}.pid"
+        await self._writer.run(pid_file, partial(pid_file.unlink, missing_ok=True))
         await self._tasks.start(task_id, exec_id)
 
     async def _wait_for_containerd(self) -> None:

@@ -71,7 +71,7 @@ class ContainerTeardown:
         async with self._semaphore.acquire():
             self._logs.disable_backpressure(task_id)
             await self._delete_task(task_id)
-            self._logs.finish(task_id)  # only now has the shim flushed all output
+            await self._logs.finish(task_id)  # only now has the shim flushed all output
             await self._networks.detach(task_id)
             await self._cgroups.remove(task_id)
         await self._outputs.release(task_id)

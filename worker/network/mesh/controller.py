@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final
 import structlog
 from msgspec.structs import replace
 
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.node_address import is_local_address
@@ -46,6 +47,8 @@ LONE_CHECK_INTERVAL_S: Final = 5.0
 IDLE_CHECK_INTERVAL_S: Final = 10.0
 """The check interval in a swarm without a mesh. These checks notice when missing WireGuard tools have been installed.
 """
+SAVE_WAIT_S: Final = 5.0
+"""How long a pass waits for a stalled disk before it continues with the state in memory."""
 PROBLEM_DELAY_S: Final = 1.5
 """How long reconcile passes must keep failing before that is reported to the managers. A report restarts the session.
 """
@@ -82,6 +85,7 @@ class MeshController:
         self._node_env, self._key, self._clock = node_env, key, clock
         self._files = MeshFiles(node_env.state_dir)
         self._marker = node_env.state_dir / "run" / MESH_DIRECTORY
+        self._writer = BackgroundWriter(SAVE_WAIT_S)
         self._saved = self._files.load_state()
         self._state = self._saved or MeshState()
         # If the node uses its mesh address but its state file is lost, wait for the managers to resend the state.
@@ -289,7 +293,8 @@ class MeshController:
         await self._describe(state.config, tunnel)
         if state.own is None:
             return
-        make_directory(self._marker)
+        if not self._marker.exists():  # on a stalled disk, even creating an existing directory blocks
+            make_directory(self._marker)
         await self._set_guards(MeshLayout.of(state.config, state.own, state.peers.values()))
         if self._clock.monotonic() < self._paused_until_s:
             await tunnel.sync(state.config, state.own, {})
@@ -382,13 +387,16 @@ class MeshController:
         return False
 
     async def _save(self, state: MeshState) -> None:
-        if state != self._saved:
-            await asyncio.to_thread(self._files.save_state, state)
+        def write() -> None:
+            self._files.save_state(state)
             self._saved = state
+
+        if state != self._saved:
+            await self._writer.write_async(self._files, write)
 
     async def _take_down(self) -> None:
         """Erase the key and the state. Once no process uses the mesh address, also remove the device and its rules."""
-        self._files.erase()
+        await self._writer.write_async(self._files, self._files.erase)
         self._saved, self._status, self._waiting_since_s, self._is_ready = None, MeshReport(), None, False
         if self._node_env.is_on_mesh:
             return

@@ -2,6 +2,7 @@
 
 node NAME [down|silent|drain|pause]   add or change a node; `remove-node NAME`
 node NAME cut-off|off                 it is down together with most workers; it is known to be off
+disk NODE stalled|ok                  the node reports a fault of its disk, or no longer
 requests failing|ok                   what the reachable replicas do with their requests
 service key=value ...                 create web, or update it: mode replicas total at-once image constraint, order
                                       parallelism delay monitor ratio action, condition restart-delay attempts
@@ -50,6 +51,7 @@ from swarmpy.model.analysis import AnalysisVerdict
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.failures import record_status
 from swarmpy.model.hook import HookState
+from swarmpy.model.host_programs import DISK, ProgramFault, ProgramUse
 from swarmpy.model.local_restart import LocalRestartPolicy, plan_local_restart
 from swarmpy.model.node import AbsenceCause, NodeAbsence
 from swarmpy.model.rollout import UpdateHook
@@ -118,6 +120,12 @@ class Story:
         if state is not row.state:
             row = msgspec.structs.replace(row, state=state, updated_at=self.planning.now)
         self.planning.tables.put(NODES, msgspec.structs.replace(row, spec=spec, absence=absence))
+
+    def do_disk(self, name: str, what: str) -> None:
+        row = self.planning.tables.get(NODES, name)
+        faults = () if what == "ok" else (ProgramFault(DISK, f"is {what}", (ProgramUse.DISK,)),)
+        description = msgspec.structs.replace(row.description, program_faults=faults)
+        self.planning.tables.put(NODES, msgspec.structs.replace(row, description=description))
 
     def do_requests(self, what: str) -> None:
         self.planning.is_failing_requests = what == "failing"

@@ -142,7 +142,7 @@ async def test_ports_are_released_once_despite_retries(tmp_path: Path) -> None:
     executor = executor_of(
         HostThatComesBack(),
         tmp_path,
-        logs=SimpleNamespace(is_unfinished=lambda _: False, finish=lambda _: None),
+        logs=SimpleNamespace(is_unfinished=lambda _: False, finish=nothing),
         ports=SimpleNamespace(release=given_back.append),
         cgroups=SimpleNamespace(remove=nothing),
         files=SimpleNamespace(release=lambda _: None),

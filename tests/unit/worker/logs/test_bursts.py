@@ -55,7 +55,7 @@ async def test_no_line_of_a_burst_is_lost(tmp_path, driver, options, ending):
             assert store.drivers.totals.queued_bytes < BASE_BYTES + 2 * READ_BYTES
         may_read.set()
         await writing
-        store.finish("task")
+        await store.finish("task")
         if ending == "task is removed":
             shutil.rmtree(tmp_path / "task")
             await received
@@ -67,7 +67,7 @@ async def test_no_line_of_a_burst_is_lost(tmp_path, driver, options, ending):
 
 async def queue_is_full(store, log):
     grown = asyncio.Event()
-    log.file.listeners.append(grown.set)
+    log.buffer.listeners.append(grown.set)
     while store.drivers.totals.queued_bytes < BASE_BYTES:
         grown.clear()
         await grown.wait()

@@ -23,13 +23,27 @@ def texts(directory: Path, **options: object) -> list[str]:
         return found
 
 
+class DirectLog(LogFile):
+    """A log file that is written at once, without a buffer or a thread."""
+
+    def __init__(self, directory: Path, options: LogOptions, clock: FakeClock) -> None:
+        super().__init__(directory, options)
+        self._clock = clock
+
+    def append(self, stream: Stream, pieces: list[bytes]) -> None:
+        self.write(self.encode(self._clock.now(), stream, pieces))
+
+    def close(self) -> None:
+        self.write((), closes=True)
+
+
 def sizes(directory: Path) -> dict[str, int]:
     """Return the size of each log file, the oldest first."""
     return {p.name: p.stat().st_size for p in sorted(directory.iterdir(), key=lambda p: (len(p.name), p.name))[::-1]}
 
 
 def test_files_are_rotated_by_size_and_bounded_in_number(tmp_path: Path) -> None:
-    log = LogFile(tmp_path, LogOptions(max_size_bytes=200, max_files=3), FakeClock())
+    log = DirectLog(tmp_path, LogOptions(max_size_bytes=200, max_files=3), FakeClock())
     for number in range(100):
         log.append(Stream.STDOUT, [f"line {number}\n".encode()])
     log.close()
@@ -40,7 +54,7 @@ def test_files_are_rotated_by_size_and_bounded_in_number(tmp_path: Path) -> None
 
 
 def test_many_short_lines_at_once_are_spread_over_files(tmp_path: Path) -> None:
-    log = LogFile(tmp_path, LogOptions(max_size_bytes=1000, max_files=4), FakeClock())
+    log = DirectLog(tmp_path, LogOptions(max_size_bytes=1000, max_files=4), FakeClock())
     log.append(Stream.STDOUT, [b"%d\n" % n for n in range(200)])
     log.close()
     assert max(sizes(tmp_path).values()) <= 1000
@@ -50,7 +64,7 @@ def test_many_short_lines_at_once_are_spread_over_files(tmp_path: Path) -> None:
 
 
 def test_single_file_is_restarted_on_rotation(tmp_path: Path) -> None:
-    log = LogFile(tmp_path, LogOptions(max_size_bytes=100, max_files=1), FakeClock())
+    log = DirectLog(tmp_path, LogOptions(max_size_bytes=100, max_files=1), FakeClock())
     for number in range(10):
         log.append(Stream.STDOUT, [f"line {number}\n".encode()])
     log.close()
@@ -66,7 +80,7 @@ OK = b'{"log":"ok\\n","stream":"stdout","time":"2026-07-25T17:20:00.250000000Z"}
 )
 def test_partial_line_from_a_killed_worker_is_terminated(tmp_path: Path, layout: LogFileFormat, left: bytes) -> None:
     (tmp_path / layout.file_name).write_bytes(left)
-    log = LogFile(tmp_path, LogOptions(layout=layout), FakeClock())
+    log = DirectLog(tmp_path, LogOptions(layout=layout), FakeClock())
     log.append(Stream.STDOUT, [b"next\n"])
     log.close()
     assert texts(tmp_path) == ["ok\n", "next\n"]
@@ -74,7 +88,7 @@ def test_partial_line_from_a_killed_worker_is_terminated(tmp_path: Path, layout:
 
 def test_log_of_an_older_release_is_read_first(tmp_path: Path) -> None:
     (tmp_path / "task.log").write_bytes(b"2026-07-25T17:20:00.250000Z stdout F ok\n")
-    log = LogFile(tmp_path, LogOptions(), FakeClock())
+    log = DirectLog(tmp_path, LogOptions(), FakeClock())
     log.append(Stream.STDOUT, [b"next\n"])
     log.close()
     assert texts(tmp_path) == ["ok\n", "next\n"]
@@ -82,7 +96,7 @@ def test_log_of_an_older_release_is_read_first(tmp_path: Path) -> None:
 
 
 def test_full_disk_drops_lines_and_logs_the_count(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    log = LogFile(tmp_path, LogOptions(), FakeClock())
+    log = DirectLog(tmp_path, LogOptions(), FakeClock())
     log.append(Stream.STDOUT, [b"before\n"])
     write = os.write
 
@@ -107,7 +121,7 @@ def test_full_disk_drops_lines_and_logs_the_count(tmp_path: Path, monkeypatch: p
 
 def test_failure_to_terminate_a_partial_line_keeps_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "json.log").write_bytes(OK + b'{"log":"ha')
-    log = LogFile(tmp_path, LogOptions(), FakeClock())
+    log = DirectLog(tmp_path, LogOptions(), FakeClock())
     write, room = os.write, [0, 1, 10]
 
     def scarce(descriptor: int, data: bytes) -> int:
@@ -126,11 +140,10 @@ def test_failure_to_terminate_a_partial_line_keeps_the_log(tmp_path: Path, monke
 
 
 def test_a_log_may_be_switched_off(tmp_path: Path) -> None:
-    log = LogFile(tmp_path, log_options(LogDriver(name="none")), FakeClock())
+    log = DirectLog(tmp_path, log_options(LogDriver(name="none")), FakeClock())
     log.append(Stream.STDERR, [b"boom\n"])
     log.close()
     assert sizes(tmp_path) == {}
-    assert log.last_error_line == b"boom\n"
 
 
 GELF = {"gelf-address": "udp://127.0.0.1:12201", "cache-max-size": "1m"}

@@ -10,12 +10,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from swarmpy.model.logs.long_lines import PART_BYTES
-from swarmpy.worker.logs.file import LogFile, LogOptions
+from swarmpy.worker.logs.file import LogOptions
 from swarmpy.worker.logs.format import LogLine, Stream, encode
 from swarmpy.worker.logs.layouts import encode_json
 from swarmpy.worker.logs.reader import LogCursor
 from tests.support.clock import FakeClock
-from tests.unit.worker.logs.test_file import texts
+from tests.unit.worker.logs.test_file import DirectLog, texts
 
 PART = b"x" * PART_BYTES
 
@@ -23,7 +23,7 @@ PART = b"x" * PART_BYTES
 async def fill(directory: Path, count: int, *, size_bytes: int = 500, files: int = 100) -> list[str]:
     """Write lines one second apart; return them."""
     clock = FakeClock(1000.0)
-    log = LogFile(directory, LogOptions(max_size_bytes=size_bytes, max_files=files), clock)
+    log = DirectLog(directory, LogOptions(max_size_bytes=size_bytes, max_files=files), clock)
     lines = [f"line {n}\n" for n in range(count)]
     for line in lines:
         log.append(Stream.STDOUT, [line.encode()])
@@ -120,7 +120,7 @@ def test_following_neither_loses_nor_repeats_across_rotations(
 ) -> None:
     """Read after every burst; a burst that rotates everything away between two reads may lose, never repeat."""
     directory = tmp_path_factory.mktemp("log")  # type: ignore[attr-defined]  # pytest's factory
-    log = LogFile(directory, LogOptions(max_size_bytes=size_bytes, max_files=files), FakeClock())
+    log = DirectLog(directory, LogOptions(max_size_bytes=size_bytes, max_files=files), FakeClock())
     written: list[str] = []
     read: list[str] = []
     with LogCursor(directory) as cursor:
@@ -137,7 +137,7 @@ def test_following_neither_loses_nor_repeats_across_rotations(
 
 
 def test_lagging_reader_continues_with_the_oldest_file(tmp_path: Path) -> None:
-    log = LogFile(tmp_path, LogOptions(max_size_bytes=100, max_files=2), FakeClock())
+    log = DirectLog(tmp_path, LogOptions(max_size_bytes=100, max_files=2), FakeClock())
     log.append(Stream.STDOUT, [b"0\n"])
     with LogCursor(tmp_path) as cursor:
         assert [line.data for line in cursor.read() or ()] == [b"0\n"]

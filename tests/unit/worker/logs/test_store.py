@@ -42,7 +42,7 @@ async def test_task_output_reaches_its_log_file(store: LogStore, writer: int) ->
     await settle()
     assert texts(store.directory("task")) == ["one\n"]
     os.write(writer, b"o\nunfinished")
-    store.finish("task")
+    await store.finish("task")
     assert texts(store.directory("task")) == ["one\n", "two\n", "unfinished"]
     assert store.totals == (len(b"one\ntwo\nunfinished"), 0)
     assert not (store.directory("task").parent / "stdout").exists()
@@ -60,7 +60,7 @@ async def test_a_closed_store_leaves_the_rest_to_the_next_worker(
     await settle()
     assert texts(successor.directory("task")) == ["begun ", "meanwhile\n"]
     assert texts(successor.directory("task"), tail=1) == ["begun ", "meanwhile\n"]
-    successor.finish("task")
+    await successor.finish("task")
 
 
 async def test_the_last_line_of_standard_error_is_known_at_once(store: LogStore, log: TaskLog) -> None:
@@ -70,7 +70,7 @@ async def test_the_last_line_of_standard_error_is_known_at_once(store: LogStore,
     os.write(descriptor, b"panic")
     os.close(descriptor)
     assert log.last_error_line() == "panic"
-    store.finish("task")
+    await store.finish("task")
 
 
 async def test_finish_succeeds_on_a_read_only_disk(store: LogStore, log: TaskLog) -> None:
@@ -78,7 +78,7 @@ async def test_finish_succeeds_on_a_read_only_disk(store: LogStore, log: TaskLog
     fifo = log.fifo(Stream.STDOUT)
     fifo.unlink()
     fifo.mkdir()  # which cannot be unlinked
-    store.finish("task")
+    await store.finish("task")
     assert store.get("task") is None
 
 
@@ -93,14 +93,14 @@ async def test_finish_returns_despite_a_continuous_writer(
         return b"again\n"
 
     monkeypatch.setattr(os, "read", endless)
-    store.finish("task")
+    await store.finish("task")
     assert 0 < reads < 1000
 
 
 async def test_open_is_idempotent(store: LogStore, log: TaskLog) -> None:
     assert store.open("task", LogDriver()) is log
-    store.finish("task")
-    store.finish("task")
+    await store.finish("task")
+    await store.finish("task")
     assert store.get("task") is None
 
 
@@ -117,7 +117,7 @@ async def test_lines_go_to_the_log_driver_and_the_local_file(tmp_path: Path) -> 
             said = os.open(log.fifo(Stream.STDOUT), os.O_WRONLY)
             os.write(said, b"last words")
             os.close(said)
-            store.finish("task")
+            await store.finish("task")
             await settle()
             assert receiver.recv(4096).endswith(b"]: last words\n")
             running.cancel()
@@ -135,5 +135,5 @@ async def test_reading_an_exited_task_waits_for_its_last_line(store: LogStore, w
         lines = group.create_task(read())
         await settle()
         assert not lines.done()
-        store.finish("task")
+        await store.finish("task")
     assert lines.result() == [b"no newline"]

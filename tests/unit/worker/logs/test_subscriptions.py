@@ -51,7 +51,7 @@ class SubscriptionsHarness:
 
     async def ends(self, task_id: str) -> None:
         self.live.discard(task_id)
-        self.store.finish(task_id)
+        await self.store.finish(task_id)
         await settle()
 
     def text(self, subscription_id: str = "s") -> str:

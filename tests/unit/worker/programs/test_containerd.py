@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from swarmpy.worker.programs.containerd import STOPPED_AFTER_S, ContainerdObservation, ContainerdUpgradePolicy
+from swarmpy.worker.programs.containerd import STOPPED_AFTER_S, ContainerdObservation, ContainerdRestartPolicy
 from swarmpy.worker.programs.running import ProcessState
 
 UPGRADED = ContainerdObservation(ProcessState.OUTDATED, files="2.1")
@@ -12,14 +12,14 @@ UPGRADED = ContainerdObservation(ProcessState.OUTDATED, files="2.1")
 
 @pytest.fixture
 def policy():
-    return ContainerdUpgradePolicy("/own.sock", is_own=True)
+    return ContainerdRestartPolicy("/own.sock", is_own=True)
 
 
 def test_it_restarts_once_after_the_files_have_stopped_changing(policy):
     assert not policy.observe(replace(UPGRADED, files="half copied"), 0)
     assert not policy.observe(UPGRADED, 1)
     assert policy.observe(UPGRADED, 2)
-    policy.record_restart()
+    policy.record_restart(2)
     assert not policy.observe(UPGRADED, 3)
     assert not policy.is_waiting
 
@@ -32,7 +32,7 @@ def test_it_keeps_running_during_an_installation_and_beside_a_broken_program(pol
 
 
 def test_another_programs_containerd_is_never_restarted():
-    policy = ContainerdUpgradePolicy("/run/containerd/containerd.sock", is_own=False)
+    policy = ContainerdRestartPolicy("/run/containerd/containerd.sock", is_own=False)
     assert not any(policy.observe(UPGRADED, now_s, has_failed_start=True) for now_s in (0, 1, 3600))
     assert policy.fault.action == "restart the containerd that serves /run/containerd/containerd.sock"
 
@@ -61,3 +61,46 @@ def test_a_short_stop_is_no_fault(policy):
     assert policy.fault is None
     policy.observe(stopped, STOPPED_AFTER_S)
     assert policy.fault.problem == "is not running"
+
+
+SILENT = ContainerdObservation(ProcessState.CURRENT, is_silent=True)
+
+
+def restarts(policy, observation, start_s, end_s):
+    """Observe every five seconds, and return the times of the restarts."""
+    times = []
+    for now_s in range(start_s, end_s, 5):
+        if policy.observe(observation, now_s):
+            policy.record_restart(now_s)
+            times.append(now_s)
+    return times
+
+
+def test_tasks_leave_only_if_the_restart_of_a_hung_containerd_has_not_helped(policy):
+    assert restarts(policy, SILENT, 0, 80) == [25]
+    assert (policy.fault.problem, policy.fault.uses) == ("does not respond", ("containers",))
+    assert restarts(policy, SILENT, 80, 700) == [625]
+    assert policy.fault.uses == ("containers", "supervision")
+    policy.observe(ContainerdObservation(ProcessState.CURRENT), 700)
+    assert policy.fault is None
+
+
+@pytest.mark.parametrize("excuse", ["is_working", "is_disk_suspect"])
+def test_a_containerd_that_waits_for_the_cpu_or_the_disk_is_not_restarted(policy, excuse):
+    overloaded = replace(SILENT, **{excuse: True})
+    assert not restarts(policy, overloaded, 0, 300)
+    assert policy.fault is None
+    assert not restarts(policy, overloaded, 300, 3600)
+
+
+@pytest.mark.parametrize("obstacle", [{"is_installing": True}, {"are_files_usable": False}, {"is_downgrade": True}])
+def test_a_hung_containerd_is_restarted_only_where_an_upgrade_could(policy, obstacle):
+    assert not restarts(policy, replace(SILENT, **obstacle), 0, 3600)
+    assert policy.fault.problem == "does not respond"
+
+
+def test_another_programs_hung_containerd_is_only_reported():
+    policy = ContainerdRestartPolicy("/other.sock", is_own=False)
+    assert not restarts(policy, SILENT, 0, 30)
+    assert policy.fault.uses == ("containers", "supervision")
+    assert policy.fault.action == "restart the containerd that serves /other.sock"

@@ -44,7 +44,7 @@ class Logging(ScriptedExecutor):
             said = os.open(log.fifo(Stream.STDOUT), os.O_WRONLY | os.O_NONBLOCK)
             os.write(said, b"bye\n")
             os.close(said)
-        self.logs.finish(assignment.id)
+        await self.logs.finish(assignment.id)
         await run_iterations(3)  # the network is still to be taken back
 
 

@@ -98,7 +98,7 @@ class Logging(ScriptedExecutor):
     async def release(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> None:
         await super().release(assignment, host_ports)
         assert self.logs is not None
-        self.logs.finish(assignment.id)
+        await self.logs.finish(assignment.id)
 
 
 def say(node: ContainerApiHarness, text: bytes) -> None:
