@@ -23,7 +23,7 @@ class TaskExitResult:
     `128+n` as in Docker, with `by_signal` set, although a program can also exit with such a code itself.
 
     `at` is wall time in seconds. `oom_kills` counts the OOM kills in the task's cgroup. `oom_limit_bytes` is the memory
-    limit at which they occurred, or 0. `last_output` is the last line on standard error.
+    limit at which they occurred, or 0. `last_output` is the last message on standard error.
     """
 
     exit_code: int | None

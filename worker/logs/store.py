@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 import os
 import random
+from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import Executor, wait
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from pathlib import Path
 from typing import Final
 
@@ -22,6 +24,7 @@ from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.logs.archive import LogArchive
 from swarmpy.worker.logs.buffer import LogBuffer, LogWriteThread
+from swarmpy.worker.logs.error_line import MAX_LINE_BYTES, MAX_LINES, choose_error_line
 from swarmpy.worker.logs.file import LogFile, LogOptions, log_options
 from swarmpy.worker.logs.format import LineSplitter, Stream
 from swarmpy.worker.logs.reader import LogReadExecutor
@@ -67,7 +70,7 @@ class TaskLog:
         self._paused = False
         self._ignores_backpressure = False
         self.buffer = LogBuffer(LogFile(directory / "logs", options), thread, clock, self.resume)
-        self._last_error_line = b""
+        self._last_error_lines: deque[bytes] = deque(maxlen=MAX_LINES)
         self._sender = sender
         self.closed = False
         self._splitters = {stream: LineSplitter() for stream in Stream}
@@ -118,11 +121,11 @@ class TaskLog:
             asyncio.get_running_loop().remove_reader(descriptor)
 
     def last_error_line(self) -> str:
-        """Drain stderr and return its last non-blank line, for the task's exit error message."""
+        """Drain stderr and return the last line that describes an error, for the task's exit error message."""
         if Stream.STDERR in self._descriptors:
             self._drain(Stream.STDERR)
         partial_line = self._splitters[Stream.STDERR].buffered
-        return (partial_line if partial_line.strip() else self._last_error_line).decode("utf-8", "replace").strip()
+        return choose_error_line([*self._last_error_lines, partial_line]).decode("utf-8", "replace").strip()
 
     def drain(self) -> None:
         """Read the rest of an exited task's output."""
@@ -175,7 +178,8 @@ class TaskLog:
 
     def _write(self, stream: Stream, pieces: Sequence[bytes]) -> None:
         if stream is Stream.STDERR:
-            self._last_error_line = next((piece for piece in reversed(pieces) if piece.strip()), self._last_error_line)
+            last = islice((piece for piece in reversed(pieces) if piece.strip()), MAX_LINES)
+            self._last_error_lines.extend(reversed([piece[:MAX_LINE_BYTES] for piece in last]))
         self.buffer.append(stream, pieces)
         if self._sender is not None:
             self._sender.append(stream, pieces)

@@ -1,0 +1,33 @@
+"""The line of standard error that a task's error message quotes."""
+
+import pytest
+
+from swarmpy.worker.logs.error_line import choose_error_line
+
+ERROR = 'ERROR:  column "nme" does not exist'
+
+
+@pytest.mark.parametrize(
+    "after",
+    [
+        "",
+        "\n\n",
+        "LINE 1: SELECT nme FROM users\n               ^\n",
+        "LINE 1: SELECT nme\n       ^\nHINT:  Perhaps you meant name.\nQUERY:  SELECT nme\nCONTEXT:  function f\n",
+        "DETAIL:  Key (id)=(1) already exists.\n\n[SQL: INSERT]\n(Background on this error at: the manual)\n",
+        "  Position: 8\n",
+        "   12 | nme = 1;\n      | ^~~\n",
+        "}\n----------\n",
+    ],
+)
+def test_details_after_an_error_are_skipped(after):
+    lines = f"starting\n{ERROR}\n{after}".encode().splitlines(keepends=True)
+    assert choose_error_line(lines).decode().strip() == ERROR
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [("", ""), ("^", "^"), ("x = (\n    ^\nSyntaxError: no", "SyntaxError: no"), ("starting\n失敗", "失敗")],
+)
+def test_any_other_last_line_is_kept(text, expected):
+    assert choose_error_line(text.encode().splitlines()).decode() == expected
