@@ -42,11 +42,20 @@ from swarmpy.manager.alerts.unsaved_files import for_unsaved_files, reported_by_
 from swarmpy.manager.certificates.needs import HostCertificates
 from swarmpy.manager.certificates.status import certificate_statuses
 from swarmpy.manager.policy.routes import edge_settings, serves_routes
-from swarmpy.manager.store.tables import ALERT_RECEIVERS, NODES, SERVICE_HISTORY, SERVICES, TASKS, UPGRADES
+from swarmpy.manager.store.tables import (
+    ALERT_RECEIVERS,
+    NODES,
+    SERVICE_HISTORY,
+    SERVICES,
+    STACK_DEPLOYS,
+    TASKS,
+    UPGRADES,
+)
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by, data_left_behind
 from swarmpy.model.absence import TaskFate, node_absence
+from swarmpy.model.deploys import DeployResult
 from swarmpy.model.failures import is_crash, recent_failures
 from swarmpy.model.first_start import half_initialized_tasks
 from swarmpy.model.helper_services import is_helper
@@ -578,7 +587,7 @@ def _check_update(view: StoreView, service: Service, now: float) -> _Checks:
         summary = "has a failed update, which is paused"
     elif status.state is UpdateState.ROLLBACK_PAUSED:
         summary = "has a failed rollback, which is paused"
-    elif status.state in _ROLLING_BACK and _was_rolled_back_automatically(service):
+    elif status.state in _ROLLING_BACK and _was_rolled_back_automatically(service) and not _is_accepted(view, service):
         summary = "has a failed update, which was rolled back"
     else:
         return
@@ -591,6 +600,13 @@ def _check_update(view: StoreView, service: Service, now: float) -> _Checks:
 def _was_rolled_back_automatically(service: Service) -> bool:
     was_aborted = service.release_request == RolloutRequest(service.spec_version - 1, RolloutAction.ABORT)
     return service.previous_spec is None and not was_aborted  # a manual rollback keeps the previous spec
+
+
+def _is_accepted(view: StoreView, service: Service) -> bool:
+    """Return whether a deploy has succeeded with the service as it is now, as a deploy of the reverted file does."""
+    deploys = view.find(STACK_DEPLOYS, "stack", service.stack)
+    entries = (entry for deploy in deploys if deploy.result is DeployResult.SUCCEEDED for entry in deploy.services)
+    return any((entry.name, entry.spec_version) == (service.name, service.spec_version) for entry in entries)
 
 
 def _check_job(view: StoreView, service: Service, now: float) -> _Checks:
