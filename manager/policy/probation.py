@@ -19,11 +19,21 @@ from swarmpy.manager.policy.served_ports import required_ports
 from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import WILDCARD_ADDRESS, PortHistory, PublishMode, SmokeTest, TargetPort, Transport
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
+from swarmpy.model.endpoints import (
+    WILDCARD_ADDRESS,
+    PortHistory,
+    PublishMode,
+    RedirectScope,
+    SmokeTest,
+    TargetPort,
+    Transport,
+)
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.service import Service
+from swarmpy.model.smoke_test import is_server_error, is_working
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task import Task
 from swarmpy.model.urls import NON_HTTP_PORTS, is_web_port
@@ -91,6 +101,8 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
     )
     previous_status = next(filter(None, statuses), service.baseline.http_status if service.baseline else 0)
     test = replace(test, previous_status=previous_status, only_warns=_only_warns(service))
+    if service.spec_version > 1 and cluster_level(view) >= features.SMOKE_TEST_REDIRECTS:
+        test = replace(test, redirects=_redirect_scope(view, service, tasks, test))
     if reference is None:
         return test
     target, node = TargetPort(test.port), view.get(NODES, reference.node_id)
@@ -99,6 +111,22 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
     if port is None or node is None:
         return test
     return replace(test, reference_address=port.reached_at(node.data_addr), reference_port=port.port)
+
+
+def _redirect_scope(view: StoreView, service: Service, tasks: Sequence[Task], test: SmokeTest) -> RedirectScope:
+    """Return the redirects that `test` may follow.
+
+    In a stop-first update, a second try has no old task to compare with. It learns from the first try's statuses that
+    a server error is a regression.
+    """
+    current = (task for task in tasks if task.spec_version == service.spec_version)
+    has_worked = any(is_server_error(task.http_status) and is_working(task.previous_http_status) for task in current)
+    route = next((route for route in service.spec.routes if test.scheme and route.port == test.port), None)
+    if route is None:
+        return RedirectScope(has_worked=has_worked)
+    others = (other for row in view.all(SERVICES) for other in row.spec.routes if other.host in (route.host, test.host))
+    paths = sorted({other.path for other in others if other.path != route.path and route.covers(other.path)})
+    return RedirectScope(route.path, tuple(paths), route.strip_prefix and not route.keep_redirects, has_worked)
 
 
 def first_request(spec: ServiceSpec) -> SmokeTest | None:

@@ -94,6 +94,22 @@ class TargetPort(Model, frozen=True):
         return f"{self.port}/{self.transport.name.lower()}"
 
 
+class RedirectScope(Model, frozen=True):
+    """The redirects that a smoke test follows: those to its own host, for a path that would reach the same service.
+
+    Attributes:
+        path: the path of the tested route.
+        other_paths: the paths below it that other routes serve.
+        restores_prefix: whether the route puts its stripped prefix back into a task's redirects.
+        has_worked: an earlier task of this version has found that the previous version's redirects end well.
+    """
+
+    path: str = "/"
+    other_paths: tuple[str, ...] = ()
+    restores_prefix: bool = False
+    has_worked: bool = False
+
+
 class SmokeTest(Model, frozen=True):
     """An HTTP request that tests a new task's `port`. The response is compared with that of an old task.
 
@@ -103,6 +119,7 @@ class SmokeTest(Model, frozen=True):
             spoke HTTP on it.
         previous_status: the last stored status of the previous version, in case none of its tasks responds.
         only_warns: whether the task becomes ready even if this test fails.
+        redirects: set in an update, from feature level 12.
     """
 
     port: int
@@ -115,6 +132,7 @@ class SmokeTest(Model, frozen=True):
     is_http: bool = False
     previous_status: int = 0
     only_warns: bool = False
+    redirects: RedirectScope | None = None
 
     @property
     def headers(self) -> dict[str, str]:

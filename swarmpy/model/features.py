@@ -337,6 +337,12 @@ STATE_HISTORY: Final = 12
 FAULT_EVICTIONS: Final = 12
 """Minimum feature level at which tasks leave a node whose disk or containerd does not work."""
 
+SINGLE_RUNS: Final = 12
+"""Minimum feature level at which an awaited job runs once, and a failed deploy ends the retries of its jobs."""
+
+SMOKE_TEST_REDIRECTS: Final = 12
+"""Minimum feature level at which the smoke test of an update follows redirects."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like an older release, for testing upgrades."""
 

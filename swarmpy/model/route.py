@@ -85,7 +85,12 @@ class RouteSpec(Model, frozen=True):
 
     def covers(self, path: str) -> bool:
         """Return whether a request's path is the route's path or below it."""
-        return f"{path}/".startswith(f"{self.path.removesuffix('/')}/")
+        return is_below(path, self.path)
+
+
+def is_below(path: str, prefix: str) -> bool:
+    """Return whether a path is `prefix`, or continues it with more segments."""
+    return f"{path}/".startswith(f"{prefix.removesuffix('/')}/")
 
 
 class AcmeDnsSpec(Model, frozen=True):

@@ -33,8 +33,8 @@ def compare_statuses(previous: int, status: int, *, has_check: bool) -> SmokeTes
     """
     if not status or status in _WORKING:
         return SmokeTestResult.PASS
-    if _is_server_error(status):  # if both fail, the cause may be a dependency, and a rollback would not help
-        return SmokeTestResult.WARN if _is_server_error(previous) else SmokeTestResult.FAIL
+    if is_server_error(status):  # if both fail, the cause may be a dependency, and a rollback would not help
+        return SmokeTestResult.WARN if is_server_error(previous) else SmokeTestResult.FAIL
     had_responded = has_responded(previous)
     if status == NO_RESPONSE:
         return SmokeTestResult.FAIL if had_responded else SmokeTestResult.PASS
@@ -45,9 +45,14 @@ def compare_statuses(previous: int, status: int, *, has_check: bool) -> SmokeTes
     return SmokeTestResult.WARN if status == 400 != previous else SmokeTestResult.PASS
 
 
+def is_working(status: int) -> bool:
+    """Return whether a status shows that the application works, although it may refuse an anonymous client."""
+    return status in _WORKING
+
+
 def has_responded(status: int) -> bool:
     """Return whether a status is an HTTP response other than a server error."""
-    return status > 0 and not _is_server_error(status)
+    return status > 0 and not is_server_error(status)
 
 
 def describe_previous(previous: int, status: int) -> str:
@@ -59,5 +64,5 @@ def describe_previous(previous: int, status: int) -> str:
     )
 
 
-def _is_server_error(status: int) -> bool:
+def is_server_error(status: int) -> bool:
     return status >= 500 and status != _NOT_IMPLEMENTED

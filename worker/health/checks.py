@@ -32,7 +32,8 @@ class HealthCheckConfig:
     """A parsed check and its timing, in seconds.
 
     `argv` is for COMMAND and SHELL checks, `ports` (host ports with their targets) for TCP and HTTP, and `path` for
-    HTTP. `headers` replace or add to the default headers of an HTTP request.
+    HTTP. `headers` replace or add to the default headers of an HTTP request, and `reads_location` asks for the target
+    of a redirect.
 
     An `inferred` check probes ports that no configured check covers, and the module `port_wait` schedules
     it. With `explain`, a failed port probe also lists the task's listening sockets. `exposed` has the TCP ports that
@@ -52,6 +53,7 @@ class HealthCheckConfig:
     explain: bool = False
     exposed: frozenset[int] = frozenset()
     headers: tuple[tuple[str, str], ...] = ()
+    reads_location: bool = False
 
 
 @dataclass(frozen=True, slots=True)

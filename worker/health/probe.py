@@ -34,7 +34,8 @@ class ProbeResult:
     if the task turned out to listen on other host ports than it was given. `refused` has the TCP ports that certainly
     have no listener, and `listeners` has the task's listening sockets if the check had `explain` set. `is_unanswered`
     means that an HTTP request timed out, or that its connection was refused or closed before any response.
-    `is_nodes_fault` means that the node, rather than the task, kept the check from running.
+    `is_nodes_fault` means that the node, rather than the task, kept the check from running. `location` is the target of
+    a redirect, if the check asked for it.
     """
 
     passed: bool
@@ -47,6 +48,7 @@ class ProbeResult:
     http_status: int = 0
     is_unanswered: bool = False
     is_nodes_fault: bool = False
+    location: str = ""
 
     @property
     def exit_code(self) -> int:

@@ -81,10 +81,13 @@ async def _connect(address: str, port: int, timeout_s: float) -> OSError | None:
 async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
     """Pass if a GET request for the check's path returns a status from 200 to 399 within the timeout."""
     (port,) = check.ports
-    outcome = await http_get(port.reached_at(address), port.port, check.path, dict(check.headers), check.timeout_s)
+    target = port.reached_at(address), port.port, check.path
+    outcome = await http_get(*target, dict(check.headers), check.timeout_s, reads_location=check.reads_location)
     request, status, error = f"GET {check.path}", outcome.status, outcome.error
     if status:
-        return ProbeResult(200 <= status < 400, f"{request}: status {status}", http_status=status)
+        return ProbeResult(
+            200 <= status < 400, f"{request}: status {status}", http_status=status, location=outcome.location
+        )
     if isinstance(error, TimeoutError):
         output = f"no response to {request} within {check.timeout_s:g} s"
         return ProbeResult(False, output, code=TIMED_OUT, is_unanswered=True)

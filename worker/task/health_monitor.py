@@ -15,7 +15,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import CheckResult, HealthState
 from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
 from swarmpy.model.health_policy import decide_unhealthy, recovery_time_s
-from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses
+from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses, is_server_error, is_working
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
@@ -225,14 +225,20 @@ class HealthMonitor:
         probed = tracked.status.previous_http_status
         previous = probed if probed > 0 else test.previous_status  # the old task may have stopped, or been too busy
         request = smoke_test.smoke_test_request(test, port, previous)
+        has_worked = is_working(tracked.previous_final_status) or bool(test.redirects and test.redirects.has_worked)
+        send = partial(self._probe, tracked)
         while test.is_http or previous > 0:
-            result = await self._probe(tracked, request)
+            result = await send(request)
+            failure = smoke_test.describe_failure(test, previous, result)
+            final = await smoke_test.follow_redirects(test, request, result, send) if has_worked else result
+            if final is not result and is_server_error(final.http_status):
+                result, failure = final, smoke_test.describe_failed_redirect(test, final)
             status = smoke_test.status_of(result)
             self._operations.publish(tracked, save=False, http_status=status, previous_http_status=previous)
             only_warns = (tracked.assignment.smoke_test or test).only_warns
             if only_warns or compare_statuses(previous, status, has_check=has_check) is not SmokeTestResult.FAIL:
                 break
-            tracked.health.smoke_test_failure = smoke_test.describe_failure(test, previous, result)
+            tracked.health.smoke_test_failure = failure
             self._publish(tracked)
             await self._clock.sleep(smoke_test.RETRY_DELAY_S)
         tracked.health.smoke_test, tracked.health.smoke_test_failure = None, ""

@@ -7,6 +7,7 @@ import dataclasses
 import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
@@ -23,7 +24,7 @@ from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.plan import has_own_network
 from swarmpy.worker.executor.protocol import Executor, MissingImageVolumesError, TaskExitResult
-from swarmpy.worker.health.smoke_test import smoke_test_request, status_of
+from swarmpy.worker.health.smoke_test import follow_redirects, smoke_test_request, status_of
 from swarmpy.worker.task.error_boundary import error_boundary
 from swarmpy.worker.task.journal import Journal, PendingRestart
 from swarmpy.worker.task.named_resources import NamedResourceAllocator
@@ -291,7 +292,9 @@ class TaskOperations:
         """
         if (test := tracked.assignment.smoke_test) is not None and test.reference_port:
             port = HostPort(test.port, test.reference_port, address=test.reference_address)
-            result = await executor.probe(tracked.assignment, (), smoke_test_request(test, port))
+            request, send = smoke_test_request(test, port), partial(executor.probe, tracked.assignment, ())
+            result = await send(request)
+            tracked.previous_final_status = status_of(await follow_redirects(test, request, result, send))
             tracked.status = msgspec.structs.replace(tracked.status, previous_http_status=status_of(result))
 
     def _await_image_volumes(self, tracked: TrackedTask, error: MissingImageVolumesError) -> None:

@@ -84,6 +84,7 @@ class TrackedTask:
     restart: RestartState = field(default_factory=RestartState)
     stop: StopState = field(default_factory=StopState)
 
+    previous_final_status: int = 0  # the HTTP status at the end of an old task's redirects in the smoke test
     process: Process = Process.ABSENT
     ended: TaskExitResult | None = None
     eviction: Eviction | None = None

@@ -731,6 +731,7 @@ class SmokeTest(_message.Message):
     IS_HTTP_FIELD_NUMBER: _builtins.int
     PREVIOUS_STATUS_FIELD_NUMBER: _builtins.int
     ONLY_WARNS_FIELD_NUMBER: _builtins.int
+    REDIRECTS_FIELD_NUMBER: _builtins.int
     port: _builtins.int
     host: _builtins.str
     path: _builtins.str
@@ -741,6 +742,8 @@ class SmokeTest(_message.Message):
     is_http: _builtins.bool
     previous_status: _builtins.int
     only_warns: _builtins.bool
+    @_builtins.property
+    def redirects(self) -> Global___RedirectScope: ...
     def __init__(
         self,
         *,
@@ -754,10 +757,11 @@ class SmokeTest(_message.Message):
         is_http: _builtins.bool = ...,
         previous_status: _builtins.int = ...,
         only_warns: _builtins.bool = ...,
+        redirects: Global___RedirectScope | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "path", b"path"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "path", b"path", "redirects", b"redirects"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "is_http", b"is_http", "only_warns", b"only_warns", "path", b"path", "port", b"port", "prefix", b"prefix", "previous_status", b"previous_status", "reference_address", b"reference_address", "reference_port", b"reference_port", "scheme", b"scheme"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_host", b"_host", "_path", b"_path", "host", b"host", "is_http", b"is_http", "only_warns", b"only_warns", "path", b"path", "port", b"port", "prefix", b"prefix", "previous_status", b"previous_status", "redirects", b"redirects", "reference_address", b"reference_address", "reference_port", b"reference_port", "scheme", b"scheme"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__host: _TypeAlias = _typing.Literal["host"]  # noqa: Y015
     _WhichOneofArgType__host: _TypeAlias = _typing.Literal["_host", b"_host"]  # noqa: Y015
@@ -769,6 +773,39 @@ class SmokeTest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__path) -> _WhichOneofReturnType__path | None: ...
 
 Global___SmokeTest: _TypeAlias = SmokeTest  # noqa: Y015
+
+@_typing.final
+class RedirectScope(_message.Message):
+    """The redirects that a smoke test follows."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    OTHER_PATHS_FIELD_NUMBER: _builtins.int
+    RESTORES_PREFIX_FIELD_NUMBER: _builtins.int
+    HAS_WORKED_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
+    restores_prefix: _builtins.bool
+    has_worked: _builtins.bool
+    @_builtins.property
+    def other_paths(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        path: _builtins.str | None = ...,
+        other_paths: _abc.Iterable[_builtins.str] | None = ...,
+        restores_prefix: _builtins.bool = ...,
+        has_worked: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_path", b"_path", "path", b"path"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_path", b"_path", "has_worked", b"has_worked", "other_paths", b"other_paths", "path", b"path", "restores_prefix", b"restores_prefix"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__path: _TypeAlias = _typing.Literal["path"]  # noqa: Y015
+    _WhichOneofArgType__path: _TypeAlias = _typing.Literal["_path", b"_path"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__path) -> _WhichOneofReturnType__path | None: ...
+
+Global___RedirectScope: _TypeAlias = RedirectScope  # noqa: Y015
 
 @_typing.final
 class HostPort(_message.Message):

@@ -7,12 +7,13 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from swarmpy.model.endpoints import HostPort, PortHistory, SmokeTest, TargetPort
+from swarmpy.model.endpoints import HostPort, PortHistory, RedirectScope, SmokeTest, TargetPort
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks
 from swarmpy.worker.health.other_listeners import describe_listeners
 from swarmpy.worker.health.probe import ProbeResult
+from swarmpy.worker.health.smoke_test import redirect_path
 from swarmpy.worker.machine.listening_ports import Listener
 from tests.unit.worker.task.test_runner import HEALTH, assignment, runner_harness
 
@@ -215,3 +216,64 @@ async def test_a_healthy_task_reports_the_ports_that_refuse_connections(result, 
 def test_describe_listeners(listeners, expected):
     found = [Listener(address, port, 0) for address, port in listeners]
     assert describe_listeners(found, (HostPort(80, 20000), HostPort(443, 20001)), (HTTP,)) == expected
+
+
+def site(login, target="/login"):
+    """Return the responses of an application whose front page redirects, by path."""
+    return {"/": replace(status(302), location=target), "/login": login}
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "scope", "is_ready"),
+    [
+        (site(status(200)), site(status(500)), RedirectScope(), False),
+        ({"/": status(200)}, site(status(500)), RedirectScope(), False),
+        (site(TIMEOUT), site(status(500)), RedirectScope(has_worked=True), False),
+        (site(status(200)), site(status(500)), None, True),
+        (site(status(500)), site(status(500)), RedirectScope(), True),
+        (site(status(404)), site(status(500)), RedirectScope(), True),
+        (site(status(200)), site(status(404)), RedirectScope(), True),
+        (site(status(200)), site(TIMEOUT), RedirectScope(), True),
+        (site(status(200)), site(status(500), "/"), RedirectScope(), True),
+        (site(status(200)), site(status(500), "https://sso.example/login"), RedirectScope(), True),
+    ],
+)
+async def test_redirects_fail_only_if_they_newly_end_in_a_server_error(monkeypatch, old, new, scope, is_ready):
+    async def probe(_task, _ports, check):
+        return (old if check.ports[0].address else new)[check.path] if check.headers else ProbeResult(True)
+
+    async with runner_harness() as harness:
+        monkeypatch.setattr(harness.executor, "probe", probe)
+        await start(harness, smoke_test=msgspec.structs.replace(COMPARISON, redirects=scope))
+        await harness.clock.advance(10.0)
+        found = harness.status()
+        assert (found.ready, found.http_status) == (is_ready, 302 if is_ready else 500)
+        assert ("after a redirect from /" in found.not_ready_reason) is not is_ready
+
+
+ROUTE = SmokeTest(80, "shop.example", scheme="https", redirects=RedirectScope(other_paths=("/auth",)))
+STRIPPED = SmokeTest(80, "shop.example", scheme="https", prefix="/docs", redirects=RedirectScope("/docs", (), True))
+KEPT = msgspec.structs.replace(STRIPPED, redirects=RedirectScope("/docs"))
+
+
+@pytest.mark.parametrize(
+    ("test", "location", "path"),
+    [
+        (ROUTE, "login?next=%2F#top", "/login?next=%2F"),
+        (ROUTE, "http://SHOP.example/login", "/login"),
+        (ROUTE, "https://shop.example:443", "/"),
+        (ROUTE, "/a b\xe4", "/a%20b%E4"),
+        (ROUTE, "/authors", "/authors"),
+        (ROUTE, "/auth/login", None),
+        (ROUTE, "https://shop.example:8443/", None),
+        (ROUTE, "//other.example/", None),
+        (ROUTE, "http://[", None),
+        (SmokeTest(80, redirects=RedirectScope()), "https://localhost/", None),
+        (STRIPPED, "/login", "/login"),
+        (STRIPPED, "/docs/login", "/login"),
+        (KEPT, "/login", None),
+        (KEPT, "login", "/login"),
+    ],
+)
+def test_a_redirect_is_followed_while_the_same_route_would_serve_it(test, location, path):
+    assert redirect_path(test, "/", location) == path
