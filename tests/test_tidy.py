@@ -176,6 +176,8 @@ PURE: Final = (
     "manager/alerts/deploys.py",
     "manager/policy/undo.py",
     "manager/policy/baseline.py",
+    "manager/policy/deploy_runs.py",
+    "worker/logs/error_line.py",
     "manager/hooks/jobs.py",
     "manager/api/command_runs.py",
     "manager/reboots/drain_impact.py",

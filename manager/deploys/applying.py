@@ -25,17 +25,21 @@ from swarmpy.manager.deploys import backing_up, regressions
 from swarmpy.manager.deploys.results import ServiceResult
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, undoing, with_events, with_run
 from swarmpy.manager.deploys.undoing import reason_to_stay
+from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.view import cluster_level, cluster_spec
+from swarmpy.model import features
 from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
 from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
 from swarmpy.model.renames import may_be_second_copy
 from swarmpy.model.rollout_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
 from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.run_once import runs_once
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import FailureAction, UpdateOrder
+from swarmpy.model.states import FailureAction, Runtime, TaskState, UpdateOrder
 from swarmpy.model.task_counts import count_tasks
 from swarmpy.stack.plan import (
     RESTART_TIMEOUT_S,
@@ -201,7 +205,37 @@ def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy 
         is_protected = service is not None and service.has_safe_defaults and not state.has_waited(RESTART_TIMEOUT_S)
         if is_protected and not awaited and _is_restarted(dependency, event) and not is_ready(state, dependency):
             return state.waiting(waiting)
+        if not awaited and _needs_dependencies_up(state, name) and _is_coming_up(state, dependency):
+            return state.waiting(waiting)
     return None
+
+
+def _needs_dependencies_up(state: DeployState, name: str) -> bool:
+    """Return whether a service is a job that others await, or that has no retries to outlast a dependency's start."""
+    spec, view = state.desired(name).spec, state.view
+    if not spec.mode.is_one_off or not cluster_spec(view).has_safe_defaults:
+        return False
+    is_awaited = any(row.desired and name in row.desired.after_healthy for row in state.staged.values())
+    return (is_awaited or runs_once(spec)) and cluster_level(view) >= features.SINGLE_RUNS
+
+
+def _is_coming_up(state: DeployState, service: Service) -> bool:
+    """Return whether a dependency may be unable to serve yet, and is worth waiting for.
+
+    A container without a check is ready as soon as it runs, so it must also listen, unless its previous version did
+    not. It may be a worker that never will, so it only gets `RESTART_TIMEOUT_S` for that. The pull of its image and
+    the first start of a database do not count toward that time.
+    """
+    if service.spec.mode.kind.is_job:
+        return False
+    if not is_ready(state, service) and not state.has_waited(RESTART_TIMEOUT_S):
+        return True
+    tasks = [task for task in state.view.find(TASKS, "service_id", service.id) if task.is_wanted]
+    started = (task for task in tasks if task.state >= TaskState.STARTING and not task.is_initializing)
+    if any(state.now_s >= max(task.status_at, task.created_at) + RESTART_TIMEOUT_S for task in started):
+        return False
+    will_listen = service.spec.task.runtime is Runtime.CONTAINER and service.baseline is None
+    return restarting_until(service, tasks, state.now_s, will_listen=will_listen) >= state.now_s
 
 
 def _is_restarted(service: Service, event: DeployEvent | None) -> bool:

@@ -140,7 +140,7 @@ def _undo(state: DeployState, event: DeployEvent) -> Step | None:
 
 
 def _discard(state: DeployState, event: DeployEvent, service: Service) -> Step:
-    if _is_one_off(service.spec):
+    if service.spec.mode.is_one_off:
         return _stays(state, event, "it is a job")
     if reason := reason_to_stay(state, service):
         return _stays(state, event, reason)
@@ -155,7 +155,7 @@ def _recreate(state: DeployState, event: DeployEvent) -> Step:
     """Create a removed service again, once neither it nor a successor can still be running."""
     before = state.staged[event.name].before
     assert before is not None
-    if _is_one_off(before):
+    if before.mode.is_one_off:
         return _stays(state, event, "it is a job, which would run again", "removed")
     running, grace_s = [event.name] if state.is_running(event.service_id) else [], _grace_s(before)
     for successor in state.latest.values():
@@ -184,10 +184,6 @@ def _predecessors(state: DeployState, name: str) -> dict[str, ServiceSpec]:
         if desired is not None and before is not None and (event.successor == name or takes_data(desired.spec, before)):
             found[event.name] = before
     return found
-
-
-def _is_one_off(spec: ServiceSpec) -> bool:
-    return spec.mode.kind.is_job and spec.mode.schedule is None
 
 
 def _grace_s(spec: ServiceSpec) -> float:

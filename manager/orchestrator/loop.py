@@ -25,10 +25,11 @@ from swarmpy.manager.orchestrator.progress import NO_STEP, ServiceProgressTracke
 from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.orchestrator.symptoms import SymptomLog
 from swarmpy.manager.orchestrator.work_queue import VERDICT, WHOLE_SERVICE, WorkQueue, affects_tasks, may_accept_tasks
+from swarmpy.manager.policy.deploy_runs import jobs_of_failed_deploys
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICES, STACK_DEPLOYS, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
@@ -89,7 +90,8 @@ class Orchestrator:
 
     async def run(self) -> None:
         """Run until cancelled. Propagates the store's error when this manager loses leadership."""
-        await keep_watching("orchestrator", self._store, self._reconcile_loop, SERVICES, TASKS, NODES, VOLUME_CLAIMS)
+        tables = (SERVICES, TASKS, NODES, VOLUME_CLAIMS, STACK_DEPLOYS)
+        await keep_watching("orchestrator", self._store, self._reconcile_loop, *tables)
 
     async def _reconcile_loop(self, watch: Watch) -> None:
         """Reconcile until the wall clock jumps.
@@ -133,6 +135,7 @@ class Orchestrator:
         for commit in commits:
             for service_change in commit.changes_to(SERVICES):
                 queue.service_changed(service_change)
+            queue.services.update(job.id for job in jobs_of_failed_deploys(self._store.view(), commit))
             for task_change in commit.changes_to(TASKS):
                 queue.task_changed(task_change)
             for node_change in commit.changes_to(NODES):

@@ -21,6 +21,7 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
 from swarmpy.manager.orchestrator.successors import has_result
 from swarmpy.model.job import Run
+from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState, TaskState
 from swarmpy.model.task import Task
@@ -109,9 +110,16 @@ class JobSlotCounts:
 
 
 def plan_job_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
-    """Plan a job's slot. If a task's result has arrived after all, its retries that have not started are withdrawn."""
+    """Plan a job's slot. If a task's result has arrived after all, its retries that have not started are withdrawn.
+
+    So is a retry that is waiting for its delay or a node when the job's deploy fails.
+    """
+    *earlier, newest = tasks
+    is_waiting = newest.is_wanted and _cannot_have_started(newest)
+    if is_waiting and earlier and exited_on_its_own(earlier[-1]) and context.have_retries_ended:
+        return SlotPlan([StopTask(newest.id, "its deploy has failed", TaskState.REMOVE)])
     retries = list(takewhile(_cannot_have_started, reversed(tasks[1:])))
-    earlier = tasks[: len(tasks) - len(retries)]
+    earlier = list(tasks[: len(tasks) - len(retries)])
     if not has_result(earlier[-1]) or earlier[-1].is_settled:
         return plan_slot(read_slot(context, tasks))
     plan = plan_slot(read_slot(context, earlier))

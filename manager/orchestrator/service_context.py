@@ -14,6 +14,7 @@ from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.reboot_exits import is_caused_by_reboot
 from swarmpy.manager.orchestrator.symptoms import SymptomLog, restarting_until
 from swarmpy.manager.policy import overlap
+from swarmpy.manager.policy.deploy_runs import have_retries_ended
 from swarmpy.manager.policy.served_ports import previously_served_ports, served_by_task
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy, prefers_start_first, trusted_at
@@ -25,17 +26,18 @@ from swarmpy.model import features
 from swarmpy.model.absence import UNAFFECTED, FateDecision, SlotData, TaskFate, rule_on_task
 from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.hook import is_hook_job
 from swarmpy.model.host_programs import ProgramFault, describe_faults
 from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.required_capabilities import blocking_faults, evicting_faults
 from swarmpy.model.restart import RestartDecision, plan_restart
 from swarmpy.model.rollout_progress import is_canary, is_retired, is_update_open, requested_action, rollout_stage
 from swarmpy.model.rollout_status import RolloutAction, RolloutStage
-from swarmpy.model.run_once import restart_policy
+from swarmpy.model.run_once import restart_policy, runs_once
 from swarmpy.model.second_tries import gets_second_tries
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import Placement, TaskSpec
+from swarmpy.model.spec import Placement, RestartPolicy, TaskSpec
 from swarmpy.model.states import RestartCondition, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
 
@@ -196,8 +198,24 @@ class ServiceContext:
 
     def plan_restart(self, task: Task) -> RestartDecision | None:
         """Return the restart of a task that has exited on its own; None if the restart policy gives it none."""
+        if self.have_retries_ended:
+            return None
+        policy = RestartPolicy() if self._may_start_elsewhere(task) else restart_policy(self.service, task)
         is_excused = is_caused_by_reboot(self._view(), self.service, task, self.now, self._is_silent)
-        return plan_restart(task, restart_policy(self.service, task), self.now, is_excused=is_excused)
+        return plan_restart(task, policy, self.now, is_excused=is_excused)
+
+    @cached_property
+    def have_retries_ended(self) -> bool:
+        """Whether the service is a job that gets no more retries, because its deploy has failed."""
+        return self.is_job and have_retries_ended(self._view(), self.service)
+
+    def _may_start_elsewhere(self, task: Task) -> bool:
+        """Return whether a node has rejected the task of a job that runs once, and other nodes have yet to try it."""
+        service = self.service
+        if task.state is not TaskState.REJECTED or task.pinned_to or not runs_once(service.spec):
+            return False
+        is_enabled = service.has_safe_defaults and cluster_level(self._view()) >= features.SINGLE_RUNS
+        return is_enabled and not is_hook_job(service.name) and task.restarts + 1 < len(self.eligible_node_ids)
 
     def gets_second_try(self, task: Task) -> bool:
         """Return whether a task is its slot's first of the current version, and another node could try after it."""

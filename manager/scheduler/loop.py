@@ -64,6 +64,7 @@ from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_progress import rollout_stage
+from swarmpy.model.run_once import runs_once
 from swarmpy.model.second_tries import find_failing_nodes, gets_second_tries, has_failed_smoke_test
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.states import TaskState, UpdateOrder
@@ -179,7 +180,11 @@ class Scheduler:
             elif task.state in (TaskState.FAILED, TaskState.REJECTED):
                 failed.append(task)
         for task in sorted(failed, key=lambda t: t.status_at):
-            self._node_set.record_failure(task, min(task.status_at, now_s))
+            self._record_failure(task, min(task.status_at, now_s))
+
+    def _record_failure(self, task: Task, at_s: float) -> None:
+        service = self._store.view().get(SERVICES, task.service_id)
+        self._node_set.record_failure(task, at_s, is_only_try=service is not None and runs_once(service.spec))
 
     def _note_exit(self, task: Task) -> None:
         if exited_on_its_own(task) or (task.http_status and has_failed_smoke_test(task)):
@@ -252,7 +257,7 @@ class Scheduler:
             self._capacity_freed = True
         stopped_now = after is not None and not (before and before.state.is_stopped)
         if after is not None and stopped_now and after.state in (TaskState.FAILED, TaskState.REJECTED):
-            self._node_set.record_failure(after, self._clock.now())
+            self._record_failure(after, self._clock.now())
 
     async def _schedule(self, watch: Watch) -> None:
         """Place the pending tasks of each queued service version, a few batches at a time.

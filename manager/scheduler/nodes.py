@@ -55,7 +55,7 @@ class NodeInfo:
     of_name: Counter[str] = field(default_factory=Counter)
     host_ports: Counter[HostPortKey] = field(default_factory=Counter)
     generic: Counter[str] = field(default_factory=Counter)
-    # Recent task failures by service version id, each as (time, whether the task was rejected before starting).
+    # Recent task failures by service version id, each as (time, whether it counts at once).
     failures: dict[str, deque[tuple[float, bool]]] = field(default_factory=dict)
     capabilities: frozenset[str] = field(init=False)
 
@@ -191,13 +191,16 @@ class NodeSet:
             info.count(footprint, -1)
         return True
 
-    def record_failure(self, task: Task, at_s: float) -> None:
-        """Record that a task failed or was rejected on its node, at `at_s` on this machine's wall clock."""
+    def record_failure(self, task: Task, at_s: float, *, is_only_try: bool = False) -> None:
+        """Record that a task failed or was rejected on its node, at `at_s` on this machine's wall clock.
+
+        With `is_only_try`, the task is not retried, so its failure counts at once, as a rejection does.
+        """
         self.changes += 1
         info = self.nodes.get(task.node_id)
         if info is not None:
             times = info.failures.setdefault(task.service_version_id, deque(maxlen=FAILURE_THRESHOLD))
-            times.append((at_s, task.state is TaskState.REJECTED))
+            times.append((at_s, is_only_try or task.state is TaskState.REJECTED))
 
     def forget_version(self, version_id: str) -> None:
         """Forget the failures of a service version that is gone."""

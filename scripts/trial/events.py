@@ -16,6 +16,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from scripts.cluster import Node, until
+from scripts.cluster.command_line import Output
 from scripts.trial import images, sick_hosts
 from scripts.trial.accounting import WRITING_CLIENTS, AfterBackup, Loss, Period
 from scripts.trial.deployment import TrialError
@@ -68,6 +69,30 @@ async def bad_migration(production: Production) -> None:
     if deploy.status == 0 or "contains null values" not in deploy.out + deploy.err:
         raise TrialError(f"the deploy did not report the migration's error: {deploy.err.strip()[-500:]}")
     await expect_shop_image(production)
+
+
+async def failing_node(production: Production) -> None:
+    """Deploy a version that exits on one host, which must succeed, and one that exits on all, which must not."""
+    host, override = production.spare_host.name, production.hosts.root / "failing-node.yaml"
+    start = "exec gunicorn shop.wsgi --bind :8000 --threads 8 --preload --worker-tmp-dir /dev/shm"
+
+    async def deploy(condition: str) -> Output:
+        web = {"command": ["sh", "-c", f"{condition} && {start}"], "environment": {"NODE": "{{.Node.Hostname}}"}}
+        override.write_text(json.dumps({"services": {"web": web}}))
+        return await production.deploy_shop(production.shop_image, check=False)
+
+    before = production.shop_overrides
+    production.shop_overrides = (*before, override)
+    try:
+        good = await deploy(f"test $$NODE != {host}")
+        if good.status != 0 or f"failed on node {host}" not in good.err:
+            raise TrialError(f"the deploy did not succeed and name {host}: {good.err.strip()[-500:]}")
+        bad = await deploy("false")
+        if bad.status == 0 or "rolled back" not in bad.out + bad.err:
+            raise TrialError(f"the bad version was not rolled back: {bad.err.strip()[-500:]}")
+    finally:
+        production.shop_overrides = before
+    await production.deploy_shop(production.shop_image)
 
 
 async def expect_shop_image(production: Production) -> None:
@@ -370,6 +395,7 @@ def _spare_host(production: Production) -> Node:
 EVENTS: Final = (
     Event("release", deploy_next_version, keeps_serving=True),
     Event("bad-migration", bad_migration, keeps_serving=True),
+    Event("failing-node", failing_node, keeps_serving=True),
     Event("password-rotation", password_rotation, keeps_serving=True),
     Event("restart-with-member-away", restart_with_member_away, keeps_serving=True),
     Event("replace-etcd-member", replace_etcd_member, keeps_serving=True, empties="pg_etcd.2"),

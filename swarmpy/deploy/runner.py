@@ -22,6 +22,7 @@ from swarmpy.deploy.rollout.urls import await_released_ports
 from swarmpy.deploy.state import fetch_stack_state, take_ticket
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploy_run import DesiredService, StackObject
+from swarmpy.model.run_once import runs_once
 from swarmpy.shipping.git import AUTHOR, SUBJECT, read_commit_field
 from swarmpy.stack.named_hosts import with_named_hosts
 from swarmpy.stack.order import all_dependencies
@@ -186,6 +187,8 @@ class DeployRunner:
     def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
         """Make each service depend on the services whose host names it mentions. Skip this in a partial deploy."""
         protected = {service.name for service in existing if service.has_safe_defaults}
+        if self._cluster.spec.has_safe_defaults:  # a job that runs once needs its database at its first start too
+            protected.update(service.spec.name for service in services if runs_once(service.spec))
         return services if self._request.whole else with_named_hosts(services, protected)
 
     async def _desired_services(self) -> list[DesiredService]:

@@ -14,6 +14,8 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.model.deploys import first_monitor_s
 from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.service import Service
@@ -24,6 +26,15 @@ from swarmpy.reasons import Reason
 
 RESTART_ADVICE: Final = "give it `restart: always` if it must keep running, or `restart: on-failure` if it runs once"
 _DEFAULT_POLICY: Final = RestartPolicy(condition=RestartCondition.ON_FAILURE)
+
+
+def runs_once(spec: ServiceSpec) -> bool:
+    """Return whether a service is a job whose failed tasks are not retried, like one that other services await."""
+    return spec.mode.is_one_off and spec.task.restart.condition is RestartCondition.NONE
+
+
+def with_restart_condition(spec: ServiceSpec, condition: RestartCondition) -> ServiceSpec:
+    return replace(spec, task=replace(spec.task, restart=replace(spec.task.restart, condition=condition)))
 
 
 def looks_like_default(spec: ServiceSpec) -> bool:

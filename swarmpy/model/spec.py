@@ -293,6 +293,11 @@ class ServiceMode(Model, frozen=True):
     total_completions: int = 0
     schedule: Schedule | None = None
 
+    @property
+    def is_one_off(self) -> bool:
+        """Whether the service is a job without a schedule."""
+        return self.kind.is_job and self.schedule is None
+
 
 def with_replicas(mode: ServiceMode, replicas: int) -> ServiceMode:
     """Return the mode with a new task count: the replicas of a service, or the total completions of a job."""

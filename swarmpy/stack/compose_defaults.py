@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 import msgspec
 
 from swarmpy.model import features
-from swarmpy.model.run_once import looks_like_default
+from swarmpy.model.run_once import looks_like_default, with_restart_condition
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime
 from swarmpy.stack.diagnostics import StackDiagnostics
@@ -26,14 +26,18 @@ def with_restart_default(service: StackService, deployed: ServiceSpec | None, fe
     Compose runs a service without a `restart` key once, whereas Docker Swarm's default would repeat a command such as a
     migration forever. A failed task is still restarted, because its database may not have been ready yet. A task that
     turns out to be a server is restarted too: see `swarmpy.model.run_once`.
+
+    A job that others await gets the condition `none` instead, since the deploy starts it once its dependencies are up.
     """
     spec, condition = service.spec, RestartCondition.ON_FAILURE
+    if service.is_awaited and spec.mode.is_one_off and feature_level >= features.SINGLE_RUNS:
+        has_policy = "restart_policy" in child_mapping(_keys(service), "deploy")
+        return spec if has_policy else with_restart_condition(spec, RestartCondition.NONE)
     if spec.omitted is not None and looks_like_default(spec) and feature_level >= features.OBSERVED_STARTS:
         return msgspec.structs.replace(spec, omitted=msgspec.structs.replace(spec.omitted, has_restart_policy=True))
     if not _may_run_once(service) or (deployed is not None and deployed.task.restart.condition is not condition):
         return spec
-    restart = msgspec.structs.replace(spec.task.restart, condition=condition)
-    return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, restart=restart))
+    return with_restart_condition(spec, condition)
 
 
 def _may_run_once(service: StackService) -> bool:

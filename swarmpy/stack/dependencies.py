@@ -74,6 +74,8 @@ def validate_dependencies(
     """
     kinds = {service.short: service.spec.mode.kind for service in converted}
     found = [_drop_missing_dependencies(service, services, diagnostics) for service in converted]
+    awaited = {name for service in found for name in service.after_completed}
+    found = [replace(service, is_awaited=service.short in awaited) for service in found]
     for service in found:
         for dependency in service.after_completed:
             if (kind := kinds.get(dependency)) is not None and not kind.is_job:

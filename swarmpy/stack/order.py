@@ -28,6 +28,7 @@ class StackService:
         after: the services to create before this one, by their names in the file.
         after_healthy: the services in `after` that the deploy must wait for.
         after_completed: the services in `after_healthy` that must complete successfully.
+        is_awaited: whether another service waits for this one to complete.
         docker_env: for environment variables that the Docker CLI parses differently, the values that it would produce.
         node: the service's YAML node, for error locations.
         source_keys: by spec field, the Compose key that it came from, where several keys are possible.
@@ -44,6 +45,7 @@ class StackService:
     source_keys: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
     source: SourceRevision | None = None
     pull_policy: PullPolicy = PullPolicy.DEFAULT
+    is_awaited: bool = False
 
 
 def find_cycle(after: Mapping[T, Iterable[T]]) -> tuple[T, ...]:

@@ -18,11 +18,12 @@ from swarmpy.model.retries import has_given_up
 from swarmpy.model.rollout_progress import awaited_action
 from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
-from swarmpy.model.run_once import RESTART_ADVICE, find_stopped_task
+from swarmpy.model.run_once import RESTART_ADVICE, find_stopped_task, with_restart_condition
 from swarmpy.model.service import Service
 from swarmpy.model.spec import PortSpec, ServiceSpec
-from swarmpy.model.states import UpdateOrder
+from swarmpy.model.states import RestartCondition, UpdateOrder
 from swarmpy.model.task import Task
+from swarmpy.model.verdict import VerdictState
 from swarmpy.parsing.pairs import merge_env
 from swarmpy.parsing.ports import deduplicate_ports
 from swarmpy.spec_diff.equivalence import are_equivalent
@@ -171,6 +172,8 @@ def plan_service(spec: ServiceSpec, service: Service | None, tasks: Collection[T
     # Keep the force_update counter, so that an earlier `update --force` does not count as a change.
     task = msgspec.structs.replace(spec.task, force_update=service.spec.task.force_update)
     spec = msgspec.structs.replace(spec, task=task)
+    if _only_switches_retries(spec, service):
+        return DeployStep(DeployAction.KEEP, spec.name, service, spec)
     if not are_equivalent(spec, service.spec):
         return DeployStep(DeployAction.UPDATE, spec.name, service, spec)
     if reason := _retry_reason(service, tasks):
@@ -178,6 +181,19 @@ def plan_service(spec: ServiceSpec, service: Service | None, tasks: Collection[T
     has_exited = find_stopped_task(service, tasks) is not None
     reason = f"has exited with code 0, and is not started again: {RESTART_ADVICE}" if has_exited else ""
     return DeployStep(DeployAction.KEEP, spec.name, service, spec, reason)
+
+
+def _only_switches_retries(spec: ServiceSpec, service: Service) -> bool:
+    """Return whether a job is not failing, and `spec` only switches it between the two default restart conditions.
+
+    Every change reruns a job, but an upgrade of swarmpy or a change to another service's `depends_on` must not.
+    """
+    deployed = service.spec.task.restart.condition
+    is_failing = has_failed(service.runs) or (service.verdict is not None and service.verdict.state is VerdictState.BAD)
+    is_switched = {deployed, spec.task.restart.condition} == {RestartCondition.ANY, RestartCondition.NONE}
+    if not (is_switched and spec.mode.is_one_off) or is_failing:
+        return False
+    return are_equivalent(with_restart_condition(spec, deployed), service.spec)
 
 
 def _retry_reason(service: Service, tasks: Collection[Task]) -> str:

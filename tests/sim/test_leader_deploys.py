@@ -13,18 +13,19 @@ from swarmpy.model.access import NO_QUOTA, Grant, Quota, Role, Token
 from swarmpy.model.deploy_report import describe_changes
 from swarmpy.model.deploy_run import MAX_STAGED_SERVICES
 from swarmpy.model.deploys import DeployResult
+from swarmpy.model.issues import Condition
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, OmittedSettings, ServiceMode
-from swarmpy.model.states import HealthAction, ModeKind
+from swarmpy.model.states import HealthAction
 from tests.sim.production.model import ADMIN, OPERATOR
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import APP, Releases, service
+from tests.sim.production.stacks import JOB
 from tests.sim.production.terminal import connect, run_command
 from tests.support.store import put
 
-JOB = ServiceMode(kind=ModeKind.REPLICATED_JOB, max_concurrent=1, total_completions=1)
 SUCCEEDED, FAILED, ROLLED_BACK = DeployResult.SUCCEEDED, DeployResult.FAILED, DeployResult.ROLLED_BACK
 
 
@@ -490,3 +491,13 @@ async def test_every_deploy_ends_on_one_release_or_reports_what_differs(world, s
             assert cluster.clock.now() < app.latest.created_at + 900, app.latest
         await app.finish()
         app.check_outcome(before, services)
+
+
+@scenario
+async def test_a_deploy_of_the_reverted_file_ends_the_issue_of_a_failed_update(world):
+    app = await deployed(world, *release(1))
+    for _ in range(2):
+        assert (await app.deploy(*release(2, web="-crash"))).result is ROLLED_BACK
+        assert Condition.UPDATE_FAILED in await world.conditions()
+        assert (await app.deploy(*release(1))).result is SUCCEEDED
+        assert Condition.UPDATE_FAILED not in await world.conditions()

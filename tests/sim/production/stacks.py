@@ -3,6 +3,7 @@
 26. A good deploy succeeds, however awkward it is.
 27. A deploy that stops a task, a listener or a response does not succeed, and ends in time.
 28. After either, one whole release runs: each service serves its image, and the stack's own proxy responds.
+    A migration runs once without a restart policy, and is not retried after its deploy has failed.
 
 In some deploys, one node fails every new task of the services without data. The rules hold all the same.
 """
@@ -14,17 +15,21 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import SERVICES
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.deploy_run import DesiredService
 from swarmpy.model.deploys import DeployResult
-from swarmpy.model.spec import RestartPolicy
-from swarmpy.model.states import RestartCondition
+from swarmpy.model.restart import MAX_BACKOFF_S
+from swarmpy.model.run_once import runs_once, with_restart_condition
+from swarmpy.model.spec import RestartPolicy, ServiceMode
+from swarmpy.model.states import ModeKind, RestartCondition
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.model import Model, image
 from tests.sim.production.stack_releases import APP, Releases, service
 from tests.sim.production.worker import SLOW_START_S, START_FAULTS
 
 PROXY_PORT = 8081
+MIGRATION = f"{APP}_migrate"
+JOB = ServiceMode(kind=ModeKind.REPLICATED_JOB, max_concurrent=1, total_completions=1)
 DEADLINE_S = 2 * SLOW_START_S + 120
 """Enough for a slow start, and for another in the undo. It is far below the deadline of an update."""
 
@@ -52,6 +57,12 @@ def worker(number: int, fate: str = "") -> DesiredService:
     return replace(desired, spec=replace(desired.spec, task=task))
 
 
+def migration(number: int, fate: str = "-quits", condition=RestartCondition.NONE, **fields) -> DesiredService:
+    """Return a job. By default it has the policy that a deploy gives to one that other services await."""
+    desired = without_check(service("migrate", number, fate=fate, mode=JOB, **fields))
+    return replace(desired, spec=with_restart_condition(desired.spec, condition))
+
+
 def site_status(cluster: SimulatedCluster) -> int:
     (task,) = cluster.serving(f"{APP}_proxy")
     return cluster.status_of(task)
@@ -68,6 +79,8 @@ class Release(NamedTuple):
     web: str = "web"
     web_fate: str = ""
     worker_fate: str = ""
+    migration_fate: str = "-quits"
+    migration_restart: RestartCondition = RestartCondition.NONE
 
     @property
     def services(self) -> list[DesiredService]:
@@ -75,7 +88,8 @@ class Release(NamedTuple):
             service("db", 1, volume="data", is_built=False),
             *([backend(self.api, self.number, self.api_port, self.api_fate, after=["db"])] if self.api else []),
             proxy(*self.upstream),
-            service(self.web, self.number, fate=self.web_fate, host="app.example", volume="media"),
+            migration(self.number, self.migration_fate, self.migration_restart, after=["db"]),
+            service(self.web, self.number, fate=self.web_fate, host="app.example", volume="media", healthy=["migrate"]),
             worker(self.number, self.worker_fate),
         ]
 
@@ -100,6 +114,8 @@ class Release(NamedTuple):
             "a rename that the proxy does not follow": {"api": api},
             "a pruned backend that the proxy needs": {"api": ""},
             "a worker that exits with 0": {"worker_fate": "-quits"},
+            "a failed migration": {"migration_fate": "-crash"},
+            "a migration that keeps failing": {"migration_fate": "-crash", "migration_restart": RestartCondition.ANY},
             "a site that crashes": {"web_fate": "-latecrash"},
             "a renamed site that crashes": {"web": web, "web_fate": "-crash"},
         }
@@ -131,6 +147,7 @@ class Stacks:
             self._running = release
         else:
             assert deploy.result is not DeployResult.SUCCEEDED, f"rule 27: {name} succeeded"
+        await self._check_migration(release)
         await self._check_running()
 
     def _choose_failing_node(self, release: Release) -> None:
@@ -152,13 +169,24 @@ class Stacks:
                 self._model.log.append(f"   {cluster.clock.now():.1f} a new leader")
                 await cluster.elect_leader()
 
+    async def _check_migration(self, release: Release) -> None:
+        cluster, job = self._cluster, self._cluster.service(MIGRATION)
+        await cluster.wait(MAX_BACKOFF_S if release.migration_restart is RestartCondition.ANY else 0)
+        tasks = [
+            task for task in cluster.store.view().find(TASKS, "service_id", job.id) if task.iteration == job.iteration
+        ]
+        assert len(tasks) <= 1 or not runs_once(job.spec), f"rule 28: the migration has {len(tasks)} tasks"
+        late = [task.id for task in tasks if task.state.is_stopped and task.hold_until > self._app.latest.ended_at]
+        assert not late, f"rule 28: the migration's tasks {late} started after the deploy"
+
     async def _check_running(self) -> None:
         cluster = self._cluster
         expected = {desired.spec.name: desired.spec.task.container.image for desired in self._running.services}
+        expected[MIGRATION] = self._app.images[MIGRATION]  # an undo leaves jobs as they are
         assert self._app.images == expected, f"rule 28: the stack has {self._app.images} instead of {expected}"
         # An undo does not wait for a restored server that has no check to open its port.
         is_up = await cluster.wait_until(lambda: site_status(cluster) == 200, SLOW_START_S)
         assert is_up, "rule 28: the proxy fails"
-        for row in cluster.store.view().find(SERVICES, "stack", APP):
+        for row in (row for row in cluster.store.view().find(SERVICES, "stack", APP) if row.name != MIGRATION):
             images = [process.image for process in cluster.serving(row.name)]
             assert images == [expected[row.name]] and not row.is_out_of_traffic, f"rule 28: {row.name} serves {images}"
