@@ -11,7 +11,7 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.endpoints import HostPort, PortHistory, SmokeTest, TargetPort
+from swarmpy.model.endpoints import HostPort, PortHistory, RedirectScope, SmokeTest, TargetPort
 from swarmpy.model.node import Node
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.route import RouteSpec, TlsMode
@@ -66,7 +66,7 @@ async def test_a_swarm_with_older_managers_stores_nothing_new():
 
 
 ROUTE = RouteSpec("*.shop.example", 80, "/api", TlsMode.INTERNAL)
-OLD_TASK = {"reference_address": "192.0.2.1", "reference_port": 20000, "is_http": True}
+OLD_TASK = {"reference_address": "192.0.2.1", "reference_port": 20000, "is_http": True, "redirects": RedirectScope()}
 DATA = (Mount(type=MountType.BIND, source="/srv", target="/srv"),)
 
 
@@ -78,10 +78,19 @@ def publishing(target, published):
     ("changes", "expected"),
     [
         ({}, SmokeTest(80, **OLD_TASK)),
-        ({"routes": (ROUTE,)}, SmokeTest(80, "www.shop.example", "/api", scheme="https", **OLD_TASK)),
+        (
+            {"routes": (ROUTE, replace(ROUTE, path="/api/admin", port=81))},
+            replace(
+                SmokeTest(80, "www.shop.example", "/api", scheme="https", **OLD_TASK),
+                redirects=RedirectScope("/api", ("/api/admin",)),
+            ),
+        ),
         (
             {"routes": (replace(ROUTE, strip_prefix=True, tls=TlsMode.OFF),)},
-            SmokeTest(80, "www.shop.example", scheme="http", prefix="/api", **OLD_TASK),
+            replace(
+                SmokeTest(80, "www.shop.example", scheme="http", prefix="/api", **OLD_TASK),
+                redirects=RedirectScope("/api", restores_prefix=True),
+            ),
         ),
         ({"endpoint": EndpointSpec(ports=(PortSpec(target=81, published=8080),))}, SmokeTest(81, **OLD_TASK)),
         ({"endpoint": EndpointSpec(ports=(PortSpec(target=6379, published=8080),))}, None),

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model import features
 from swarmpy.model.states import Defaults, RestartCondition
 
 OPTIONS = "-c - s"
@@ -115,24 +114,3 @@ def test_ignored_key_that_the_stack_depends_on_is_rejected_for_new_services(mana
 def test_fixed_address_that_no_service_uses_is_only_ignored(manager, cluster):
     deploy(manager, cluster, "image: x, command: ping 10.5.0.20, networks: {default: {ipv4_address: 10.5.0.2}}")
     assert len(cluster.services) == 1
-
-
-@pytest.mark.parametrize(
-    ("keys", "defaults", "condition"),
-    [
-        ("", Defaults.SAFE, RestartCondition.NONE),
-        ("deploy: {mode: replicated-job}", Defaults.SAFE, RestartCondition.NONE),
-        ("restart: on-failure", Defaults.SAFE, RestartCondition.ON_FAILURE),
-        ("deploy: {restart_policy: {max_attempts: 3}}", Defaults.SAFE, RestartCondition.ANY),
-        ("", Defaults.DOCKER, RestartCondition.ANY),
-    ],
-)
-def test_awaited_service_runs_once_unless_it_has_a_restart_policy(keys, defaults, condition, manager, cluster):
-    set_defaults(cluster, defaults)
-    cluster.put(replace(cluster.cluster, feature_level=features.SINGLE_RUNS))
-    after = "depends_on: {a: {condition: service_completed_successfully}}"
-    manager.stdin = f"{{services: {{a: {{image: x, {keys}}}, b: {{image: x, {after}}}}}}}"
-    result = manager(f"swarmpy stack deploy -d {OPTIONS} a")
-    assert result.status == 0, result.err
-    (job,) = cluster.services.values()
-    assert job.spec.task.restart.condition is condition

@@ -3,11 +3,14 @@
 import os
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.deploy import DeployListener
 from swarmpy.deploy.request import DeployOptions, read_request
-from swarmpy.manager.store.tables import CONFIGS, NETWORKS
+from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NETWORKS
+from swarmpy.model.states import Defaults, RestartCondition
 from tests.support.builders import commit_all
+from tests.support.store import put
 
 STACK = """\
 services:
@@ -114,6 +117,25 @@ async def test_dependencies_must_be_chosen_or_deployed(project):
     project.write(STACK.format(2))
     out = (await project.deploy("shop web db")).out
     assert out.index("service shop_db") < out.index("service shop_web")
+
+
+@pytest.mark.parametrize(
+    ("keys", "defaults", "condition"),
+    [
+        ("", Defaults.SAFE, RestartCondition.NONE),
+        ("deploy: {mode: replicated-job}", Defaults.SAFE, RestartCondition.NONE),
+        ("restart: on-failure", Defaults.SAFE, RestartCondition.ON_FAILURE),
+        ("deploy: {restart_policy: {max_attempts: 3}}", Defaults.SAFE, RestartCondition.ANY),
+        ("", Defaults.DOCKER, RestartCondition.ANY),
+    ],
+)
+async def test_an_awaited_service_runs_once_unless_it_has_a_restart_policy(project, keys, defaults, condition):
+    (cluster,) = project.api.store.view().all(CLUSTERS)
+    await put(project.api.store, CLUSTERS, replace(cluster, spec=replace(cluster.spec, defaults=defaults)))
+    after = "depends_on: {migrate: {condition: service_completed_successfully}}"
+    project.write(f"services: {{migrate: {{image: a, {keys}}}, web: {{image: a, {after}}}}}")
+    await project.deploy("shop migrate")
+    assert project.specs["shop_migrate"].task.restart.condition is condition
 
 
 async def test_a_job_that_is_left_out_is_mentioned(project):
