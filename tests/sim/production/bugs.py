@@ -369,9 +369,9 @@ BUGS = {
         seed=80_000,
     ),
     "an undo leaves a renamed service removed": Bug(
-        (Patch(undoing, "_is_one_off", always(True)),),
+        (Patch(undoing, "_recreate", always(None)),),
         needed=set(),
         symptom="rule 28: the stack has",
-        seed=20_003,
+        seed=20_004,
     ),
 }
