@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterator
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -29,6 +30,8 @@ from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.volume import PROJECT_PATH_LABEL
 from swarmpy.model.volume_claim import VolumeClaim
+
+_IMAGE_VOLUME_SUFFIX: Final = re.compile(r"(-[A-Za-z0-9]*-[0-9a-f]{8})(-\d+)?")
 
 
 def hidden_data_problems(
@@ -152,12 +155,11 @@ def _unmounted_claims(view: StoreView, spec: ServiceSpec) -> list[VolumeClaim]:
     mounts = [new.mount for new in storage.values() if new.mount is not None]
     mounted = {claim.source for mount in mounts for claim in _claims(view, spec, mount)}
     # An image volume is in no spec. It is mounted again, unless the spec has something else at its path.
-    image_volume = re.compile(rf"({re.escape(spec.name)}-[A-Za-z0-9]*-[0-9a-f]{{8}})(-\d+)?")
     covered = {volume_name(spec.labels[STACK_LABEL], spec.name, target) for target in storage} - mounted
     found: dict[str, VolumeClaim] = {}
     for claim in newest_first(claims_by(view, "service", spec.name.casefold())):
-        match = image_volume.fullmatch(claim.source)
-        is_mounted = claim.source in mounted or (match is not None and match[1] not in covered)
+        match = claim.source.startswith(spec.name) and _IMAGE_VOLUME_SUFFIX.fullmatch(claim.source, len(spec.name))
+        is_mounted = claim.source in mounted or (match and spec.name + match[1] not in covered)
         if claim.has_data and not (
             is_mounted or claim.is_released or (claim.is_directory and is_scratch(claim.source))
         ):

@@ -12,6 +12,7 @@ from swarmpy.model.service import Service
 from swarmpy.model.task import Task
 
 _MAX_ORIGINS: Final = 4
+_WORD: Final = re.compile(r"(?:-\w)?([\w-]+)")  # without a short option in front, as in `mysqladmin -hdb`
 
 
 def check_context(service: Service, task: Task) -> CheckContext:
@@ -31,5 +32,9 @@ def _check_names_itself(service: Service) -> bool:
     template = service.spec.task
     test = template.container.healthcheck.test if template.container.healthcheck else ()
     names = (service.name, *(alias for network in template.networks for alias in network.aliases))
-    pattern = rf"(?<![\w-])(-\w)?({'|'.join(map(re.escape, names))})(?![\w-])"  # also as in `mysqladmin -hdb`
-    return re.search(pattern, " ".join(test[1:]), re.IGNORECASE) is not None
+    command = _spaced_words(" ".join(test[1:]))
+    return any(_spaced_words(name) in command for name in names)
+
+
+def _spaced_words(text: str) -> str:
+    return f" {' '.join(_WORD.findall(text.casefold()))} "

@@ -205,7 +205,7 @@ def _shell_script(words: Sequence[str]) -> str:
     """Return the script of a command such as `sh -eu -c SCRIPT`; empty for any other command."""
     if not words or not re.fullmatch(r"(ba|da|a|z)?sh", posixpath.basename(words[0])):
         return ""
-    options = (number for number, word in enumerate(words) if re.fullmatch(r"-[a-z]*c[a-z]*", word))
+    options = (number for number, word in enumerate(words) if re.fullmatch(r"-[abd-z]*c[a-z]*", word))
     return next((word.strip() for word in words[next(options, len(words)) :] if not word.startswith("-")), "")
 
 
