@@ -60,6 +60,8 @@ _NO_RUNTIME_PATTERN: Final = re.compile(
 _RUNTIME_ERROR_PATTERN: Final = re.compile(r"OCI runtime \w+ failed")
 # Matches runc's and crun's errors from inside the container, such as its process limit or a missing working directory.
 _IN_CONTAINER_PATTERN: Final = re.compile(r"start(?:ing)? container process|\b(?:chdir|clone|fork)\b(?!/)")
+# runc reports these with the same prefix, but they are failures of the node's kernel.
+_IN_KERNEL_PATTERN: Final = re.compile(r"adding pid \d+ to cgroups|seccomp filter into kernel|create session key")
 _INVALID_NETNS: Final = "invalid netns path"
 _BUNDLE: Final = r"/io\.containerd\.runtime\.v2\.task/[^/\s]+/[^/\s:]+"
 # Matches errors about the OCI bundle directory or its direct entries, but not about files in the container's rootfs.
@@ -84,6 +86,8 @@ def is_runtime_error(error: SwarmError) -> bool:
 
 def is_containers_fault(error: SwarmError) -> bool:
     """Return whether a command failed to start because of the container's files or limits, and not of its node."""
+    if _IN_KERNEL_PATTERN.search(error.message):
+        return False
     is_inside = is_runtime_error(error) and _IN_CONTAINER_PATTERN.search(error.message) is not None
     return is_inside or translate_start_error(error).code is Code.INVALID_ARGUMENT
 

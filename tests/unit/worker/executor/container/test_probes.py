@@ -261,6 +261,8 @@ async def test_a_timeout_does_not_count_while_containerd_hangs(tmp_path: Path, m
         ("exec failed: unable to start container process: error executing setns process: exit status 1", False),
         ("fork: Resource temporarily unavailable", False),
         ("fork/exec /usr/sbin/runc: resource temporarily unavailable", True),
+        ("unable to start container process: error adding pid 21603 to cgroups: invalid argument", True),
+        ("unable to start container process: error loading seccomp filter into kernel: errno 524", True),
         ("open /tmp/runc-process1: read-only file system", True),
     ],
 )
