@@ -363,9 +363,11 @@ class TaskOperations:
             return
         if found.ready:
             tracked.restart.phase = RestartPhase.NONE
-        since = status.ready_since if status.ready else self._clock.now()
+            since = status.ready_since if status.ready else self._clock.now()
+        else:  # an unhealthy task that keeps running is still evidence that its version has worked
+            since = status.ready_since if tracked.health.is_tolerated else 0.0
         tracked.was_discoverable |= found.ready or bool(found.closed_ports)
-        self.publish(tracked, state=TaskState.RUNNING, ready_since=since if found.ready else 0.0, **found._asdict())
+        self.publish(tracked, state=TaskState.RUNNING, ready_since=since, **found._asdict())
 
     async def _signal(self, tracked: TrackedTask) -> None:
         delivered = await self._send_signal(tracked, self.required_executor(tracked).stop_signal(tracked.assignment))
