@@ -35,7 +35,7 @@ from swarmpy.model.network import PREDEFINED, to_network_row
 from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import is_rolling_out, is_withheld
 from swarmpy.model.service import Service
-from swarmpy.model.states import EndpointMode, MountType
+from swarmpy.model.states import EndpointMode, MountType, TaskState
 from swarmpy.model.task import Task
 
 MAX_HISTORY_UPDATES: Final = 256
@@ -110,6 +110,7 @@ def task_backend(task: Task, node: Node, *, autoscaled: bool = False) -> Backend
 
 def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool = False) -> Neighbour:
     """Return a task's addresses on its networks, and the node that hosts it."""
+    is_named = task.is_wanted and not withheld
     return Neighbour(
         task_id=task.id,
         service_id=task.service_id,
@@ -118,7 +119,8 @@ def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool 
         node_addr=node.data_addr,
         addresses=task.networks,
         hostname=hostname,
-        is_named=task.is_wanted and not withheld,
+        is_named=is_named,
+        is_last_resort=is_named and task.is_last_resort and task.state is TaskState.STARTING and not node.is_down,
     )
 
 

@@ -30,7 +30,7 @@ from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_status import RolloutStatus
 from swarmpy.model.service import Service, UpdateStatus, version_id
 from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import RunState, TaskState, UpdateState
+from swarmpy.model.states import HealthAction, RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.model.template import target_ports
 from swarmpy.model.verdict import VersionVerdict
@@ -295,6 +295,7 @@ def _with_history(tx: Transaction, task: Task) -> Task:
         crash_times=(*last.crash_times, *hangs)[-MAX_FAILURE_TIMES:],
         oom_times=last.oom_times,
         missed_deadlines=last.missed_deadlines,
+        follows_unhealthy=last.is_healing or last.health_action is HealthAction.REPLACE,
     )
 
 

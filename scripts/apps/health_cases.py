@@ -101,6 +101,11 @@ async def _hang(stack: HealthStack, count: int | None = None) -> None:
     stack.figures["seconds until it serves"] = Figure(await stack.served_at("web") - hung_s)
 
 
+async def _crash_all(stack: HealthStack) -> None:
+    crashed_s = await stack.send_signal(signal.SIGKILL)
+    stack.figures["seconds until it serves"] = Figure(await stack.served_at("web") - crashed_s)
+
+
 async def _update_and_crash(stack: HealthStack) -> None:
     started_s = time.monotonic()
     for keys in stack.services.values():
@@ -162,6 +167,9 @@ HEALTH_CASES: Final = (
         {"db": _postgres(7024, "pg_isready -h db"), "web": _web(8044, "web:8000/")},
         _update_and_crash,
         _record_reboot,
+    ),
+    HealthCase(
+        "checks-need-each-other", {"web": _web(8045, "peer:8000/"), "peer": _web(8046, "web:8000/")}, _crash_all
     ),
     HealthCase(
         "one-of-three-hangs", {"web": _web(8040, scale=3)}, functools.partial(_hang, count=1), runs_under_compose=False

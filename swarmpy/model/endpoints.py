@@ -294,6 +294,9 @@ class Neighbour(Model, frozen=True):
     With `is_named`, the task's own names (hostname, slot and ID) resolve to it even before it is ready, because members
     of a clustered application must reach each other to become ready. `is_named` is false for a task that is stopping,
     or from which a rollout withholds traffic.
+
+    With `is_last_resort`, the task has yet to pass its health check, and the service's names lead to it on its networks
+    while the service has no backend.
     """
 
     task_id: str
@@ -304,6 +307,7 @@ class Neighbour(Model, frozen=True):
     addresses: tuple[NetworkAddress, ...] = ()
     hostname: str = ""
     is_named: bool = False
+    is_last_resort: bool = False
 
 
 class TaskHostPorts(Model, frozen=True):

@@ -13,7 +13,8 @@ failed check, and reports the result in the task's status. The first row that ap
     has waited for managers for `MAX_UNATTENDED_S`          RESTART    no
     any other                                               REPLACE    yes
 
-A member, a task with a readiness check and a task that has never passed its check get no traffic in any row.
+A member, a task with a readiness check and a task that has never passed its check get no traffic in any row. See
+`admits_other_tasks` for the one exception.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from swarmpy.model.states import HealthAction
 MAX_UNATTENDED_S: Final = 300.0
 """How long an unhealthy task waits for a successor while its node has no managers."""
 _MAX_DOUBLINGS: Final = 10
+_MAX_DOUBLINGS_WITHOUT_DATA: Final = 2
 
 
 class HealthPolicy(Model, frozen=True):
@@ -88,9 +90,30 @@ def decide_unhealthy(
     return HealthDecision(HealthAction.REPLACE, is_last_resort)
 
 
-def recovery_time_s(policy: HealthPolicy | None, missed_deadlines: int) -> float:
+def admits_other_tasks(
+    policy: HealthPolicy | None, *, has_readiness_check: bool, failing_s: float, retries_s: float
+) -> bool:
+    """Return whether tasks on its networks may reach a task that has never passed its check, if no replica serves.
+
+    The services of a cluster, such as `zoo1` to `zoo3`, pass their checks only once they have reached each other. They
+    get the second half of their retries for that. Routes and published ports still wait for the check.
+
+    Args:
+        failing_s: the time since the end of the check's start period.
+        retries_s: how long the check takes to use up its retries.
+    """
+    return policy is not None and not (policy.is_member or has_readiness_check) and failing_s >= retries_s / 2
+
+
+def recovery_time_s(policy: HealthPolicy | None, missed_deadlines: int, allowed_s: float) -> float:
     """Return for how long after a start failed checks do not count, unless one passes.
 
-    A crash recovery that is killed starts over, so it can only finish if the next attempt gets more time.
+    A start that is killed starts over, so it can only finish if the next attempt gets more time. That also holds for a
+    proven version without data, which may be slower than ever on a busy node. It gets up to four times `allowed_s`, the
+    time after which its check would stop it.
     """
-    return 0.0 if policy is None else policy.recovery_s * 2.0 ** min(missed_deadlines, _MAX_DOUBLINGS)
+    if policy is None or (policy.is_judged and not policy.recovery_s):
+        return 0.0
+    if policy.recovery_s:
+        return policy.recovery_s * 2.0 ** min(missed_deadlines, _MAX_DOUBLINGS)
+    return allowed_s * (2.0 ** min(missed_deadlines, _MAX_DOUBLINGS_WITHOUT_DATA) - 1)

@@ -12,7 +12,7 @@ from typing import Final
 
 from swarmpy.backoff import exponential_s
 from swarmpy.model.spec import RestartPolicy
-from swarmpy.model.states import HealthAction, RestartCondition, TaskState
+from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -77,7 +77,8 @@ def plan_restart(task: Task, policy: RestartPolicy, now: float, *, is_excused: b
     """Return the restart of a task that exited on its own, or None if it is not to be restarted.
 
     A task that its node was temporarily unable to prepare does not count as an attempt and is always retried. Nor
-    does a task count that its node has stopped in order to restart it as unhealthy.
+    does a task count that was stopped as unhealthy, or its successors until one is ready: a program that fails its
+    check while its database is away often cannot start without the database either.
 
     Args:
         task: the stopped task.
@@ -91,7 +92,7 @@ def plan_restart(task: Task, policy: RestartPolicy, now: float, *, is_excused: b
     expired = 0 < policy.window_s < abs(now - task.attempts_since)
     attempts = 0 if expired else task.attempts
     is_nodes_fault = task.was_rejected_transiently or task.has_program_fault
-    is_attempt = not (is_excused or is_nodes_fault) and task.health_action is not HealthAction.RESTART
+    is_attempt = not (is_excused or is_nodes_fault or task.is_healing)
     if policy.max_attempts and attempts >= policy.max_attempts and is_attempt:
         return None
     consecutive = 0 if uptime_s(task, now) >= BACKOFF_RESET_S else task.restarts

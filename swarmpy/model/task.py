@@ -80,9 +80,10 @@ class TaskStatus(Model, frozen=True):
     `has_listened` is set, the field holds the container's loopback ports instead (feature level 11).
 
     `health_action` is the node's decision about an unhealthy task. With `is_last_resort`, the task gets traffic only
-    while no replica is healthy: either it is unhealthy, or it is ready but its node cannot run its check.
-    `missed_deadlines` counts the replica's consecutive starts that were stopped because they had not recovered their
-    data in time; a new task inherits it. These three need feature level 12. See `swarmpy.model.health_policy`.
+    while no replica is healthy: either it is unhealthy, or it is ready but its node cannot run its check. If it is
+    still STARTING, that traffic comes only from other tasks.
+    `missed_deadlines` counts the replica's consecutive starts that were stopped because they had not passed their
+    check in time; a new task inherits it. These three need feature level 12. See `swarmpy.model.health_policy`.
     """
 
     state: TaskState
@@ -170,6 +171,9 @@ class Task(Model, frozen=True):
     The orchestrator copies them from the task's predecessor, and the dispatcher appends the leader's time of each
     failure. See `swarmpy.model.failures`. When the node reports `local_restarts`, the dispatcher adds them to this
     history and to the restart fields, so that the row looks like that of a replacement (feature level 11).
+
+    The orchestrator sets `follows_unhealthy` if a health check has given the replica a new task, and none has been
+    ready since (feature level 12).
     """
 
     id: str
@@ -221,6 +225,7 @@ class Task(Model, frozen=True):
     health_action: HealthAction = HealthAction.FAIL
     is_last_resort: bool = False
     missed_deadlines: int = 0
+    follows_unhealthy: bool = False
 
     @property
     def status(self) -> TaskStatus:
@@ -384,6 +389,12 @@ class Task(Model, frozen=True):
     def may_need_successor(self) -> bool:
         """Whether the task keeps running, but may be replaced because it fails its health check or its smoke test."""
         return self.awaits_healthy_successor or (self.status_reason == Reason.SMOKE_TEST_FAILED and self.is_wanted)
+
+    @property
+    def is_healing(self) -> bool:
+        """Whether a health check is the reason why the task stops, or why it has started and is not ready yet."""
+        is_replaced = self.health_action is HealthAction.RESTART
+        return is_replaced or (self.follows_unhealthy and not self.ready_since and not self.health_action)
 
     @property
     def is_discoverable(self) -> bool:

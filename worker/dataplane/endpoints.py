@@ -85,6 +85,11 @@ class EndpointTable:
         """Return a service's backends, including last resorts and those on nodes that this node cannot reach."""
         return _serving(self._by_service.get(service_id, ()))
 
+    def starting_last_resorts(self, service_id: str) -> tuple[Backend, ...]:
+        """Return the tasks that other tasks may reach while a service has no backend. They have no node address."""
+        rows = (row for row in self.neighbours.of_service(service_id) if row.is_last_resort)
+        return tuple(Backend(row.task_id, service_id, row.slot, row.node_id, "", starting=True) for row in rows)
+
     def loops_back(self, service_id: str) -> bool:
         """Return whether the service's own tasks now reach themselves by its names, because no task serves them.
 

@@ -60,9 +60,9 @@ class HealthCheckConfig:
 class TaskHealthChecks:
     """A task's checks.
 
-    `health` must pass before the task becomes RUNNING, and the task is stopped if it fails. `readiness` only affects
-    routing. If the task has either check, `ports` probes the remaining TCP ports, only to report those that have
-    no listener.
+    `health` must pass before the task becomes RUNNING, and the task is unhealthy if it fails. `readiness` only affects
+    routing. If the task has either check, `ports` probes the remaining TCP ports, only to report those that have no
+    listener.
     """
 
     health: HealthCheckConfig | None = None

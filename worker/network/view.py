@@ -294,7 +294,8 @@ class NetworkView:
 
         If some of the chosen tasks do not listen on a port, that port gets its own list of the tasks that do, if any.
         """
-        reachable = self._addresses(self._table.backends(service_id), network_id)
+        backends = self._table.backends(service_id) or self._table.starting_last_resorts(service_id)
+        reachable = self._addresses(backends, network_id)
         default = self._addresses(self._table.ready(service_id), network_id) or reachable
         closed = {at: frozenset(backend.closed_ports) for at, backend in reachable.items() if backend.closed_ports}
         ports = []

@@ -14,7 +14,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.container import CheckResult, HealthState
 from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
-from swarmpy.model.health_policy import decide_unhealthy, recovery_time_s
+from swarmpy.model.health_policy import admits_other_tasks, decide_unhealthy, recovery_time_s
 from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses, is_server_error, is_working
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
@@ -137,15 +137,18 @@ class HealthMonitor:
             machine.resume_unhealthy()
         health.log.health = machine.verdict
         runner, outputs = self._runner(tracked, check, is_health=True), OutputThrottle()
+        allowed_s = check.start_period_s + check.retries * check.interval_s
         while not tracked.stop.failure:
             if (delay_s := machine.next_probe_s - clock.monotonic()) > 0:
                 await clock.sleep(delay_s)
             result, now_s = await self._check_health(tracked, check, runner), clock.monotonic()
-            recovery_s = recovery_time_s(tracked.assignment.health, tracked.status.missed_deadlines)
+            recovery_s = recovery_time_s(tracked.assignment.health, tracked.status.missed_deadlines, allowed_s)
             is_recovering = not health.has_passed and now_s < started_s + recovery_s
             machine.is_lenient = is_recovering or tracked.is_in_first_start(clock.now())
             machine.record(result, now_s)
             health.log.failures, output = machine.failures, outputs.choose(machine.verdict, machine.output, now_s)
+            if not health.has_passed and not result.passed:
+                self._admit_other_tasks(tracked, check, now_s - started_s, has_readiness=has_readiness)
             if health.failure is None or not self._contact.is_lost:
                 attended_s = now_s
             if machine.verdict is HealthState.UNHEALTHY:
@@ -158,6 +161,19 @@ class HealthMonitor:
                 )
                 self._on_unhealthy(tracked, HealthFailure(output or "the health check failed", decision))
             self._on_health_verdict(tracked, machine.verdict, output)
+
+    def _admit_other_tasks(
+        self, tracked: TrackedTask, check: HealthCheckConfig, uptime_s: float, *, has_readiness: bool
+    ) -> None:
+        """Make a starting task a last resort on its networks, once its check has failed for long enough."""
+        is_admitted = admits_other_tasks(
+            tracked.assignment.health,
+            has_readiness_check=has_readiness,
+            failing_s=uptime_s - check.start_period_s,
+            retries_s=check.retries * check.interval_s,
+        )
+        if is_admitted and tracked.status.state is TaskState.STARTING:
+            self._operations.publish(tracked, save=False, is_last_resort=True)
 
     async def _check_health(self, tracked: TrackedTask, check: HealthCheckConfig, runner: CheckRunner) -> ProbeResult:
         """Return the health check's next result that counts, and add it to the task's health log."""
@@ -320,7 +336,7 @@ class HealthMonitor:
         if tracked.assignment.local or not failure.decision.stops_task:  # a standalone container is only reported
             return
         self._operations.stop_as_unhealthy(tracked, failure.output)
-        if (policy := tracked.assignment.health) is not None and policy.recovery_s and not tracked.health.has_passed:
+        if tracked.assignment.health is not None and not tracked.health.has_passed:
             self._operations.publish(tracked, missed_deadlines=tracked.status.missed_deadlines + 1)
 
     def _on_health_verdict(self, tracked: TrackedTask, verdict: HealthState, output: str) -> None:
@@ -356,7 +372,8 @@ class HealthMonitor:
         if tracked.status.state == TaskState.RUNNING or (tracked.assignment.local and tracked.health.failure):
             self._operations.publish_running(tracked)
         elif tracked.health.failure is not None and tracked.assignment.health is not None:
-            self._operations.publish(tracked, **tracked.health.readiness(tracked.status.http_status)._asdict())
+            found = tracked.health.readiness(tracked.status.http_status)
+            self._operations.publish(tracked, **found._replace(is_last_resort=tracked.status.is_last_resort)._asdict())
         elif tracked.health.obstacle:
             self._operations.publish(tracked, not_ready_reason=tracked.health.obstacle)
         self._start_port_check_if_due(tracked)

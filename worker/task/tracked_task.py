@@ -228,7 +228,7 @@ def recover_task(
     tracked.first_start = FirstStartState(record.first_start_until, record.has_new_data, status.half_initialized)
     tracked.restart.phase = RestartPhase.STARTING if record.is_restarting else RestartPhase.NONE
     tracked.restart.request = UserRequest.STOP if record.is_interrupted else UserRequest.NONE
-    tracked.was_discoverable = status.ready or bool(status.closed_ports)
+    tracked.was_discoverable = status.ready or bool(status.closed_ports) or status.is_last_resort
     tracked.withdrawn_s = now_s if tracked.is_withdrawn else None
     tracked.health = _recover_health(record, status)
     if record.status.state.is_stopped:
@@ -256,7 +256,7 @@ def _recover_health(record: TaskRecord, status: TaskStatus) -> TaskHealth:
     health.has_passed = status.state == TaskState.RUNNING and not record.is_restarting
     if not (decision := HealthDecision(status.health_action, status.is_last_resort)).stops_task:
         health.failure = HealthFailure(status.not_ready_reason.removeprefix(legacy_messages.UNHEALTHY_PREFIX), decision)
-    elif status.is_last_resort:
+    elif status.is_last_resort and status.ready:
         health.obstacle = status.message
     elif health.has_passed:  # before RUNNING, `not_ready_reason` describes a start delay
         health.not_ready_reason, health.reason = status.not_ready_reason, Reason.parse(status.reason)

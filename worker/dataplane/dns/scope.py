@@ -93,9 +93,9 @@ class NetworkScopedDnsView(DnsView):
     def candidates(self, part: str, endpoint: ServiceEndpoint) -> tuple[Backend, ...]:
         if part not in ("", "tasks"):
             return super().candidates(part, endpoint)
-        if endpoint.service_id == self._service_id:
-            return self.zone.table.members(endpoint.service_id)
-        return self.zone.table.overlay_backends(endpoint.service_id)
+        table, service_id = self.zone.table, endpoint.service_id
+        backends = table.members(service_id) if service_id == self._service_id else table.overlay_backends(service_id)
+        return backends or table.starting_last_resorts(service_id)
 
     def find(self, labels: Labels) -> ResolvedName | DnsMissReason:
         if tuple(labels[-2:]) == _REVERSE:

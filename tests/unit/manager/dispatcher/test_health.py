@@ -12,6 +12,7 @@ from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import decoder
 from swarmpy.model.health_policy import HealthPolicy
+from swarmpy.model.network import NetworkAddress
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import ContainerSpec, Mount, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec
@@ -94,6 +95,19 @@ async def test_policy_is_sent_again_after_an_upgrade_and_a_verdict(tmp_path):
             await put(store, SERVICES, replace(store.view().get(SERVICES, "s"), verdict=GOOD))
             health = (await worker.next("assignments")).tasks[0].health
     assert (health.is_judged, health.may_overlap) == (False, True)
+
+
+async def test_starting_last_resort_is_reached_only_on_its_networks():
+    starting = replace(UNHEALTHY, state=TaskState.STARTING, networks=(NetworkAddress("front", "10.0.1.2"),))
+    async with running_store() as store:
+        await put(store, NODES, Node(id="n", state=NodeState.READY, data_addr="192.0.2.1"))
+        await put(store, TASKS, starting)
+        await put(store, TASKS, replace(starting, id="b", is_last_resort=False))
+        await put(store, TASKS, replace(starting, id="c", desired_state=TaskState.SHUTDOWN))
+        (encoded,) = EndpointSet(store.view()).updates_since(0)
+    table = EndpointTable()
+    table.apply(decoder().decode(encoded.data))
+    assert ([backend.task_id for backend in table.starting_last_resorts("s")], table.backends("s")) == (["a"], ())
 
 
 @pytest.mark.parametrize(

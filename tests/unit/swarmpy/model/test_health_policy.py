@@ -39,8 +39,15 @@ def test_decision(policy, facts, action, has_traffic):
 
 
 def test_recovery_time_doubles_up_to_a_limit():
-    assert [recovery_time_s(DATABASE, missed) for missed in (0, 1, 2, 5000)] == [600, 1200, 2400, 600 * 1024]
-    assert recovery_time_s(WEB, 3) == recovery_time_s(None, 3) == 0
+    assert [recovery_time_s(DATABASE, missed, 15) for missed in (0, 1, 2, 5000)] == [600, 1200, 2400, 600 * 1024]
+    assert [15 + recovery_time_s(WEB, missed, 15) for missed in (0, 1, 2, 5000)] == [15, 30, 60, 60]
+    assert recovery_time_s(replace(WEB, is_judged=True), 3, 15) == recovery_time_s(None, 3, 15) == 0
+
+
+def test_failed_starts_after_a_restart_for_health_use_no_attempt_until_a_task_is_ready():
+    task = Task("a", "s", 1, 1, state=TaskState.FAILED, attempts=2, follows_unhealthy=True)
+    assert plan_restart(task, RestartPolicy(max_attempts=2), 1.0).attempts == 2
+    assert plan_restart(replace(task, ready_since=0.5), RestartPolicy(max_attempts=2), 1.0) is None
 
 
 def test_restart_for_health_uses_no_attempt_but_backs_off():

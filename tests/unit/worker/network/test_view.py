@@ -237,3 +237,14 @@ def test_a_task_reaches_itself_at_its_vip_only_while_no_task_serves() -> None:
     assert reached("web") == reached("web", msgspec.structs.replace(peer, node_is_down=True)) == ["10.0.1.11"]
     assert reached("web", peer) == reached("web", msgspec.structs.replace(peer, starting=True)) == ["10.0.1.12"]
     assert reached("client") == reached("") == reached("web", reaches_itself=False) == []
+
+
+def test_a_vip_without_backends_leads_to_the_starting_tasks_that_are_last_resorts() -> None:
+    update = msgspec.structs.replace(first(), backends=())
+    view = seen(update)
+    view.apply(
+        EndpointsUpdate(revision=6, neighbours=(msgspec.structs.replace(update.neighbours[0], is_last_resort=True),))
+    )
+    assert [str(address) for vip in view.vips(["front"]) for address in vip.backends] == ["10.0.1.11"]
+    view.apply(EndpointsUpdate(revision=7, backends=(msgspec.structs.replace(backend(2, THERE), is_last_resort=True),)))
+    assert [str(address) for vip in view.vips(["front"]) for address in vip.backends] == ["10.0.1.12"]

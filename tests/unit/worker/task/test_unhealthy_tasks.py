@@ -53,6 +53,7 @@ async def test_unhealthy_task_is_a_last_resort_until_it_recovers(node: RunnerHar
     await check(node, FAILED, MAX_UNATTENDED_S + 60)
     assert reported(node) == (TaskState.RUNNING, False, HealthAction.REPLACE, True)
     assert node.status().not_ready_reason == "unhealthy: no database"
+    assert node.status().ready_since, "a failed update may be rolled back to its version"
     await check(node, PASSED, 5)
     assert reported(node) == (TaskState.RUNNING, True, HealthAction.FAIL, False)
 
@@ -102,7 +103,7 @@ async def test_task_with_data_gets_time_to_recover(node: RunnerHarness, missed: 
 async def test_only_database_outlasts_its_deadline(node: RunnerHarness) -> None:
     await start(node, replace(WITH_DATA, is_only_database=True), FAILED)
     await check(node, FAILED, 150)
-    assert reported(node) == (TaskState.STARTING, False, HealthAction.KEEP, False)
+    assert reported(node) == (TaskState.STARTING, False, HealthAction.KEEP, True)
     await check(node, PASSED, 3)
     assert reported(node) == (TaskState.RUNNING, True, HealthAction.FAIL, False)
 
@@ -147,3 +148,27 @@ async def test_check_that_the_node_cannot_run_does_not_count(
     assert node.status().message == "its node cannot run its health check: broken"
     await check(node, PASSED, 3)
     assert not node.status().is_last_resort
+
+
+@pytest.mark.parametrize(
+    ("policy", "is_admitted"),
+    [(WEB, True), (replace(WEB, is_judged=True), True), (replace(WITH_DATA, is_member=True), False), (None, False)],
+)
+async def test_starting_task_admits_other_tasks_for_half_of_its_retries(
+    node: RunnerHarness, policy: HealthPolicy | None, is_admitted: bool
+) -> None:
+    await start(node, policy, FAILED)
+    await check(node, FAILED, 7)
+    assert not node.status().is_last_resort
+    await check(node, FAILED, 4)
+    assert reported(node) == (TaskState.STARTING, False, HealthAction.FAIL, is_admitted)
+    await check(node, PASSED, 3)
+    assert reported(node) == (TaskState.RUNNING, True, HealthAction.FAIL, False)
+
+
+async def test_starting_last_resort_becomes_an_ordinary_task_under_the_next_worker(node: RunnerHarness) -> None:
+    await start(node, replace(WITH_DATA, is_only_database=True), FAILED)
+    await check(node, FAILED, 150)
+    async with runner_harness(saved(node), a=FOUND, checks=TaskHealthChecks(health=CHECK)) as restarted:
+        await check(restarted, PASSED, 3)
+        assert reported(restarted) == (TaskState.RUNNING, True, HealthAction.FAIL, False)

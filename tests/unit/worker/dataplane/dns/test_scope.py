@@ -314,3 +314,17 @@ def test_without_a_vip_a_task_finds_itself_and_then_its_peers_while_none_is_read
     assert resolve("tasks.db") == resolve("db", "id-web") == ()
     world.apply(EndpointsUpdate(revision=2, backends=(task(D1, "id-shop_db", slot=1),)))
     assert resolve("db") == ("10.1.0.21",)
+
+
+def test_a_service_without_backends_resolves_to_the_starting_tasks_that_are_last_resorts() -> None:
+    world = DnsHarness(msgspec.structs.replace(UPDATE, backends=()))
+    assert _asked_twice(world, "tasks.shop_db", "A", "net1") == ["NODATA True"]
+    (row,) = (row for row in UPDATE.neighbours if row.task_id == D2)
+    world.apply(EndpointsUpdate(revision=2, neighbours=(msgspec.structs.replace(row, is_last_resort=True),)))
+    assert (
+        _asked_twice(world, "tasks.shop_db", "A", "net1")
+        == _asked_twice(world, "shop_db", "A", "net1")
+        == ["10.1.0.22"]
+    )
+    world.apply(EndpointsUpdate(revision=3, backends=(task(D1, "id-shop_db", slot=1),)))
+    assert _asked_twice(world, "tasks.shop_db", "A", "net1") == ["10.1.0.21"]
