@@ -20,6 +20,7 @@ from tests.sim.production.simulation import (
     FIRST_OUTAGE_SEED,
     FIRST_PROGRAM_SEED,
     FIRST_STACK_SEED,
+    HEALTH_SEEDS,
     SICK_SEEDS,
     run_seed,
 )
@@ -37,6 +38,7 @@ FIXED_SEEDS = (
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 6),
     *DIRECTORY_SEEDS[:4],
     *COPY_SEEDS[:6],
+    *HEALTH_SEEDS[:4],
     *SICK_SEEDS[:3],
     *REGRESSION_SEEDS,
 )
@@ -45,6 +47,7 @@ SOAK_SEEDS = (
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 400),
     *DIRECTORY_SEEDS[:100],
     *COPY_SEEDS[:100],
+    *HEALTH_SEEDS[:100],
     *SICK_SEEDS[:100],
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 200),
 )

@@ -6,5 +6,6 @@
 expect afterwards, `rules.py` and `data_rules.py` compare that with the cluster, and `ending.py` ends the seed.
 
 The seeds from `FIRST_OUTAGE_SEED` on are about cuts and lost managers instead. They have the services of
-`outage_services.py`, the operations of `outages.py` and the rules of `outage_rules.py`.
+`outage_services.py`, the operations of `outages.py` and the rules of `outage_rules.py`. Likewise, `HEALTH_SEEDS` have
+`health_services.py`, `failing_checks.py` and `health_rules.py`, on the nodes of `checked_worker.py`.
 """

@@ -18,7 +18,7 @@ from swarmpy.manager.dispatcher import assignments, dispatcher
 from swarmpy.manager.dispatcher.clones import CloneGuard
 from swarmpy.manager.operations import arbiter, holds
 from swarmpy.manager.operations.waits import Operations
-from swarmpy.manager.orchestrator import judge, outlook
+from swarmpy.manager.orchestrator import judge, outlook, service_context
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.reboots import plan as reboot_plan
@@ -37,6 +37,7 @@ from swarmpy.model.state_history import StateHistory
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import VerdictState
 from swarmpy.reasons import Reason
+from swarmpy.worker.task import health_monitor
 from tests.sim.production.worker import Worker
 from tests.sim.raft.planted import Patch, always
 
@@ -160,7 +161,50 @@ def _judging_any_listener(original):
     return judge_symptom
 
 
+def _with_policy(**facts) -> Patch:
+    """Return a patch that makes the nodes decide by a health policy with these facts."""
+
+    def wrap(original):
+        return lambda policy, **options: original(policy and replace(policy, **facts), **options)
+
+    return Patch(health_monitor, "decide_unhealthy", wrap)
+
+
+def _never_doubling(original):
+    return lambda policy, _missed_deadlines, allowed_s: original(policy, 0, allowed_s)
+
+
 BUGS = {
+    "an unhealthy task stops before its successor is healthy": Bug(
+        (_with_policy(may_overlap=False),),
+        needed={"hang_tasks"},
+        symptom="rule 71: .* was stopped without a healthy successor",
+        seed=70_000,
+    ),
+    "all unhealthy replicas try successors at once": Bug(
+        (Patch(service_context, "find_trial_slot", always(None)),),
+        needed={"lose_dependency"},
+        symptom="rule 71: .* are tried at once",
+        seed=70_005,
+    ),
+    "a check kills the only replica of a database": Bug(
+        (_with_policy(is_only_database=False),),
+        needed={"lose_dependency"},
+        symptom="rule 72: db.* was stopped",
+        seed=70_002,
+    ),
+    "a slow recovery gets no more time at its next start": Bug(
+        (Patch(health_monitor, "recovery_time_s", _never_doubling),),
+        needed={"recover_slowly"},
+        symptom="rule 73: .* had",
+        seed=70_000,
+    ),
+    "a restart for a failed check uses up attempts": Bug(
+        (Patch(Task, "is_healing", always(False)),),
+        needed={"lose_dependency"},
+        symptom="rule 74: .* did not return|rule 71: web.* was stopped",
+        seed=70_003,
+    ),
     "a reboot waits for a replica on a drained node": Bug(
         (
             Patch(NodeRebootPlanner, "_is_stranded", always(False)),

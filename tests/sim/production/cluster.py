@@ -54,7 +54,7 @@ from swarmpy.manager.recovery.new_cluster import RecoveringManagerInfo, force_ne
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.snapshot import Snapshot, SnapshotReader
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICES, UPGRADES, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.manager.transfers.loop import TransferRunner
@@ -72,6 +72,7 @@ from swarmpy.model.route_status import RouteListing
 from swarmpy.model.service import Service
 from swarmpy.model.smoke_test import NO_RESPONSE
 from swarmpy.model.states import NodeRole
+from swarmpy.model.task import Task
 from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.rpc.convert import from_proto, unpack
 from swarmpy.rpc.policy import PACKAGE
@@ -96,9 +97,11 @@ _ROOT_CA = RootCA(cert_pem=new_root("c", now_s=0.0).cert_pem.decode())
 
 
 class SimulatedCluster:
-    def __init__(self, store: Store, group: asyncio.TaskGroup, observer: Observer, random_bytes: RandomBytes) -> None:
+    def __init__(
+        self, store: Store, group: asyncio.TaskGroup, observer: Observer, random_bytes: RandomBytes, kind: type[Worker]
+    ) -> None:
         self.store, self.clock, self._group = store, LoopClock(), group
-        self.workers = {name: Worker(name, self.clock, observer) for name in NODE_NAMES}
+        self.workers = {name: kind(name, self.clock, observer) for name in NODE_NAMES}
         self.clones: list[Worker] = []  # further machines with the identities of those nodes
         self.disks = Disks(self.workers, self.clock)
         self.backup_store = BackupStore(self.workers, self.disks, self.clock)
@@ -336,6 +339,9 @@ class SimulatedCluster:
     def node(self, name: str) -> Node:
         return self.store.view().get(NODES, name)
 
+    def task(self, task_id: str) -> Task | None:
+        return self.store.view().get(TASKS, task_id)
+
     def transfers(self) -> list[VolumeTransfer]:
         """Return the transfers that have not ended, oldest first."""
         unfinished = (one for one in self.store.view().all(VOLUME_TRANSFERS) if not one.has_ended)
@@ -401,14 +407,14 @@ def _describe_turn(node: Node, turn: NodeReboot) -> str:
 
 @asynccontextmanager
 async def simulated_cluster(
-    observer: Observer, random_bytes: RandomBytes | None = None
+    observer: Observer, random_bytes: RandomBytes | None = None, worker_class: type[Worker] = Worker
 ) -> AsyncIterator[SimulatedCluster]:
     async with running_store() as store, asyncio.TaskGroup() as group:
         await put(store, CLUSTERS, Cluster(id="c", root_ca=_ROOT_CA, feature_level=features.LEVEL))
         for name in NODE_NAMES:
             role = NodeRole.MANAGER if name == MANAGER else NodeRole.WORKER
             await put(store, NODES, Node(id=name, spec=NodeSpec(name=name, role=role)))
-        cluster = SimulatedCluster(store, group, observer, random_bytes or random_source())
+        cluster = SimulatedCluster(store, group, observer, random_bytes or random_source(), worker_class)
         observer.attach(cluster)
         await cluster.elect_leader()
         try:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec import Placement, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
+from tests.sim.production.checked_worker import CheckedWorker
 from tests.sim.production.cluster import SimulatedCluster, simulated_cluster
 from tests.sim.production.copies import Copies, CopyObserver
 from tests.sim.production.cuts import Cuts
@@ -20,7 +21,9 @@ from tests.sim.production.data_rules import DataObserver
 from tests.sim.production.directories import Directories, DirectoryObserver
 from tests.sim.production.domains import Domains
 from tests.sim.production.ending import Ending, Remedies
+from tests.sim.production.failing_checks import FailingChecks
 from tests.sim.production.faults import Faults
+from tests.sim.production.health_rules import HealthObserver
 from tests.sim.production.maintenance import Maintenance
 from tests.sim.production.model import DATABASE, QUORUM, WEB, Model, initial_spec
 from tests.sim.production.operations import Operations
@@ -52,6 +55,8 @@ DIRECTORY_SEEDS = range(50_000, 51_000)
 """These seeds have the services of `directories.py` instead."""
 COPY_SEEDS = range(60_000, 61_000)
 """These seeds have the services and the faults of `copies.py` instead."""
+HEALTH_SEEDS = range(70_000, 71_000)
+"""These seeds have the failing health checks of `failing_checks.py` instead."""
 SICK_SEEDS = range(80_000, 81_000)
 """These seeds have the same services as the directory seeds, and the faults of `sick_nodes.py`."""
 FILES = BackupPolicy(schedule="@hourly")
@@ -75,6 +80,8 @@ class Outcome:
 def run_seed(seed: int, needed: Set[str] = frozenset()) -> Outcome:
     """Run a seed, unless it lacks one of the operations with the `needed` names."""
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        if seed in HEALTH_SEEDS:
+            return runner.run(_simulate_failing_checks(seed, needed))
         if seed in DIRECTORY_SEEDS:
             return runner.run(_simulate_steps(seed, Directories, DirectoryObserver))
         if seed in COPY_SEEDS:
@@ -115,23 +122,38 @@ async def _simulate_steps(
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
 
 
+async def _simulate_failing_checks(seed: int, needed: Set[str]) -> Outcome:
+    model, rng = Model(), random.Random(seed)
+    observer = HealthObserver(model)
+    async with simulated_cluster(observer, random.Random(-seed - 1).randbytes, CheckedWorker) as cluster:
+        for worker in cluster.workers.values():
+            cluster.start_client(worker.run_monitors())
+        failure = await _run_outages(FailingChecks(cluster, model, rng, observer=observer), needed)
+    return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
+
+
 async def _simulate_outages(seed: int, needed: Set[str]) -> Outcome:
-    model, failure, rng = Model(), "", random.Random(seed)
+    model, rng = Model(), random.Random(seed)
     observer = OutageObserver(model)
     async with simulated_cluster(observer, random.Random(-seed - 1).randbytes) as cluster:
-        outages = Outages(cluster, model, rng, observer=observer)
-        weights = outages.operations()
-        plan = rng.choices(list(weights), list(weights.values()), k=OUTAGES)
-        try:
-            if needed <= {operation.__name__ for operation in plan}:
-                await outages.start()
-                for operation in plan:
-                    model.log.append(f"-- {cluster.clock.now():.1f} {operation.__name__}")
-                    await operation()
-                    await outages.recover()
-        except AssertionError as error:
-            failure = "\n".join((str(error), *model.log))
+        failure = await _run_outages(Outages(cluster, model, rng, observer=observer), needed)
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
+
+
+async def _run_outages(actor: Outages | FailingChecks, needed: Set[str]) -> str:
+    """Run some of the actor's operations, with a recovery after each. Return the failure, if any."""
+    weights, log = actor.operations(), actor.model.log
+    plan = actor.rng.choices(list(weights), list(weights.values()), k=OUTAGES)
+    try:
+        if needed <= {operation.__name__ for operation in plan}:
+            await actor.start()
+            for operation in plan:
+                log.append(f"-- {actor.cluster.clock.now():.1f} {operation.__name__}")
+                await operation()
+                await actor.recover()
+    except AssertionError as error:
+        return "\n".join((str(error), *log))
+    return ""
 
 
 async def _simulate(seed: int, needed: Set[str]) -> Outcome:

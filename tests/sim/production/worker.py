@@ -170,6 +170,9 @@ class Observer(Protocol):
 
 
 class Worker:
+    STARTED_STATE = TaskState.RUNNING
+    """The state of a task whose program has just started."""
+
     def __init__(self, name: str, clock: Clock, observer: Observer) -> None:
         self.name, self._clock, self._observer = name, clock, observer
         self.addr, self.clone_id, self._is_welcomed = name, "", False
@@ -553,7 +556,7 @@ class Worker:
                 self.report_volumes()
             else:
                 self.ensure_volume(name, **({} if mount.read_only else use))
-        self._set_status(process, state=TaskState.RUNNING)
+        self._set_status(process, state=self.STARTED_STATE)
         self._observer.started(process)
 
     def _report_lost(self, process: Process, error: str) -> None:
