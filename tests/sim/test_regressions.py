@@ -344,7 +344,7 @@ async def test_below_the_feature_level_nothing_new_is_stored(world):
 
 
 @pytest.mark.parametrize(
-    ("fate", "state", "reason"), [("-quits", VerdictState.GOOD, ""), ("-crash", VerdictState.BAD, Reason.KEEPS_FAILING)]
+    ("fate", "state", "reason"), [("-quits", VerdictState.GOOD, ""), ("-crash", VerdictState.BAD, Reason.JOB_FAILED)]
 )
 @scenario
 async def test_a_job_has_a_stored_verdict(world, fate, state, reason):
