@@ -4,6 +4,7 @@ from enum import Enum, auto
 from typing import Final
 
 from swarmpy.model.base import Model
+from swarmpy.model.mounts import is_system_path
 from swarmpy.model.volume_copy import VolumeCopy
 
 ANY_SLOT: Final = 0
@@ -113,8 +114,12 @@ class VolumeClaim(Model, frozen=True):
 
     @property
     def is_known_remote(self) -> bool:
-        """Whether the node has reported that the path is no directory on its own disk, as with an NFS mount."""
-        return self.is_directory and self.is_local is False
+        """Whether the node has reported that the path has no data on its own disk, as with an NFS mount.
+
+        Its report is the same for a single file, such as an SQLite database, so a name like a file's does not count.
+        """
+        may_be_file = "." in self.source.rpartition("/")[2] and not is_system_path(self.source)
+        return self.is_directory and self.is_local is False and not may_be_file
 
     @property
     def label(self) -> str:

@@ -16,10 +16,12 @@ from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model import features
+from swarmpy.model.host_programs import DISK, ProgramFault, ProgramUse
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState, UpdateOrder, VolumeAffinity
 from tests.support.cluster import TaskBehavior
+from tests.support.store import put
 from tests.support.volume_swarm import PER_SLOT, database, start_on_c, three_nodes
 from tests.unit.manager.volumes.test_volume_groups import AWAY, BACK, PREFER, user, where
 
@@ -78,6 +80,20 @@ async def test_other_services_still_move(spec, settings):
         await start_on_c(swarm, spec)
         await swarm.set_node("c", state=NodeState.DOWN)
         assert "a" in swarm.nodes()
+
+
+@pytest.mark.parametrize(
+    ("source", "node"), [(LOCAL, "c"), ("/srv/app.db", "c"), (REMOTE, "a"), ("/var/log/app.log", "a")]
+)
+async def test_a_stalled_disk_moves_no_task_away_from_its_directory_or_file(source, node):
+    async with reporting_swarm() as swarm:
+        await swarm.report_directories({source: source == LOCAL})
+        await start_on_c(swarm, database(source))
+        faults = (ProgramFault(DISK, "is stalled", (ProgramUse.DISK,)),)
+        row = swarm.store.view().get(NODES, "c")
+        await put(swarm.store, NODES, replace(row, description=replace(row.description, program_faults=faults)))
+        await swarm.settle()
+        assert swarm.nodes() == [node]
 
 
 async def test_finalizing_an_upgrade_holds_a_running_replica_without_a_restart():
