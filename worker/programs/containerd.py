@@ -13,7 +13,8 @@ A downgrade is left to the next reboot: containerd 1.7 cannot talk to the shims 
 containers. That happens when Debian's package replaces Docker's.
 
 A containerd that hangs is restarted under the same conditions, unless the disk is what it waits for. Tasks leave the
-node only if no restart is possible, or if it has not helped.
+node only if no restart is possible, or if it has not helped. A shim that hangs too can keep the new containerd from
+listening, or be taken for dead, which ends its container.
 """
 
 from __future__ import annotations
@@ -115,7 +116,8 @@ class ContainerdRestartPolicy:
 
     def _find_fault(self, now_s: float, *, expects_cure: bool) -> ProgramFault | None:
         other = f"the containerd that serves {self._socket}"
-        if self._stopped_since_s is not None and now_s - self._stopped_since_s >= STOPPED_AFTER_S:
+        is_stopped = self._stopped_since_s is not None and now_s - self._stopped_since_s >= STOPPED_AFTER_S
+        if is_stopped and not self.is_hung:  # after a restart, it may hang again before it listens
             problem = "is not running"
             action = "find the cause in `journalctl -u swarmpyd`" if self._is_own else f"start {other}"
         elif self._silence.is_fault:

@@ -85,6 +85,15 @@ def test_tasks_leave_only_if_the_restart_of_a_hung_containerd_has_not_helped(pol
     assert policy.fault is None
 
 
+def test_tasks_also_leave_if_the_restarted_containerd_hangs_before_it_listens(policy):
+    starting = replace(SILENT, state=ProcessState.STOPPED)
+    assert restarts(policy, SILENT, 0, 30) == [25]
+    assert not restarts(policy, starting, 30, 80)
+    assert policy.fault.uses == ("containers",)
+    assert not restarts(policy, starting, 80, 90)
+    assert policy.fault.uses == ("containers", "supervision")
+
+
 @pytest.mark.parametrize("excuse", ["is_working", "is_disk_suspect"])
 def test_a_containerd_that_waits_for_the_cpu_or_the_disk_is_not_restarted(policy, excuse):
     overloaded = replace(SILENT, **{excuse: True})
