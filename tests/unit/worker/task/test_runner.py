@@ -28,7 +28,7 @@ from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.task.journal import TaskRecord
 from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.oom_watcher import INTERVAL_S, watch_oom_kills
-from swarmpy.worker.task.operations import OOM_BLAME_S
+from swarmpy.worker.task.operations import OOM_BLAME_S, WaitForDisk
 from swarmpy.worker.task.runner import TaskEvents, TaskRunner
 from tests.support.clock import FakeClock, settle
 from tests.support.dispatcher import service_version
@@ -77,6 +77,7 @@ async def runner_harness(
     is_kept: Callable[[str], bool] | None = None,
     run_dir: Path | None = None,
     checks: TaskHealthChecks | None = None,
+    wait_for_disk: WaitForDisk | None = None,
     **found: ExistingTaskProcess,
 ) -> AsyncIterator[RunnerHarness]:
     clock, executor = FakeClock(), ScriptedExecutor()
@@ -96,6 +97,7 @@ async def runner_harness(
         events=events,
         is_kept=is_kept,
         contact=ManagerContact(clock, run_dir),
+        wait_for_disk=wait_for_disk,
     )
     async with asyncio.TaskGroup() as group:
         running = [group.create_task(timers.run()), group.create_task(runner.run())]
