@@ -417,6 +417,7 @@ class Manager:
                 throttle=throttle,
                 is_silent=self._dispatcher.is_silent,
                 is_failing_requests=self._stats.is_failing_requests,
+                unsaved_files=self._stats.unsaved_files,
             ),
             "auxiliary": self._supervise(auxiliary),
         }

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Callable, Iterable
+from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
@@ -41,6 +41,7 @@ from swarmpy.model.service import MemberWait, Service
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.model.unsaved_files import UnsavedFiles
 from swarmpy.model.verdict import VerdictState, VersionVerdict
 from swarmpy.model.volume_claim import VolumeClaim
 
@@ -64,6 +65,7 @@ class Orchestrator:
     Args:
         is_silent: returns whether a node's heartbeat is overdue.
         is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
+        unsaved_files: returns the data that a node's tasks have written outside their volumes, by the node's id.
     """
 
     def __init__(
@@ -75,10 +77,11 @@ class Orchestrator:
         throttle: Throttle = no_throttle,
         is_silent: Callable[[str], bool] = lambda node_id: False,
         is_failing_requests: Callable[[str], bool] = lambda service_id: False,
+        unsaved_files: Callable[[str], Sequence[UnsavedFiles]] = lambda node_id: (),
     ) -> None:
         self._store = store
         self._throttle, self._is_silent = throttle, is_silent
-        self._is_failing_requests = is_failing_requests
+        self._is_failing_requests, self._unsaved_files = is_failing_requests, unsaved_files
         self._clock = clock
         self._random_bytes = random_bytes
         self._queue = WorkQueue()
@@ -327,7 +330,9 @@ class Orchestrator:
         if symptoms is None or symptoms.updated_at != service.updated_at:
             stored = () if (verdict := service.current_verdict) is None else verdict.symptoms
             symptoms = self._symptoms[service.id] = SymptomLog(service.updated_at, stored)
-        observations = Observations(self._since, symptoms, self._is_silent, self._is_failing_requests)
+        observations = Observations(
+            self._since, symptoms, self._is_silent, self._is_failing_requests, self._unsaved_files
+        )
         return ServiceContext(self._store.view, service, self._clock.now(), observations)
 
     def _tasks(self, service_id: str, slot: SlotId) -> list[Task]:

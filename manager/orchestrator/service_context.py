@@ -40,6 +40,7 @@ from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Placement, RestartPolicy, TaskSpec
 from swarmpy.model.states import RestartCondition, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.task import Task
+from swarmpy.model.unsaved_files import UnsavedFiles
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
 """How often to check on a task whose replacement depends on other tasks: it fails a check, or is presumed cut off."""
@@ -55,17 +56,20 @@ class Observations(NamedTuple):
         symptoms: the problems of the service's slots.
         is_silent: returns whether a node's heartbeat is overdue.
         is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
+        unsaved_files: returns the data that a node's tasks have written outside their volumes, by the node's id.
     """
 
     since: float
     symptoms: SymptomLog
     is_silent: Callable[[str], bool]
     is_failing_requests: Callable[[str], bool]
+    unsaved_files: Callable[[str], Sequence[UnsavedFiles]]
 
     @classmethod
     def none(cls, service: Service) -> Observations:
         """Return the observations of a reader that has not been watching the service."""
-        return cls(0.0, SymptomLog(service.updated_at, is_backdated=True), lambda _: False, lambda _: False)
+        symptoms = SymptomLog(service.updated_at, is_backdated=True)
+        return cls(0.0, symptoms, lambda _: False, lambda _: False, lambda _: ())
 
 
 class ServiceContext:
@@ -76,7 +80,7 @@ class ServiceContext:
 
     def __init__(self, view: Callable[[], StoreView], service: Service, now: float, observations: Observations) -> None:
         self._view, self.service, self.now = view, service, now
-        self.since, self.symptoms, self._is_silent, self._is_failing_requests = observations
+        self.since, self.symptoms, self._is_silent, self._is_failing_requests, self._unsaved_files = observations
         self.stage = rollout_stage(service)
         self.is_job = service.spec.mode.kind.is_job
         self._is_gated = self.stage.is_gated
@@ -272,6 +276,9 @@ class ServiceContext:
 
     def _has_local_data(self, task: Task) -> bool:
         """Data counts even if the task may leave it behind on a down node, because a fault may end in a moment."""
+        unsaved = (files for files in self._unsaved_files(task.node_id) if files.task_id == task.id)
+        if any(files.unacknowledged(self.service.acknowledged_files) for files in unsaved):
+            return True
         affinity = placement_affinity(self._view(), task)
         here = (claim for claim in affinity.claims if claim.node_id == task.node_id)
         return bool(affinity.binding) or not all(claim.is_known_remote for claim in here)

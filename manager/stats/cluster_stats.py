@@ -23,6 +23,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.stats import NodeStats, ServiceStats, StatsPoint, TaskStats
 from swarmpy.model.stats_report import MAX_REPORT_BYTES, MIN_PERIOD_S, StatsReport, round_period_s
+from swarmpy.model.unsaved_files import UnsavedFiles
 
 log = structlog.get_logger()
 
@@ -109,6 +110,11 @@ class ClusterStats:
     def reports(self) -> dict[str, StatsReport]:
         """Return the nodes' current reports, by node id."""
         return {node_id: sample.report for node_id, sample in self.samples().items()}
+
+    def unsaved_files(self, node_id: str) -> Sequence[UnsavedFiles]:
+        """Return the data that a node's tasks have written outside their volumes, as far as it has reported that."""
+        report = self.reports().get(node_id)
+        return (report and report.unsaved_files) or ()
 
     def peer_faults(self) -> dict[str, FaultReport]:
         """Return each node's report of broken network paths to other nodes, by node id.

@@ -186,7 +186,9 @@ class PlannerHarness:
         service = self.service(service_id)
         if self._symptoms.updated_at != service.updated_at:
             self._symptoms = SymptomLog(service.updated_at)
-        seen = Observations(0.0, self._symptoms, self.silent_nodes.__contains__, lambda _: self.is_failing_requests)
+        seen = Observations(
+            0.0, self._symptoms, self.silent_nodes.__contains__, lambda _: self.is_failing_requests, lambda _: ()
+        )
         context = ServiceContext(lambda: self.tables, service, self.now, seen)
         slots = self.slots(service_id)
         progress = tracker_for(service, self.progress)

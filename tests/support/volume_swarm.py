@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from contextlib import asynccontextmanager
 
 from msgspec.structs import replace
@@ -104,7 +105,10 @@ async def three_nodes(level=features.LEVEL, defaults=Defaults.DOCKER):
         for node in list(store.view().all(NODES)):
             description = replace(node.description, hostname=node.id, resources=Resources(memory_bytes=100))
             await put(store, NODES, replace(node, description=description))
-        orchestrator = Orchestrator(store, clock=swarm.clock, random_bytes=random_source())
+        swarm.unsaved_files = defaultdict(tuple)  # by node, as the nodes report them
+        orchestrator = Orchestrator(
+            store, clock=swarm.clock, random_bytes=random_source(), unsaved_files=swarm.unsaved_files.__getitem__
+        )
         async with run_control_loops(orchestrator, swarm.scheduler, TaskReaper(store), swarm.recorder):
             yield swarm
 

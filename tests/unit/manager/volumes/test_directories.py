@@ -20,6 +20,7 @@ from swarmpy.model.host_programs import DISK, ProgramFault, ProgramUse
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState, UpdateOrder, VolumeAffinity
+from swarmpy.model.unsaved_files import UnsavedFiles
 from tests.support.cluster import TaskBehavior
 from tests.support.store import put
 from tests.support.volume_swarm import PER_SLOT, database, start_on_c, three_nodes
@@ -38,6 +39,13 @@ async def reporting_swarm(level=features.LEVEL, defaults=Defaults.SAFE):
 def member(name, *mounts, labels=None, **fields):
     """Return a service of the stack that its name starts with."""
     return replace(user(name, *mounts, **fields), labels={STACK_LABEL: name.partition("_")[0], **(labels or {})})
+
+
+async def stall_disk_of_c(swarm):
+    faults = (ProgramFault(DISK, "is stalled", (ProgramUse.DISK,)),)
+    row = swarm.store.view().get(NODES, "c")
+    await put(swarm.store, NODES, replace(row, description=replace(row.description, program_faults=faults)))
+    await swarm.settle()
 
 
 async def abandon(swarm, name):
@@ -89,10 +97,17 @@ async def test_a_stalled_disk_moves_no_task_away_from_its_directory_or_file(sour
     async with reporting_swarm() as swarm:
         await swarm.report_directories({source: source == LOCAL})
         await start_on_c(swarm, database(source))
-        faults = (ProgramFault(DISK, "is stalled", (ProgramUse.DISK,)),)
-        row = swarm.store.view().get(NODES, "c")
-        await put(swarm.store, NODES, replace(row, description=replace(row.description, program_faults=faults)))
-        await swarm.settle()
+        await stall_disk_of_c(swarm)
+        assert swarm.nodes() == [node]
+
+
+@pytest.mark.parametrize(("is_running", "node"), [(True, "c"), (False, "a")])
+async def test_a_stalled_disk_moves_no_task_away_from_a_database_outside_its_volumes(is_running, node):
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, database(REMOTE))
+        writer = swarm.newest().id if is_running else "an-earlier-task"
+        swarm.unsaved_files["c"] = (UnsavedFiles("db", writer, databases=("/app/app.db",)),)
+        await stall_disk_of_c(swarm)
         assert swarm.nodes() == [node]
 
 
