@@ -118,16 +118,23 @@ def _is_open(state: DeployState, name: str, found: ServiceResult) -> bool:
 
 
 def _takes_others_back(state: DeployState, name: str) -> bool:
-    """Return whether the failure of a job or a new service undoes the whole deploy.
+    """Return whether the failure of a job, a new service or one that took another's route undoes the whole deploy.
 
-    Such a service cannot roll itself back.
+    Such a service cannot roll itself back, or not without leaving the route unserved.
     """
     service = state.service(name)
     if service is None or not any(row.before is not None for row in state.staged.values() if row.name != name):
         return False
     if service.spec.mode.kind.is_job:
         return service.has_safe_defaults
-    return state.latest[name].kind is DeployEventKind.CREATED and not reason_to_stay(state, service)
+    is_new = state.latest[name].kind is DeployEventKind.CREATED
+    return (is_new or _has_taken_route(state, service)) and not reason_to_stay(state, service)
+
+
+def _has_taken_route(state: DeployState, service: Service) -> bool:
+    others = (row.before for row in state.staged.values() if row.name != service.name and row.before is not None)
+    held = {route.address for before in others for route in before.routes}
+    return service.has_safe_defaults and any(route.address in held for route in service.spec.routes)
 
 
 def _failed(state: DeployState, names: Sequence[str], message: str) -> StackDeploy:

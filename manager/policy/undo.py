@@ -19,6 +19,8 @@ def rerun_reason(view: StoreView, service: Service, before: ServiceSpec) -> str:
     """Return why restoring `before` would repeat work that runs once, such as an old migration; empty if not."""
     if service.spec.mode.kind.is_job:
         return "it is a job, which would run again" if before.mode.schedule is None else ""
+    if before.routes or any(port.publish and port.published for port in before.endpoint.ports):
+        return ""  # it was a server, even if its new version has exited
     is_repeated = has_run_once(view, service) and before.task != service.spec.task
     return "it runs once, and would run again" if is_repeated else ""
 

@@ -12,10 +12,11 @@ from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.deploy_run import DeployEventKind
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.rollout import DEFAULT_DEADLINE_S, RolloutPolicy
 from swarmpy.model.rollout_status import RolloutAction
+from swarmpy.model.run_once import with_restart_condition
 from swarmpy.model.spec import EndpointSpec, OmittedSettings, PortSpec, ServiceMode, UpdateConfig
-from swarmpy.model.states import FailureAction, ModeKind, TaskState
+from swarmpy.model.states import FailureAction, ModeKind, RestartCondition, TaskState
 from swarmpy.model.verdict import VerdictState
 from swarmpy.reasons import Reason
 from tests.sim.production.model import ADMIN
@@ -99,6 +100,32 @@ async def test_a_service_that_the_file_marks_as_a_one_off_may_finish(world):
     app, once = await deployed(world, worker(1)), worker(2, "-quits")
     marked = replace(once, spec=replace(once.spec, omitted=replace(once.spec.omitted, has_restart_policy=True)))
     assert (await app.deploy(marked)).result is SUCCEEDED
+
+
+@pytest.mark.parametrize("entry_point", [{"host": "app.example"}, {"port": 8081}])
+@scenario
+async def test_a_site_that_the_file_turns_into_a_one_off_is_rolled_back(world, entry_point):
+    app = await deployed(world, service("web", 1, **entry_point))
+    once = without_check(service("web", 2, fate="-quits", **entry_point))
+    spec = with_restart_condition(once.spec, RestartCondition.ON_FAILURE)
+    spec = replace(spec, omitted=replace(spec.omitted, has_restart_policy=True))
+    deploy = await app.deploy(replace(once, spec=spec))
+    assert (deploy.result, app.numbers) == (ROLLED_BACK, {"web": 1}), deploy.message
+    assert world.cluster.serving("app_web")
+
+
+@scenario
+async def test_a_route_returns_from_an_existing_service_that_does_not_serve_it(world):
+    def db(**fields):
+        return service("db", 1, fate="-deaf", volume="data", is_built=False, **fields)
+
+    app = await deployed(world, db(), service("web", 1, host="app.example"))
+    await app.start(db(host="app.example"), service("web", 1))
+    await world.cluster.wait(DEFAULT_DEADLINE_S / 2)  # a task that listens nowhere has until the deadline
+    deploy = await app.finish()
+    assert deploy.result is ROLLED_BACK, deploy.message
+    assert world.cluster.service("app_web").spec.routes and not world.cluster.service("app_db").spec.routes
+    assert world.cluster.serving("app_web")
 
 
 @scenario
