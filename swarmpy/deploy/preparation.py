@@ -13,7 +13,7 @@ from swarmpy.stack.convert import ConvertedStack
 from swarmpy.stack.permissions import drop_forbidden_privileges
 from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.protection import keep_protection
-from swarmpy.stack.removals import find_removals
+from swarmpy.stack.removals import find_removals, find_stopped
 from swarmpy.stack.volume_switch import check_no_switch
 from swarmpy.stack.warning_format import join_words
 
@@ -68,10 +68,12 @@ def keep_deployed_protection(
 def report_removals(
     listener: MessageListener, desired: Sequence[StackService], existing: Sequence[Service], *, prune: bool
 ) -> None:
-    """Warn about the routes, route restrictions, published ports and backups that a deploy removes."""
-    deployed = [service.spec for service in existing]
-    for removal in find_removals(deployed, [service.spec for service in desired], prune=prune):
+    """Warn about the routes, route restrictions, published ports, backups and last replicas that a deploy removes."""
+    deployed, specs = [service.spec for service in existing], [service.spec for service in desired]
+    for removal in find_removals(deployed, specs, prune=prune):
         listener.warn(f"Warning: this deploy removes {removal}")
+    if stopped := find_stopped(deployed, specs):
+        listener.warn(f"Warning: this deploy stops {join_words(stopped)}, since the file asks for 0 replicas")
 
 
 async def check_volumes(client: Client, name: str, desired: ConvertedStack, existing: Sequence[Service]) -> None:

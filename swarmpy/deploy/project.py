@@ -65,6 +65,8 @@ async def load_project(
     loaded = await listener.console.run_blocking(read)
     if not files:
         _check_unread_files(listener, cwd, names[0], _listed_files(loaded.variables))
+    if not env_files:
+        _check_unread_env_files(listener, loaded.directory, cwd, environ)
     return loaded, source
 
 
@@ -90,6 +92,7 @@ async def convert_project(
         shell=environ,
         variable_warnings=loaded.variable_warnings,
         build=build,
+        fallbacks=loaded.fallbacks,
     )
     found = await listener.console.run_blocking(run)
     for warning in found.remarks:
@@ -140,6 +143,14 @@ def _check_unread_files(listener: MessageListener, cwd: Path, name: str, listed:
         listener.warn(f"Warning: using only {name}: to read all of COMPOSE_FILE, add {_file_options(listed)}")
     elif not listed and (override := next((path for path in OVERRIDE_FILES if not is_missing(cwd / path)), None)):
         listener.warn(f"Note: {override} is not read: to include it, add {_file_options([name, override])}")
+
+
+def _check_unread_env_files(listener: MessageListener, directory: Path, cwd: Path, environ: Mapping[str, str]) -> None:
+    """Warn if Compose would take its variables from other files than the project's `.env`."""
+    listed = [name for name in environ.get("COMPOSE_ENV_FILES", "").split(",") if name]
+    if any(os.path.realpath(cwd / name) != os.path.realpath(directory / ".env") for name in listed):
+        flags = " ".join(f"--env-file {shlex.quote(name)}" for name in listed)
+        listener.warn(f"Warning: COMPOSE_ENV_FILES is ignored: to read its files in place of .env, add `{flags}`")
 
 
 def _file_options(names: Sequence[str]) -> str:

@@ -104,6 +104,7 @@ def convert(
     shell: Mapping[str, str] | None = None,
     build: bool = False,
     variable_warnings: Mapping[str, StackDiagnostic] | None = None,
+    fallbacks: Mapping[str, str] | None = None,
 ) -> ConvertedStack:
     """Convert a merged Compose document to the specs of the stack named `stack`.
 
@@ -116,6 +117,7 @@ def convert(
         shell: the caller's environment, if `environ` also holds the variables of `.env`.
         build: the images will be built, so errors in `build` sections count.
         variable_warnings: for each variable name, a warning to report if that variable is used.
+        fallbacks: values for the unset variables that a service inherits, or that its env files use without a default.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
@@ -138,6 +140,7 @@ def convert(
         *(stack, directory, environ, runtime, networks, parse_stack_volumes(document, stack, diagnostics), data),
         frozenset(services),
         shell=environ if shell is None else shell,
+        fallbacks=fallbacks or {},
     )
     converted = [_convert_service(name, node, context, diagnostics) for name, node in services.items()]
     converted = validate_dependencies(with_link_aliases(converted, services, diagnostics), services, diagnostics)
@@ -147,9 +150,8 @@ def convert(
     attached_networks = used_networks(spanning, (s.spec.task.networks for s in converted))
     ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
     required_data, remarks = _required_data(data, specs.values()), format_warnings(diagnostics.warnings)
-    return ConvertedStack(
-        converted, attached_networks, required_data, remarks, ambiguous, group_builds(stack, builds, converted)
-    )
+    images = group_builds(stack, builds, converted)
+    return ConvertedStack(converted, attached_networks, required_data, remarks, ambiguous, images)
 
 
 def check_stack_name(stack: str) -> None:

@@ -1,4 +1,4 @@
-"""The routes, route restrictions, published ports and backups that a deploy takes away. Pure."""
+"""The routes, route restrictions, published ports, backups and replicas that a deploy takes away. Pure."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from swarmpy.model.restrictions import RESTRICTIONS
 from swarmpy.model.route import RouteSpec
 from swarmpy.model.spec import PortSpec, ServiceSpec
-from swarmpy.model.states import enum_name
+from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.stack.diagnostics import StackDiagnostic
 from swarmpy.stack.warning_format import join_words
 
@@ -45,12 +45,22 @@ def find_removals(deployed: Sequence[ServiceSpec], desired: Sequence[ServiceSpec
     return found
 
 
+def find_stopped(deployed: Sequence[ServiceSpec], desired: Sequence[ServiceSpec]) -> list[str]:
+    """Return the names of the services that go from some replicas to none."""
+    running = {spec.name for spec in deployed if not _has_no_replicas(spec)}
+    return sorted(spec.name for spec in desired if spec.name in running and _has_no_replicas(spec))
+
+
 def refuse_removals(misplaced: Sequence[StackDiagnostic], removals: Sequence[Removal]) -> Iterator[StackDiagnostic]:
     """Yield an error for each misplaced `x-swarmpy` key, if the deploy removes a setting that such a key can hold."""
     if lost := [str(removal._replace(ports=())) for removal in removals if removal.settings]:
         for key in misplaced:
             message = f"{key.message}. Without it, this deploy would remove {'; '.join(lost)}"
             yield replace(key, message=f"{message}; if you want that, delete the key", is_remark=False)
+
+
+def _has_no_replicas(spec: ServiceSpec) -> bool:
+    return spec.mode.kind is ModeKind.REPLICATED and not spec.mode.replicas and not spec.follows_load
 
 
 def _lost_routes(spec: ServiceSpec, remaining: Mapping[str, RouteSpec]) -> Iterator[str]:

@@ -281,6 +281,8 @@ def _unknown_key_hint(name: str, value: YamlNode, keys: Keys, path: str) -> str:
     ]
     if not path and kinds:
         return f"; {name} belongs to one of the {' or '.join(kinds)}: indent it further"
+    if path in ("x-swarmpy", "services.x-swarmpy") and ("x-swarmpy",) in _valid_parents(name, _SERVICE):
+        return "; indent x-swarmpy further, to the level of a service's image"
     if path.startswith("services.") and path.count(".") == 1 and is_bare_service(name, value):
         return f": indent a service at the same level as {path.removeprefix('services.')}"
     if path.startswith("services.") and (parents := list(_valid_parents(name, _SERVICE))):

@@ -172,12 +172,15 @@ class ParsedEnvFile(NamedTuple):
 
 
 def read_service_variables(
-    path: Path, known: Mapping[str, str], budget: YamlExpansionBudget | None = None
+    path: Path,
+    known: Mapping[str, str],
+    budget: YamlExpansionBudget | None = None,
+    fallbacks: Mapping[str, str] | None = None,
 ) -> ParsedEnvFile:
     """Parse a service's `env_file`, tolerating the unquoted style used with `docker stack deploy`.
 
     A value that Compose cannot parse or that refers to an unset variable, such as a password with `$`, is kept
-    verbatim.
+    verbatim. For `fallbacks`, see `interpolate`.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if the file cannot be read or a line is invalid.
@@ -190,7 +193,7 @@ def read_service_variables(
         if match is not None and not match["given"]:
             found.update({key: known[key] for key in (match["name"],) if key in known})
             continue
-        value = None if match is None else _complete_value(match, variables, budget)
+        value = None if match is None else _complete_value(match, variables, budget, fallbacks)
         if match is not None and value is not None:
             name = match["name"]
             if value != raw_value:
@@ -203,11 +206,13 @@ def read_service_variables(
     return ParsedEnvFile(found, tuple(others), others)
 
 
-def _complete_value(match: re.Match[str], variables: Mapping[str, str], budget: YamlExpansionBudget) -> str | None:
+def _complete_value(
+    match: re.Match[str], variables: Mapping[str, str], budget: YamlExpansionBudget, fallbacks: Mapping[str, str] | None
+) -> str | None:
     """Return an entry's interpolated value, or None if it refers to an unset variable or is malformed."""
     missing: list[str] = []
     try:
-        value = parse_value(match, variables, missing.append, budget)
+        value = parse_value(match, variables, missing.append, budget, fallbacks)
     except LimitError:
         raise
     except SwarmError:
@@ -243,11 +248,15 @@ def _syntax_error(path: Path, number: int) -> SwarmError:
 
 
 def parse_value(
-    match: re.Match[str], variables: Mapping[str, str], missing: MissingVariableCallback, budget: YamlExpansionBudget
+    match: re.Match[str],
+    variables: Mapping[str, str],
+    missing: MissingVariableCallback,
+    budget: YamlExpansionBudget,
+    fallbacks: Mapping[str, str] | None = None,
 ) -> str:
     if match["single"] is not None:
         return match["single"].replace("\\'", "'")
     if match["double"] is None:
-        return interpolate(match["plain"].strip(), variables, missing=missing, budget=budget)
+        return interpolate(match["plain"].strip(), variables, missing=missing, budget=budget, fallbacks=fallbacks)
     text = _ESCAPE.sub(lambda escape: _ESCAPED.get(escape[1], escape[0]), match["double"])
-    return interpolate(text, variables, missing=missing, budget=budget)
+    return interpolate(text, variables, missing=missing, budget=budget, fallbacks=fallbacks)

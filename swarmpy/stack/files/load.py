@@ -15,6 +15,7 @@ from swarmpy.stack.diagnostics import StackDiagnostic
 from swarmpy.stack.files.dotenv import chain_variables, read_dot_env, read_variables
 from swarmpy.stack.files.extends import resolve_extends
 from swarmpy.stack.files.include import IncludeEntry, parse_includes, with_included, without_include
+from swarmpy.stack.files.inherited import is_inherited
 from swarmpy.stack.files.interpolate import (
     MissingVariableCallback,
     escape_stray_dollars,
@@ -41,7 +42,8 @@ class LoadedStack:
     file replaced, as Compose would have merged it. `variable_warnings` holds, by variable, the warnings about `.env`
     values that are not reported yet, because no interpolation has used the variable. `misplaced_keys` repeats the
     warnings in `found` that are about a misplaced or misspelled `x-swarmpy`. If the files refer to an unset
-    `COMPOSE_PROJECT_NAME`, `without_project_name` is what they give when it expands to an empty string.
+    `COMPOSE_PROJECT_NAME`, `without_project_name` is what they give when it expands to an empty string. `fallbacks`
+    has its value if the conversion of a service's environment needs it.
     """
 
     document: YamlNode
@@ -52,6 +54,7 @@ class LoadedStack:
     variable_warnings: Mapping[str, StackDiagnostic] = field(default_factory=dict)
     misplaced_keys: tuple[StackDiagnostic, ...] = ()
     without_project_name: LoadedStack | None = None
+    fallbacks: Mapping[str, str] = field(default_factory=dict)
 
 
 def load(
@@ -98,7 +101,10 @@ def load(
         details = (merged.compose_volumes, reader.dotenv_warnings, misplaced)
         return LoadedStack(document, directory, variables, found, *details), reader.may_use_fallbacks
 
-    loaded, may_use_name = load_with({PROJECT_NAME_VARIABLE: project_name} if project_name else {})
+    name = {PROJECT_NAME_VARIABLE: project_name} if project_name else {}
+    loaded, may_use_name = load_with(name)
+    if name.keys() - loaded.variables.keys() and is_inherited(PROJECT_NAME_VARIABLE, loaded.document, directory):
+        loaded, may_use_name = replace(loaded, fallbacks=name), True
     if not may_use_name:
         return loaded
     try:

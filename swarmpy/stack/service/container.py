@@ -44,7 +44,7 @@ class StackConversionContext:
     """State shared by all services of a stack during conversion.
 
     `shell` is the part of `environ` that does not come from `.env`. `docker_env` collects, by service path, the
-    environment values that the Docker CLI would parse differently.
+    environment values that the Docker CLI would parse differently. For `fallbacks`, see `convert`.
     """
 
     stack: str
@@ -57,6 +57,7 @@ class StackConversionContext:
     services: frozenset[str] = frozenset()
     budget: YamlExpansionBudget = field(default_factory=YamlExpansionBudget)
     shell: Mapping[str, str] = field(default_factory=dict)
+    fallbacks: Mapping[str, str] = field(default_factory=dict)
     docker_env: dict[str, dict[str, str]] = field(default_factory=dict)
 
 
@@ -172,7 +173,7 @@ def _parse_environment(
     docker_env = context.docker_env.setdefault(path, {})
 
     def read(file: Path, known: Mapping[str, str]) -> Mapping[str, str]:
-        found = read_service_variables(file, known, context.budget)
+        found = read_service_variables(file, known, context.budget, context.fallbacks)
         if others := [name for name in found.others if name not in explicit]:
             docker_env.update((name, found.verbatim[name]) for name in others)
             message = (
@@ -192,7 +193,8 @@ def _parse_environment(
             name, colon, value = entry.partition("=")[0].partition(": ")
             reason = f"write {name}={value}" if colon and "=" not in entry else "a variable name cannot contain spaces"
             diagnostics.warn(node, f"{path}.environment", f'ignores "{name}{colon}{value}": {reason}')
-        return parse_env((entry for entry in given if entry not in spaced), context.environ, keep_unset=True)
+        inherited = chain_variables(context.environ, context.fallbacks)
+        return parse_env((entry for entry in given if entry not in spaced), inherited, keep_unset=True)
 
     own = diagnostics.read(keys, "environment", path, entries) or ()
     explicit = {entry.partition("=")[0] for entry in own}

@@ -124,3 +124,20 @@ async def test_a_deploy_and_its_plan_name_what_is_removed(project, before, after
     for output in (plan.err, (await project.deploy(f"{flags} shop")).err):
         lines = [line for line in output.splitlines() if "this deploy removes" in line]
         assert lines == ([f"Warning: this deploy removes {removed}"] if removed else [])
+
+
+async def test_a_deploy_and_its_plan_name_a_service_that_loses_all_replicas(project):
+    project.write(ROUTED)
+    await project.deploy()
+    project.write(ROUTED.replace("replicas: 1", "replicas: 0"))
+    warning = "Warning: this deploy stops shop_web, since the file asks for 0 replicas"
+    assert warning in (await project.run("stack plan --resolve-image never shop", status=2)).err
+    assert warning in (await project.deploy()).err
+    assert "Warning" not in (await project.deploy()).err
+
+
+@pytest.mark.parametrize("indent", ["", "  "])
+async def test_a_key_that_is_not_indented_enough_is_sent_below_its_service(project, indent):
+    project.write(ROUTED.replace("    x-swarmpy", f"{indent}x-swarmpy"))
+    error = (await project.deploy(status=1)).err
+    assert "routes is not a key of a Compose file; indent x-swarmpy further, to the level of a service's image" in error

@@ -112,3 +112,40 @@ async def test_config_leaves_the_project_name_to_the_deploy(project):
     project.write(done.out)
     await project.deploy()
     assert env_of(project) == {"NAME=app-shop", "shop_OTHER=default"}
+
+
+@pytest.mark.parametrize(
+    ("keys", "env"),
+    [
+        ("env_file: app.env", {"A=shop-a", "B=b"}),
+        ("env_file: [{path: app.env}, {path: gone.env, required: false}]", {"A=shop-a", "B=b"}),
+        ("environment: [COMPOSE_PROJECT_NAME]", {"COMPOSE_PROJECT_NAME=shop"}),
+        ("environment: {COMPOSE_PROJECT_NAME: }", {"COMPOSE_PROJECT_NAME=shop"}),
+    ],
+)
+async def test_a_services_environment_inherits_the_project_name(project, keys, env):
+    project.write("A=${COMPOSE_PROJECT_NAME}-a\nB=${COMPOSE_PROJECT_NAME:-b}", "app.env")
+    project.write(f"services: {{web: {{image: web, {keys}}}}}")
+    await project.deploy()
+    assert env_of(project) == env
+    project.write((await project.run("stack config")).out)
+    assert "shop_web is up to date" in (await project.deploy()).out
+
+
+async def test_a_service_that_was_deployed_without_the_project_name_in_its_env_file_does_not_change(project):
+    project.write("A=${COMPOSE_PROJECT_NAME}-a", "app.env")
+    project.write("services: {web: {image: web, env_file: [{path: app.env, format: raw}]}}")
+    await project.deploy()
+    project.write("services: {web: {image: web, env_file: app.env}}")
+    assert "would change service shop_web" in (await project.deploy()).err
+    assert env_of(project) == {"A=${COMPOSE_PROJECT_NAME}-a"}
+
+
+async def test_the_env_files_that_compose_would_read_are_named(project):
+    project.write(NAMED)
+    project.write("A=1", "prod.env")
+    project.shell.environ["COMPOSE_ENV_FILES"] = ".env,prod.env"
+    assert "add `--env-file .env --env-file prod.env`" in (await project.deploy()).err
+    assert "COMPOSE_ENV_FILES" not in (await project.deploy("--env-file prod.env shop")).err
+    project.shell.environ["COMPOSE_ENV_FILES"] = "./.env"
+    assert "COMPOSE_ENV_FILES" not in (await project.deploy()).err
