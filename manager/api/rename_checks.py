@@ -13,11 +13,14 @@ from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.hidden_data import hidden_data_problems
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model import renames
+from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.model import features, renames
 from swarmpy.model.access import Role
+from swarmpy.model.engines import database_mounts
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import MountType
+from swarmpy.model.update_defaults import is_database
 
 SAME_DEPLOY_S: Final = 10.0
 """Docker's CLI sends a stack's services one by one. Services created this recently count as part of the same deploy."""
@@ -53,10 +56,10 @@ def rename_conflicts(
         and spec.task.container.mounts
         and cluster_spec(view).has_safe_defaults
     ):
-        yield from (Problem(_PATH, message) for message in _second_writers(spec, others))
+        yield from (Problem(_PATH, message) for message in _second_writers(view, spec, others))
 
 
-def _second_writers(spec: ServiceSpec, others: Iterable[Service]) -> Iterator[str]:
+def _second_writers(view: StoreView, spec: ServiceSpec, others: Iterable[Service]) -> Iterator[str]:
     caller = current_caller()
     # Compare only with stacks that the caller may deploy. Otherwise the error would let the caller confirm a guess
     # about another stack's environment variables.
@@ -69,3 +72,20 @@ def _second_writers(spec: ServiceSpec, others: Iterable[Service]) -> Iterator[st
                 f"{spec.name} would be a second writer of volume {volume}, beside {other.name}, which has the same "
                 f"image and settings: {fix}; if both are meant to run, tell them apart with an environment variable"
             )
+        elif (volume := _database_volume(other.spec, spec)) and cluster_level(view) >= features.LOCAL_DIRECTORIES:
+            yield (
+                f"{spec.name} would be a second database server on volume {volume}, beside {other.name}, and could "
+                "corrupt its data: give the volume another `name`; if the two run on different nodes, set "
+                "`x-swarmpy.volume_affinity: require`"
+            )
+
+
+def _database_volume(old: ServiceSpec, new: ServiceSpec) -> str:
+    """Return the volume in which two stacks would run one kind of database server, whatever their variables; or ""."""
+    if old.labels.get(STACK_LABEL) == new.labels[STACK_LABEL] or new.task.placement.volume_affinity:
+        return ""
+    if not (is_database(old) and is_database(new) and renames.has_same_image(old, new)):
+        return ""
+    data = [mount for mount in database_mounts(old) if mount.type is MountType.VOLUME]
+    shared = (mount for mount in renames.contested_mounts(old, new) if mount in data)
+    return next((mount.source for mount in shared if renames.is_taken_over(mount, old, new, is_same_file=False)), "")

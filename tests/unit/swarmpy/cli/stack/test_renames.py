@@ -224,6 +224,21 @@ async def test_a_renamed_stack_is_told_where_its_data_is(project):
     assert "renamed" not in (await project.deploy("store")).err
 
 
+async def test_another_stack_cannot_start_a_second_database_server_on_a_volume(project):
+    postgres = "image: 'postgres:17', volumes: [data:/var/lib/postgresql/data]"
+    await deploy_with_data(project, db=f"{postgres}, environment: [POSTGRES_PASSWORD=a]")
+    other = f"{postgres}, environment: [POSTGRES_PASSWORD=b]"
+    write(project, "data: {name: shop_data}", db=other)
+    assert "second database server on volume shop_data, beside shop_db" in await refusal(project, "staging")
+    for volumes, keys in (
+        ("data: {}", other),
+        ("data: {name: shop_data}", f"{other}, x-swarmpy: {{volume_affinity: require}}"),
+        ("data: {name: shop_data}", f"{other}, command: [du, /var/lib/postgresql/data]"),
+    ):
+        write(project, volumes, db=keys)
+        await project.run("stack plan --resolve-image never staging", status=2)
+
+
 async def test_an_unrelated_stack_is_not_told_to_remove_another(project):
     await deploy_with_data(project)
     assert "remove" not in (await project.run("stack plan --resolve-image never staging", status=2)).err
