@@ -456,7 +456,7 @@ class Manager:
                 store, self._raft, clock, partial(self._pinger.find_failures, on_mesh=True)
             ),
             AuxiliaryLoop.MOVE_NOTICES: lambda: MoveAnnouncer(store, clock, identity, dispatcher.connected_nodes),
-            AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls),
+            AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls, dispatcher.is_silent),
             AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
             AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
             # The gRPC servers keep references to the following loops, so every term reuses the same objects. Each

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
@@ -34,15 +34,25 @@ from swarmpy.model.backup import BackupStatus, BackupWork, SavedBackup
 from swarmpy.security.recovery_key import repository_access
 
 MAX_ERROR_LENGTH: Final = 1000
+MAX_NODE_WAIT_S: Final = 20.0
+"""How long a new leader's scheduled jobs wait for its nodes to connect."""
+_NODE_POLL_INTERVAL_S: Final = 0.5
 _MIN_CHECK_INTERVAL_S: Final = 0.1
 _log: Final = structlog.get_logger()
 
 
 class BackupRunner:
-    """Keeps a status for everything that is backed up, and runs the backups and trial restores that are due."""
+    """Keeps a status for everything that is backed up, and runs the backups and trial restores that are due.
 
-    def __init__(self, store: Store, clock: Clock, calls: BackupCalls) -> None:
-        self._store, self._clock, self._calls = store, clock, calls
+    Args:
+        is_silent: returns whether a node, given its id, has no live session with this leader.
+    """
+
+    def __init__(
+        self, store: Store, clock: Clock, calls: BackupCalls, is_silent: Callable[[str], bool] = lambda _: False
+    ) -> None:
+        self._store, self._clock, self._calls, self._is_silent = store, clock, calls, is_silent
+        self._awaits_nodes, self._started_s = True, clock.monotonic()
         self._owners = OwnerChecks(store, clock, calls)
         self._running: dict[asyncio.Task[None], plan.Job] = {}
         # The tasks that this loop has cancelled. `Task.cancelling()` cannot be used instead: before Python 3.13, a
@@ -67,11 +77,23 @@ class BackupRunner:
             for task, job in self._running.items():
                 if plan.is_obsolete(view, job, covered, self._clock.now()):
                     self._stop(task)
+            self._awaits_nodes = self._awaits_nodes and self._may_lack_a_node(view)
             for job in plan.jobs_to_start(view, covered, list(self._running.values()), self._clock.now()):
+                if self._awaits_nodes and not plan.is_requested(view, job):
+                    continue
                 task = group.create_task(self._run_job(job))
                 self._running[task] = job
                 task.add_done_callback(self._forget)
-            await race(watch.wait(), self._wait_for_job_end(), self._clock.sleep(WALL_POLL_INTERVAL_S))
+            interval_s = _NODE_POLL_INTERVAL_S if self._awaits_nodes else WALL_POLL_INTERVAL_S
+            await race(watch.wait(), self._wait_for_job_end(), self._clock.sleep(interval_s))
+
+    def _may_lack_a_node(self, view: StoreView) -> bool:
+        """Return whether a node may yet connect to this new leader, and halt the swarm by reporting newer state.
+
+        Every job of a restored manager is overdue. Its old state and volumes would become the latest backups.
+        """
+        is_early = self._clock.monotonic() - self._started_s < MAX_NODE_WAIT_S
+        return is_early and any(not node.is_down and self._is_silent(node.id) for node in view.all(NODES))
 
     async def _give_way(self, watch: Watch) -> None:
         """Stop a job as soon as its node is restarted or another replica of its service is missing.

@@ -244,10 +244,14 @@ def _is_slow_dump(view: StoreView, job: Job, now: float) -> bool:
     return status is not None and 0 < status.backup.running_since <= now - SLOW_DUMP_S
 
 
+def is_requested(view: StoreView, job: Job) -> bool:
+    return any(_status(view, subject).work(job.work).is_requested for subject in job.covered)
+
+
 def _rank(view: StoreView, job: Job) -> tuple[bool, bool, float]:
     works = [_status(view, subject).work(job.work) for subject in job.covered]
     return (
-        not any(work.is_requested for work in works),
+        not is_requested(view, job),
         job.work is BackupWork.TRIAL,
         min(work.next_at for work in works),
     )

@@ -11,7 +11,8 @@ from swarmpy.api.v1 import backups_pb2
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.alerts.backups import backup_issues
-from swarmpy.manager.backups.plan import FIRST_RETRY_S, OVERDUE_AFTER_S
+from swarmpy.manager.backups.loop import MAX_NODE_WAIT_S, BackupRunner
+from swarmpy.manager.backups.plan import FIRST_RETRY_S, OVERDUE_AFTER_S, with_work
 from swarmpy.manager.backups.restore_source import LATER_DELAYS_S
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES
 from swarmpy.model.access import Grant, Role
@@ -27,6 +28,7 @@ from swarmpy.security.recovery_key import new_recovery_key
 from tests.sim.production.model import ADMIN, DATABASE, OPERATOR, QUORUM
 from tests.sim.test_transfers import DATA, World
 from tests.sim.test_transfers import scenario as transfer_scenario
+from tests.support.store import put
 
 ACCESS = TargetAccess(
     url="s3://host/a",
@@ -433,3 +435,25 @@ async def test_a_host_is_recognized_by_a_volume_that_no_other_node_has_had(world
         await world.cluster.call_restores(ADMIN, "AdoptData", node_id=world.other)
         await world.until(lambda: world.nodes_of(DATABASE) == [world.other])
         assert world.disks.contents[world.other, DATA][0] == -7
+
+
+@pytest.mark.parametrize("ending", ["the node connects", "the wait ends", "a user asks"])
+@scenario
+async def test_a_new_leader_starts_no_scheduled_backup_before_the_nodes_could_report_newer_state(world, ending):
+    cluster, silent = world.cluster, {"w1"}
+    await world.add_target()
+    await world.until(lambda: world.target.points[""])
+    await cluster.wait(10)
+    await cluster.stop_leader()
+    (status,) = cluster.store.view().all(BACKUPS)
+    await put(cluster.store, BACKUPS, with_work(status, BackupWork.BACKUP, next_at=cluster.clock.now()))
+    cluster.start_client(BackupRunner(cluster.store, cluster.clock, world.target, silent.__contains__).run())
+    await cluster.wait(MAX_NODE_WAIT_S / 4)
+    assert len(world.target.points[""]) == 1
+
+    if ending == "the node connects":
+        silent.clear()
+    elif ending == "a user asks":
+        await put(cluster.store, BACKUPS, with_work(world.status(status.id), BackupWork.BACKUP, requested=1))
+    await cluster.wait(MAX_NODE_WAIT_S if ending == "the wait ends" else MAX_NODE_WAIT_S / 4)
+    assert len(world.target.points[""]) == 2
