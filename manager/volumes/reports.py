@@ -51,8 +51,9 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     """
     if claim.is_unchecked and not any(_is_yet_to_report(node, reports) for node in view.all(NODES)):
         claim = replace(claim, is_unchecked=False)
-    report = reports.get(claim.node_id)
-    if report is None or (claim.is_outdated and claim.has_data):
+    if claim.is_outdated and claim.has_data:
+        return _with_newer_holder(view, claim, reports)
+    if (report := reports.get(claim.node_id)) is None:
         return claim
     if claim.is_directory:
         is_local = report.directories.get(claim.source, claim.is_local)
@@ -95,6 +96,18 @@ def rejoined_host(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Vol
 def depends_on_other_nodes(view: StoreView, claim: VolumeClaim) -> bool:
     """Return whether a claim can be changed by the report of a node other than the claim's node."""
     return claim.is_missing or claim.is_unchecked or is_away(view, claim.node_id) or _is_from_snapshot(view, claim)
+
+
+def _with_newer_holder(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> VolumeClaim:
+    """Return an outdated claim, with the best other copy if the node with the newer one is not in the swarm.
+
+    A node that had joined after the accepted state has to join again, and then has another id.
+    """
+    other = claim.other_copy
+    if claim.copy is None or (other is not None and other.is_newer and view.get(NODES, other.node_id) is not None):
+        return claim
+    others = {node_id: report for node_id, report in reports.items() if node_id != claim.node_id}
+    return replace(claim, other_copy=_other_copy(view, claim, claim.copy, others) or other)
 
 
 def _is_yet_to_report(node: Node, reports: Mapping[str, VolumeReport]) -> bool:

@@ -15,6 +15,7 @@ from swarmpy.manager.dispatcher.endpoints import service_endpoint
 from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.manager.transfers.existing_copies import use_copy
+from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup import BackupPoint, BackupStatus
@@ -244,6 +245,18 @@ async def test_restored_swarm_waits_for_all_nodes_and_refuses_a_copy_that_one_ha
         assert bool(swarm.nodes()) == starts
         await swarm.report_copies("b")
         assert bool(swarm.nodes()) == starts, "the loss of the later copy does not make the earlier one current"
+
+
+async def test_newer_copy_is_offered_once_a_node_that_the_accepted_state_lacks_has_joined_again():
+    async with stopped_database() as swarm:
+        await swarm.store.update(lambda tx: transitions.mark_outdated(tx, only_claim(swarm), "former id of c"))
+        await swarm.deploy(database())
+        await swarm.report_copies("a", db=replace(DATA, used_at=50.0))
+        await swarm.report_copies("b", db=VolumeCopy(created_at=5.0, used_at=6.0, used_by="db/1"))
+        await swarm.report_copies("c", db=VolumeCopy(created_at=30.0, used_at=40.0, used_by="db/1"))
+        assert swarm.nodes() == []
+        remedy = issues(swarm)[0].remedies[0]
+        assert (remedy.command, remedy.gives_up_data) == (("volume", "adopt", "--node", "c", "db"), False)
 
 
 async def test_earlier_copy_is_not_newer_than_a_restored_one_that_was_lost_before_its_first_use():
