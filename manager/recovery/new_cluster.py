@@ -89,7 +89,7 @@ def force_new_cluster(
     own = _sole_manager_row(state.rows(NODES).get(founder.node_id), founder, member_id, now_s)
     revision = state.revision + 1
     workers = [node for node in nodes if not node.manager and node.id != founder.node_id]
-    recovered_at = now_s if founder.feature_level >= features.BACKUP_OWNERS else 0.0
+    recovered_at = _recovery_time(cluster, now_s) if founder.feature_level >= features.BACKUP_OWNERS else 0.0
     targets = (
         inherited_target(target, cluster) if recovered_at else target for target in state.rows(BACKUP_TARGETS).all()
     )
@@ -138,6 +138,11 @@ def restored_rows(view: StoreView) -> Iterator[tuple[Table[Any], str, Any]]:
         yield from ((SERVICES, loader.id, None) for loader in loaders)
         ended = msgspec.structs.replace(transfer, step=TransferStep.ENDED, error=error, message="")
         yield VOLUME_TRANSFERS, transfer.id, ended
+
+
+def _recovery_time(cluster: Cluster, now_s: float) -> float:
+    """Return a time that voids the nodes' marks of this state, even if the clock is behind the previous recovery."""
+    return now_s if now_s >= cluster.recovered_at else cluster.recovered_at + 1.0
 
 
 def _protect_data(state: StoreState, revision: int) -> Iterator[codec.EncodedChange]:

@@ -195,6 +195,19 @@ def test_entries_of_the_old_group_are_not_applied_after_recovery(directory: Path
     assert source.state.apply(source.index + 1, entries[3]) is None, "it was built on another state"
 
 
+async def test_recovery_is_later_than_the_previous_one_even_if_the_clock_is_behind(directory: Path) -> None:
+    log, before = FakeProposer(), msgspec.structs.replace(CLUSTER, recovered_at=NOW_S + 3600)
+    async with running_store(log) as store:
+        await put(store, CLUSTERS, before)
+        await put(store, NODES, manager(1))
+    write_log(directory, LogMetadata("cluster1", 1), log.log, committed=len(log.log))
+    give(directory, FORCE)
+    run(directory)
+    (cluster,) = opened(directory)[0].state.rows(CLUSTERS).all()
+    assert cluster.recovered_at > before.recovered_at, "the nodes' marks would halt the recovered swarm"
+    assert cluster.identity != before.identity
+
+
 def test_snapshot_file_is_restored_on_a_new_node(directory: Path, snapshot: bytes) -> None:
     (directory / STATE_FILE).write_bytes(snapshot)
     give(directory, RESTORE)
