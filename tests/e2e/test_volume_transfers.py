@@ -24,7 +24,7 @@ services:
   db:
     image: {image}
     command: [sh, -c, "{writer}"]
-    volumes: ["rows:/d", "{acknowledged}:/acknowledged"]
+    volumes: ["rows:/d", "{acknowledged}:/acknowledged/rows"]
     deploy: {{placement: {{constraints: [node.role==worker]}}, update_config: {{monitor: 1ms}}}}
 volumes: {{rows: {{}}}}
 """
@@ -64,10 +64,11 @@ def describe(data: Path) -> dict[str, object]:
 
 async def deploy(swarm, tmp_path: Path):
     """Deploy the writer, and return its node and the other worker."""
-    (stack := tmp_path / "stack.yml").write_text(STACK.format(image=IMAGE, writer=WRITER, acknowledged=tmp_path))
+    (acknowledged := tmp_path / "rows").touch()  # a single file, because a directory would hold the replica
+    (stack := tmp_path / "stack.yml").write_text(STACK.format(image=IMAGE, writer=WRITER, acknowledged=acknowledged))
     await swarm.manager.cli("stack", "deploy", "--resolve-image", "never", "-c", str(stack), "shop")
     home = await current_node(swarm)
-    await swarm.until((tmp_path / "rows").exists, what="the task writes")
+    await swarm.until(acknowledged.read_text, what="the task writes")
     return home, next(node for node in swarm.workers if node is not home)
 
 
