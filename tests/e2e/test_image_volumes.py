@@ -154,7 +154,8 @@ async def test_build_that_changes_what_its_entrypoint_has_copied_is_reported(pro
 async def test_volume_that_was_mounted_at_the_wrong_path_does_not_replace_the_data(project):
     await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db']")
     refused = await project.deploy(1, ["/db/data"], keys="volumes: ['named:/db/data']", status=1)
-    assert f"give the volume `name: {project.stack}_app-data-" in refused.err
+    assert "to keep the data, write `- app-data-" in refused.err
+    assert f"{{name: {project.stack}_app-data-" in refused.err
 
 
 async def test_named_volume_is_reported_but_never_refilled(project):

@@ -135,8 +135,12 @@ async def test_a_mistyped_image_and_other_slips_name_their_fix(tmp_path: Path) -
                 "deploy": timing,
             }
             file = json.dumps({"services": {"db": service}, "volumes": {"data": {}}})
-            failure = await user("stack", "deploy", "-c", "-", "shop", stdin=file, status=1)
-            assert "correct the image" in failure and "keeps failing" not in failure, failure
+            assert "check the name and the tag" in await user(
+                "stack", "deploy", "-c", "-", "shop", stdin=file, status=1
+            )
+            failure = await user("stack", "deploy", "--resolve-image", "never", "-c", "-", "shop", stdin=file, status=1)
+            assert "(manifest unknown): check the name and the tag" in failure
+            assert "keeps failing" not in failure and "service logs" not in failure, failure
 
             push(registry.url, "db", "1", busybox_image())
             await user("stack", "deploy", "-c", "-", "shop", stdin=file)

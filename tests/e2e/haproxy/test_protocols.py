@@ -112,7 +112,7 @@ async def test_a_quiet_grpc_stream_outlasts_the_client_timeout(monkeypatch, has_
     monkeypatch.setattr(config, "CLIENT_TIMEOUT_S", 1)
     if has_branches_of_2_8:
         text = config._CONFIG_TEMPLATE.template
-        assert set(re.findall(r"version_\w+\((.*?)\)", text)) == {"2.8", "2.9"}
+        assert set(re.findall(r"version_\w+\((.*?)\)", text)) == {"2.8", "2.9", "3.2"}  # 3.2 only sets a Lua option
         text = text.replace("version_atleast(2.9)", "0").replace("version_before(2.9)", "1")
         monkeypatch.setattr(config, "_CONFIG_TEMPLATE", Template(text))
     async with new_rig() as rig, grpc_task(rig) as channel:
