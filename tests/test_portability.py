@@ -134,7 +134,7 @@ def test_the_cli_points_windows_users_to_wsl() -> None:
 def test_macos_gets_the_last_re2_that_has_wheels_for_macos_14(platform: str, takes_newer: bool) -> None:
     """Otherwise pip compiles a newer version, which needs a compiler and RE2's headers."""
     environment = {"sys_platform": platform, "python_version": "3.13"}
-    requirements = (one for one in DEPENDENCIES if one.name == "google-re2")
-    allowed = [one.specifier for one in requirements if one.marker is None or one.marker.evaluate(environment)]
+    requirements = (dependency for dependency in DEPENDENCIES if dependency.name == "google-re2")
+    allowed = [pin.specifier for pin in requirements if pin.marker is None or pin.marker.evaluate(environment)]
     assert all("1.1.20251105" in versions for versions in allowed)
     assert all("1.1.20261208" in versions for versions in allowed) == takes_newer

@@ -105,7 +105,10 @@ class Copies(Actor):
         spec = self._spec(f"new{number}")
         await self._create(replace(spec, task=replace(spec.task, placement=Placement((f"node.id=={home}",)))))
         await self._move_database(home)
-        new_state, workers = cluster.store.snapshot(), [one for one in cluster.workers.values() if one.name != MANAGER]
+        new_state, workers = (
+            cluster.store.snapshot(),
+            [worker for worker in cluster.workers.values() if worker.name != MANAGER],
+        )
         newer = [_running(worker) for worker in workers]
 
         self._note(f"the manager's disk is restored; the database is on {home}")

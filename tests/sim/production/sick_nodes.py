@@ -48,7 +48,7 @@ class SickNodes(Directories):
 
         assert self._serving_on(nodes, staying) == before, f"rule 80: tasks on {nodes} have stopped serving"
         if nodes != _WORKERS:
-            away = {role for role in FREE if any(one.node not in nodes for one in cluster.serving(self._names[role]))}
+            away = {role for role in FREE if any(task.node not in nodes for task in cluster.serving(self._names[role]))}
             assert away == FREE.keys(), f"rule 80: {sorted(FREE.keys() - away)} have not left {nodes}"
         await self._check_reports(nodes, reported_at)
 
@@ -71,7 +71,7 @@ class SickNodes(Directories):
         """Let the fault take its course."""
 
     def _serving_on(self, nodes: list[str], roles) -> set[str]:
-        return {one.id for role in roles for one in self.cluster.serving(self._names[role]) if one.node in nodes}
+        return {task.id for role in roles for task in self.cluster.serving(self._names[role]) if task.node in nodes}
 
     async def _node_issues(self) -> list[str]:
         issues = await self.cluster.issues()
