@@ -2,7 +2,7 @@
 
 Keys that have no meaning in a swarm are ignored, as in Docker. Unknown keys, and keys that would be harmful to ignore,
 are rejected with a reason. `x-*` (except `x-swarmpy`, `x-pre_deploy` and a secret's `x-command`), `version` and `name`
-are accepted and have no effect; `files/misplaced_keys.py` warns about a stray `x-swarmpy`. The keys of spec fields come
+are accepted and have no effect; `files/misplaced_keys.py` warns about near misses of ours. The keys of spec fields come
 from `swarmpy/model/spec_fields.py`.
 """
 
@@ -122,6 +122,16 @@ _MOUNT: Final[Keys] = {
     "image": IgnoredKey("it is for image mounts, which are not supported"),
 }
 _FILE: Final = _field_keys("secrets.")
+EXTENSION_SETTINGS: Final[Keys] = {
+    **_field_keys("x-swarmpy."),
+    "readiness": _HEALTHCHECK,
+    "routes": CollectionItemSchema(_field_keys("x-swarmpy.routes.")),
+    "update": _field_keys("x-swarmpy.update."),
+    "before_update": _HOOK,
+    "autoscaling": _field_keys("x-swarmpy.autoscaling."),
+    "backup": _field_keys("x-swarmpy.backup."),
+}
+"""The keys of a service's `x-swarmpy`."""
 _SERVICE: Final[Keys] = {
     **_field_keys(),
     **dict.fromkeys(("scale", "cpus", "mem_limit", "mem_reservation", "pids_limit", "restart")),
@@ -158,15 +168,7 @@ _SERVICE: Final[Keys] = {
     "secrets": CollectionItemSchema(_FILE),
     "volumes": CollectionItemSchema(_MOUNT),
     "x-pre_deploy": _HOOK,
-    "x-swarmpy": {
-        **_field_keys("x-swarmpy."),
-        "readiness": _HEALTHCHECK,
-        "routes": CollectionItemSchema(_field_keys("x-swarmpy.routes.")),
-        "update": _field_keys("x-swarmpy.update."),
-        "before_update": _HOOK,
-        "autoscaling": _field_keys("x-swarmpy.autoscaling."),
-        "backup": _field_keys("x-swarmpy.backup."),
-    },
+    "x-swarmpy": EXTENSION_SETTINGS,
 }
 _BUILD: Final[Keys] = {
     **dict.fromkeys(("context", "dockerfile", "dockerfile_inline", "args", "target", "additional_contexts", "ssh")),

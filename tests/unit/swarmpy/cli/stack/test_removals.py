@@ -45,9 +45,33 @@ def test_a_misplaced_or_misspelled_key_is_found(text, path):
 
 
 @pytest.mark.parametrize(
+    ("text", "fix"),
+    [
+        ("services: {web: {x-routes: ['a.example:80']}}", "write it as `routes` in the service's x-swarmpy"),
+        ("services: {web: {x-route: 'a.example:80'}}", "write it as `routes` in the service's x-swarmpy"),
+        ("services: {web: {deploy: {x-Backups: {}}}}", "write it as `backup` in the service's x-swarmpy"),
+        ("services: {web: {x-swarmpy: {x-routes: []}}}", "write it as `routes` in the service's x-swarmpy"),
+        ("services: {web: {x-at-most-one: true}}", "write it as `at_most_one` in the service's x-swarmpy"),
+        ("x-all: &all []\nservices: {web: {x-routes: *all}}", "write it as `routes` in the service's x-swarmpy"),
+        ("x-routes: ['a.example:80']", "write it as `routes` in a service's x-swarmpy"),
+        ("services: {web: {x-pre-deploy: {command: migrate}}}", "spell it x-pre_deploy"),
+        ("services: {web: {ports: [{target: 80, x-proxy_protocol: v2}]}}", "spell it x-proxy-protocol"),
+        ("secrets: {key: {x-command: pass, x-command_directory: a}}", "spell it x-command-directory"),
+    ],
+)
+def test_a_near_miss_of_another_extension_key_gets_its_spelling(text, fix):
+    assert [warning.message for warning in find_misplaced_keys(parse(text, "compose.yaml"))] == [f"is ignored: {fix}"]
+
+
+@pytest.mark.parametrize(
     "text",
     [
         ROUTED,
+        "x-routes: &routes ['a.example:80']\nservices: {web: {x-swarmpy: {routes: *routes}}}",
+        "x-schedule: &nightly '@daily'\nservices: {web: {x-backup: &backup {schedule: *nightly}}}",
+        "services: {web: {x-pre_deploy: {}, x-post_deploy: {}, x-ports: [], x-notes: a, x-aws-autoscaling: {}}}",
+        "services: {web: {labels: {x-backup: daily}, networks: {x-routes: {}}, x-other: {x-update: {}}}}",
+        "services: {x-backup: {ports: [{x-proxy-protocol: v2}]}}\nvolumes: {x-backup: {x-backup: true}}",
         "x-swarmpy: {runtime: process}",
         "x-swarmpy-base: &base\n  a: 1\nservices: {web: {x-swarmpy: *base}}",
         "x-swarmpy-templates:\n  one: &one {a: 1}",
@@ -78,6 +102,16 @@ async def test_a_misplaced_key_cannot_remove_a_route(project, command):
     error = (await project.run(f"stack {command} --resolve-image never shop", status=1)).err.partition("Error:")[2]
     assert "compose.yaml:6" in error and "would remove route a.example of shop_web" in error
     assert project.api.store.revision == revision
+
+
+async def test_routes_outside_the_extension_are_a_warning_and_cannot_remove_a_route(project):
+    stray = "services: {web: {image: web, x-routes: ['a.example:80']}}"
+    project.write(stray)
+    assert "compose.yaml:1: services.web.x-routes is ignored: write it as `routes`" in (await project.deploy()).err
+    project.write(ROUTED)
+    await project.deploy()
+    project.write(stray)
+    assert "would remove route a.example of shop_web" in (await project.deploy(status=1)).err
 
 
 async def test_a_misspelled_key_in_a_second_file_cannot_remove_a_restriction(project):
