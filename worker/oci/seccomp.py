@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import errno
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import cache
 from types import MappingProxyType
 from typing import Any, Final
@@ -16,6 +16,7 @@ from swarmpy.worker.oci.syscalls import ALWAYS_ALLOWED, BY_ARCHITECTURE, BY_CAPA
 _ALLOW: Final = "SCMP_ACT_ALLOW"
 _DENY: Final = "SCMP_ACT_ERRNO"
 _CAP_SYS_ADMIN: Final = "CAP_SYS_ADMIN"
+_ALL_BITS: Final = 2**64 - 1
 _ARCHITECTURES: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
     {
         # X32 is omitted: distributions disable it, and its rules account for a tenth of a container's start time.
@@ -48,11 +49,11 @@ def default_profile(arch: str, capabilities: frozenset[str]) -> Mapping[str, Any
     for capability in capabilities:
         named.update(BY_CAPABILITY.get(capability, ()))
     rules = [_allow_rule(sorted(named))]
-    rules += [_allow_rule(["socket"], _argument(0, family, "SCMP_CMP_EQ")) for family in SOCKET_FAMILIES]
-    rules += [_allow_rule(["personality"], _argument(0, value, "SCMP_CMP_EQ")) for value in _PERSONALITIES]
+    rules += _allow_values("socket", SOCKET_FAMILIES)
+    rules += _allow_values("personality", _PERSONALITIES)
     if _CAP_SYS_ADMIN not in capabilities:
         flags_at = 1 if arch == "s390x" else 0
-        rules.append(_allow_rule(["clone"], _argument(flags_at, _CLONE_NAMESPACES, "SCMP_CMP_MASKED_EQ")))
+        rules.append(_allow_rule(["clone"], _masked_argument(flags_at, _CLONE_NAMESPACES, 0)))
         # seccomp cannot inspect clone3's flags behind their pointer. ENOSYS makes libc fall back to clone.
         rules.append({"names": ["clone3"], "action": _DENY, "errnoRet": errno.ENOSYS})
     return {
@@ -128,8 +129,21 @@ def _allow_rule(names: list[str], *arguments: dict[str, object]) -> dict[str, An
     return rule
 
 
-def _argument(index: int, value: int, compare: str) -> dict[str, object]:
-    if compare == "SCMP_CMP_MASKED_EQ":
-        # `value` is the mask, and the masked argument must equal `valueTwo`.
-        return {"index": index, "value": value, "valueTwo": 0, "op": compare}
-    return {"index": index, "value": value, "op": compare}
+def _allow_values(name: str, values: Iterable[int]) -> list[dict[str, Any]]:
+    """Return rules that allow a call if its first argument is one of `values`, and not otherwise.
+
+    runc compiles the profile for every health check, and a rule with an argument costs it as much as several plain
+    ones. Two patterns that differ in one bit therefore become one that ignores this bit: 4, 5, 6 and 7 become 01xx.
+    """
+    patterns = {(_ALL_BITS, value) for value in values}
+    for bit in (1 << position for position in range(_ALL_BITS.bit_length())):
+        for mask, value in sorted(patterns):
+            if value & bit and (mask, value ^ bit) in patterns:
+                patterns -= {(mask, value), (mask, value ^ bit)}
+                patterns.add((mask ^ bit, value ^ bit))
+    return [_allow_rule([name], _masked_argument(0, mask, value)) for mask, value in sorted(patterns)]
+
+
+def _masked_argument(index: int, mask: int, value: int) -> dict[str, object]:
+    """Return the condition that an argument's bits in `mask` equal `value`."""
+    return {"index": index, "value": mask, "valueTwo": value, "op": "SCMP_CMP_MASKED_EQ"}

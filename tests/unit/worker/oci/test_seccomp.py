@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import itertools
 import json
-import operator
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, Final
+from typing import Any
 
 import pytest
 
@@ -16,7 +16,6 @@ from swarmpy.worker.oci.seccomp import convert_profile, default_profile
 
 ALLOW, ERRNO = "SCMP_ACT_ALLOW", "SCMP_ACT_ERRNO"
 NODE = NodeContainerFeatures(arch="x86_64", kernel="6.1.0-18-amd64")
-COMPARE: Final = {"SCMP_CMP_LT": operator.lt, "SCMP_CMP_EQ": operator.eq, "SCMP_CMP_NE": operator.ne}
 
 
 def dockers() -> dict[str, set[str]]:
@@ -43,16 +42,25 @@ def test_default_profile_allows_the_same_syscalls_as_docker(arch: str) -> None:
         assert (calls(held) - calls(plain)) ^ table[capability] == set(), capability
 
 
+def allowed_values(call: str) -> set[int]:
+    """Return every 64-bit first argument that the default profile allows for a call."""
+    profile = default_profile("x86_64", frozenset())
+    assert profile is not None
+    values = set()
+    for (condition,) in (rule["args"] for rule in profile["syscalls"] if rule["names"] == [call]):
+        assert (condition["index"], condition["op"]) == (0, "SCMP_CMP_MASKED_EQ")
+        ignored_bits = [(0, 1 << bit) for bit in range(64) if not condition["value"] >> bit & 1]
+        assert len(ignored_bits) < 8
+        values |= {condition["valueTwo"] + sum(bits) for bits in itertools.product(*ignored_bits)}
+    return values
+
+
 def test_default_profile_allows_the_same_address_families_as_docker() -> None:
-    made = default_profile("x86_64", frozenset())
-    assert made is not None
-    rules = [rule["args"] for rule in made["syscalls"] if rule["names"] == ["socket"]]
-    allowed = {
-        str(family)
-        for family in range(1, 64)
-        if any(all(COMPARE[a["op"]](family, a["value"]) for a in arguments) for arguments in rules)
-    }
-    assert allowed ^ dockers()["socket"] == set()
+    assert allowed_values("socket") == set(map(int, dockers()["socket"]))
+
+
+def test_default_profile_allows_the_same_personalities_as_docker() -> None:
+    assert allowed_values("personality") == {0, 8, 0x20000, 0x20008, 0xFFFFFFFF}
 
 
 def made(abilities: NodeContainerFeatures = NODE, held: frozenset[str] = frozenset(), **profile: Any) -> dict[str, Any]:

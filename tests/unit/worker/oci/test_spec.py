@@ -90,7 +90,7 @@ class Scenario:
         for rule in sockets[1:]:
             rules.remove(rule)
         for rule in sockets[:1]:
-            rule["args"] = f"{len(sockets)} address families"
+            rule["args"] = f"{len(sockets)} patterns of address families"
         for rule in rules:
             if len(rule["names"]) > 1:
                 rule["names"] = f"{len(rule['names'])} calls"
