@@ -198,6 +198,7 @@ class ContainerExecutor:
             shared_namespaces = await self._preparer.shared_namespace_paths(assignment)
             spec = self._preparer.build_oci_spec(assignment, image, user, attached, mounts, devices, shared_namespaces)
             files.save_spec(spec)
+            self._probes.forget(assignment.id)
             await self._preparer.save_record(assignment, image, spec)
         except BaseException:
             if not existing_ports:
@@ -500,6 +501,7 @@ class ContainerExecutor:
 
     def _forget(self, task_id: str) -> None:
         self._configs.pop(task_id, None)
+        self._probes.forget(task_id)
         self._roots.pop(task_id, None)
         self._signalled.discard(task_id)
         self._aborted_starts.forget(task_id)

@@ -7,7 +7,7 @@ import hashlib
 import os
 import signal
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -46,7 +46,7 @@ class _RuntimeUnavailableError(SwarmError):
 
 @contextmanager
 def hold_probe_fifos(tasks: Path) -> Iterator[None]:
-    """Hold open the output FIFOs of checks that were in progress when a previous worker was killed.
+    """Hold open the output FIFOs of a previous worker's checks, which may have been in progress when it was killed.
 
     A shim that is starting such a check blocks until the FIFOs have a reader, and ignores all other requests meanwhile.
 
@@ -80,6 +80,9 @@ class ExecProber:
 
     The number of concurrent starts is limited, because starting a command is the expensive step. The number of running
     commands is not limited, so a hung check does not delay the checks of other containers.
+
+    Checks are most of a busy node's work. Only a check's first run reads the container's spec and creates FIFOs, which
+    stay until the task's directory is removed. Later runs need neither the disk nor a thread.
     """
 
     def __init__(
@@ -101,16 +104,22 @@ class ExecProber:
         self._kill_tree = kill_tree
         self._writer = BackgroundWriter()  # a check waits for a stalled disk, but the event loop does not
         self._start_semaphore = ExpiringSemaphore(MAX_CONCURRENT_STARTS, PERMIT_EXPIRY_S)
+        self._specs: dict[str, dict[str, Any]] = {}
+
+    def forget(self, task_id: str) -> None:
+        """Drop the cached spec of a container that was removed or prepared again."""
+        self._specs.pop(task_id, None)
 
     async def run(self, task_id: str, files: ContainerFiles, check: HealthCheckConfig) -> ProbeResult:
         """Run a check's command once, with the same settings as the container's main process.
 
         The command is retried if containerd becomes unavailable, since that says nothing about the container's health.
         """
-        spec = await asyncio.to_thread(files.spec)
-        if spec is None:
-            return not_run_result("the container's runtime spec is missing", is_nodes_fault=True)
-        process = build_exec_process(spec, check.argv)
+        if task_id not in self._specs:
+            if (spec := await asyncio.to_thread(files.spec)) is None:
+                return not_run_result("the container's runtime spec is missing", is_nodes_fault=True)
+            self._specs[task_id] = {"process": spec["process"]}
+        process = build_exec_process(self._specs[task_id], check.argv)
         for _ in range(_MAX_ATTEMPTS - 1):
             with suppress(_RuntimeUnavailableError):
                 return await self._probe(task_id, files, check, process)
@@ -124,13 +133,12 @@ class ExecProber:
     ) -> ProbeResult:
         exec_id = probe_exec_id(check.argv)
         stdout, stderr = files.fifo_paths(exec_id)
-        await self._writer.run(stdout, partial(files.create_fifos, exec_id))
-        output = _OutputCollector()
-        try:
-            output.listen(stdout)
-            output.listen(stderr)
+        if not (stdout.is_fifo() and stderr.is_fifo()):
+            await self._writer.run(stdout, partial(files.create_fifos, exec_id))
+        with closing(_OutputCollector(stdout, stderr)) as output:
+            output.listen()
             try:
-                result = await self._execute(task_id, exec_id, process, check, (str(stdout), str(stderr)))
+                result = await self._execute(task_id, exec_id, process, check, output)
             except _RuntimeUnavailableError:
                 # The shim may still be handling the exec request, so keep the FIFOs open until after the cleanup.
                 await self._wait_for_containerd()
@@ -139,20 +147,17 @@ class ExecProber:
             text_before_kill = output.text()  # a script that is being killed prints errors of its own
             # Deleting the exec process makes the shim flush the remaining output. If this probe is cancelled first, the
             # exec process is deleted when the container exits, or by the next probe with this ID.
-            await self._clean_up(task_id, exec_id)
+            await self._clean_up(task_id, exec_id, has_exited=result.code not in (None, TIMED_OUT))
             if result.code == TIMED_OUT:
                 return timeout_result(check, text_before_kill)
             return replace(result, output=output.text() or result.output)
-        finally:
-            output.close()
-            await self._writer.write_async(stdout, partial(files.remove_fifos, exec_id))
 
     async def _execute(
-        self, task_id: str, exec_id: str, process: dict[str, Any], check: HealthCheckConfig, fifos: tuple[str, str]
+        self, task_id: str, exec_id: str, process: dict[str, Any], check: HealthCheckConfig, output: _OutputCollector
     ) -> ProbeResult:
         try:
             async with self._start_semaphore.acquire() as permit, asyncio.timeout(check.timeout_s):
-                await self._start(task_id, exec_id, process, fifos)
+                await self._start(task_id, exec_id, process, output)
                 permit.close()
                 exited = await self._tasks.wait(task_id, exec_id)
         except TimeoutError as error:
@@ -173,9 +178,10 @@ class ExecProber:
         text = f"the check exited with code {exited.status}" if exited.status else ""
         return ProbeResult(exited.status == 0, text, code=exited.status)
 
-    async def _start(self, task_id: str, exec_id: str, process: dict[str, Any], fifos: tuple[str, str]) -> None:
-        stdout, stderr = fifos
+    async def _start(self, task_id: str, exec_id: str, process: dict[str, Any], output: _OutputCollector) -> None:
+        stdout, stderr = map(str, output.fifos)
         while True:
+            output.discard()  # what an earlier run has left in the FIFOs
             with suppress_code(Code.ALREADY_EXISTS):
                 await self._tasks.exec(task_id, exec_id, process, stdout=stdout, stderr=stderr)
                 break
@@ -185,7 +191,8 @@ class ExecProber:
             await asyncio.sleep(_RETRY_DELAY_S)
         # runc leaves this temporary file if it is killed or the disk is full, and then refuses to reuse the exec ID.
         pid_file = self._bundles / task_id / f".{exec_id}.pid"
-        await self._writer.run(pid_file, partial(pid_file.unlink, missing_ok=True))
+        if pid_file.exists():
+            await self._writer.run(pid_file, partial(pid_file.unlink, missing_ok=True))
         await self._tasks.start(task_id, exec_id)
 
     async def _wait_for_containerd(self) -> None:
@@ -208,10 +215,10 @@ class ExecProber:
             return False
         return process.status is not ProcessStatus.UNKNOWN  # containerd's response if it gives up on the shim first
 
-    async def _clean_up(self, task_id: str, exec_id: str) -> None:
+    async def _clean_up(self, task_id: str, exec_id: str, *, has_exited: bool = False) -> None:
         """Kill the command if it still runs and delete it from the shim. Errors are ignored."""
         try:
-            if await self._kill(task_id, exec_id):
+            if not has_exited and await self._kill(task_id, exec_id):
                 async with asyncio.timeout(_KILL_TIMEOUT_S):
                     await self._tasks.wait(task_id, exec_id)
             await self._tasks.delete_process(task_id, exec_id)
@@ -240,16 +247,22 @@ class _OutputCollector:
     The rest is read and discarded, so that the command never blocks on a full FIFO.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *fifos: Path) -> None:
+        self.fifos = fifos
         self._buffer = bytearray()
         self._loop = asyncio.get_running_loop()
         self._descriptors: list[int] = []
 
-    def listen(self, fifo: Path) -> None:
-        # Open for writing too, to avoid EOF between writers.
-        descriptor = os.open(fifo, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
-        self._descriptors.append(descriptor)
-        self._loop.add_reader(descriptor, self._read, descriptor)
+    def listen(self) -> None:
+        for fifo in self.fifos:
+            # Open for writing too, to avoid EOF between writers.
+            descriptor = os.open(fifo, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
+            self._descriptors.append(descriptor)
+            self._loop.add_reader(descriptor, self._read, descriptor)
+
+    def discard(self) -> None:
+        self.text()
+        self._buffer.clear()
 
     def text(self) -> str:
         for descriptor in self._descriptors:

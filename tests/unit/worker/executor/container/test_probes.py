@@ -108,7 +108,7 @@ async def test_check_waits_until_the_previous_exec_is_deleted(tmp_path: Path, re
 @pytest.mark.parametrize("status", [ProcessStatus.RUNNING, ProcessStatus.PAUSED])
 async def test_process_tree_of_a_check_is_killed(tmp_path: Path, status: ProcessStatus) -> None:
     tasks = BusyTasks(0)
-    tasks.status = status
+    tasks.known, tasks.status = True, status
     await probed(tmp_path, tasks)
     assert tasks.killed_trees == [LEADER]
 
@@ -122,7 +122,7 @@ class Starting(BusyTasks):
 
 async def test_a_check_that_is_still_starting_is_left_to_the_next_clean_up(tmp_path: Path) -> None:
     tasks = Starting(0)
-    tasks.status = ProcessStatus.CREATED
+    tasks.known, tasks.status = True, ProcessStatus.CREATED
     await probed(tmp_path, tasks)
     assert tasks.killed_trees == []
 
@@ -227,6 +227,36 @@ async def test_a_timeout_is_reported_with_the_output_so_far(tmp_path: Path) -> N
         "one", spec(tmp_path), check
     )
     assert (result.exit_code, result.output) == (-1, "the check took longer than 0.01 s: logs")
+
+
+class Recording(BusyTasks):
+    """Remembers the environment of each command."""
+
+    def __init__(self) -> None:
+        super().__init__(0)
+        self.environments: list[object] = []
+
+    async def exec(self, _task: str, exec_id: str, process: Mapping[str, object], **paths: str) -> None:
+        self.environments.append(process["env"])
+
+    async def get(self, task: str, exec_id: str = "") -> Process:
+        pytest.fail("a command that has exited needs only to be deleted")
+
+
+async def test_later_runs_of_a_check_leave_the_disk_alone_and_have_only_their_own_output(tmp_path: Path) -> None:
+    tasks, files = Recording(), spec(tmp_path / "one")
+    check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=5.0)
+    probes = ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, tmp_path)
+    assert (await probes.run("one", files, check)).passed
+    stdout, _ = files.fifo_paths(tasks.began[0])
+    files.save_spec({"process": {"env": ["A=1"]}})
+    with stdout.open("r+b", buffering=0) as held:
+        held.write(b"late output")
+        assert await probes.run("one", files, check) == ProbeResult(True, code=0)
+        assert os.fstat(held.fileno()).st_nlink == 1
+    probes.forget("one")
+    await probes.run("one", files, check)
+    assert tasks.environments == [[], [], ["A=1"]]
 
 
 class FrozenContainerd(BusyTasks):
