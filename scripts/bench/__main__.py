@@ -40,6 +40,7 @@ HELPER_MODULES: Final = frozenset(
         "managers",
         "processes",
         "report",
+        "servers",
         "simulated_usage",
         "steady_load",
         "trio",
@@ -71,7 +72,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "proxy": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "release": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
     "routes": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
-    "server": {"busybox": "busybox-static", "haproxy": "haproxy", "restic": "restic", "wg": "wireguard-tools"},
+    "server": {"busybox": "busybox-static", "haproxy": "haproxy", "mkfs.ext4": "e2fsprogs"},
     "upgrade": {"nginx": "nginx-light"},
     "upload": {"busybox": "busybox-static", "buildah": "buildah"},
 }

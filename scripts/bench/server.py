@@ -1,142 +1,225 @@
-"""The memory and the idle CPU use of a single server, beside Docker Swarm.
+"""What a full server costs, beside Docker Swarm with Traefik.
 
-    python -m scripts.bench server [--rounds 3]
-    python -m scripts.bench server --cpu [--rounds 3] [--window-s 40]
+    python -m scripts.bench server [--stacks 30] [--rounds 3] [--window-s 60] [--sides swarmpy crun docker]
 
-Needs root. Each side runs one container, and has a proxy with one HTTPS route. Ours has also backed up a volume. The
-result is the proportional set size (PSS) of the daemons, without the container and its shim, which are the same on both
-sides. Traefik (conda-forge) runs as a plain process; without it or Docker, the comparison is skipped.
+Each stack has its own network, a web server with an HTTPS route, a database with a volume, and a worker that logs a
+line a second. The first two have a `CMD-SHELL` check every 10 s. BusyBox plays all three, so that nearly all of the
+cost is the orchestrator's. Each round of each side has a new server, which runs alone, on a disk of its own:
 
-`--cpu` needs ufw. Each side runs one container and no proxy, and ours has `--mesh --firewall`. The result is the CPU
-time of the same daemons and of the programs that they run, in one window of time for each round.
+1. `stack deploy --detach` deploys one stack after another, and the time runs until all routes and services work.
+2. In one window, the CPU time of all the server's processes is counted, with the programs that they have run, and so
+   are the writes to the disk. Memory is the proportional set size (PSS) of the same processes.
+3. Four commands are timed.
+4. The server is shut down, and the time runs from its boot until all routes and services work.
+
+Needs root, and Traefik from conda-forge. The side `crun` is swarmpy with that runtime; Docker uses runc.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
-import contextlib
+import http.client
 import os
 import shutil
-import subprocess
-import tempfile
-from collections.abc import Mapping
+import socket
+import ssl
+import time
+from collections import Counter, defaultdict
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from pathlib import Path
 from typing import Final
 
-from msgspec.structs import replace
-
-from scripts.bench.backup import back_up, wait_for_trials
-from scripts.bench.containers import prepare_docker
-from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason
-from scripts.bench.idle import SETTLE_S, WINDOW_S, compare_cpu, docker_daemons, memory_mb, summarize
-from scripts.bench.move import VOLUME
-from scripts.bench.processes import require
-from scripts.bench.report import report
-from scripts.bench.routes import HOST, PEER_PORT, peer_commands, run_peer
-from scripts.cluster import Node, NodeLocation, until
-from swarmpy.client import BackupMode, BackupPolicy
+from scripts.bench import servers
+from scripts.bench.dockers import docker_unavailable_reason
+from scripts.bench.idle import CPU_UNIT, SETTLE_S, cpu_s, memory_mb, reaped_children_cpu_s
+from scripts.bench.report import format_cell, median, print_table, report
+from scripts.bench.servers import HTTPS_PORT, IMAGE, DockerServer, Machine, Server, SwarmpyServer
+from scripts.cluster import NodeLocation
 from swarmpy.linux import proc
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.spec import Mount
-from swarmpy.model.states import MountType
-from tests.support.overlay_swarm import OverlaySwarm, service
+from swarmpy.worker.machine.namespace import open_in
 
-_MIB_PER_MB: Final = 1e6 / 2**20
-_COPY_UFW: Final = 'cp -a /etc/ufw "$0" && mount --bind "$0/ufw" /etc/ufw && exec "$@"'
-"""Gives a node's mount namespace a copy of ufw's files in the directory `$0`, so that the machine's stay unchanged."""
-
-
-async def wait_for_https(location: NodeLocation, port: int) -> None:
-    """Wait until a proxy responds to a request, with any status."""
-    curl = ("curl", "--silent", "--insecure", "--noproxy", "*", "--resolve", f"{HOST}:{port}:{location.address}")
-    command = [*location.nsenter, *curl, f"https://{HOST}:{port}/"]
-
-    async def responds() -> bool:
-        return not (await asyncio.to_thread(subprocess.run, command, capture_output=True, check=False)).returncode
-
-    await until(responds, what="the proxy responds")
-
-
-async def settled_pss_mib(pids: Mapping[str, int]) -> dict[str, float]:
-    await asyncio.sleep(SETTLE_S)
-    return {name: memory_mb(pid)[1] * _MIB_PER_MB for name, pid in pids.items()}
-
-
-def daemons(node: Node) -> dict[str, int]:
-    programs = {proc.read(pid, "comm").decode().strip(): pid for pid in node.processes()}
-    return node.pids() | {name: pid for name, pid in programs.items() if name == "wireguard-go"}
-
-
-async def measure_swarmpy() -> dict[str, float]:
-    async with OverlaySwarm(1, mesh=True) as swarm:
-        (target := swarm.root / "target").mkdir()
-        await swarm.client.backups.add_target("main", str(target))
-        spec = service("db", mounts=(Mount(type=MountType.VOLUME, source=VOLUME, target="/d"),))
-        route = RouteSpec(host=HOST, port=80, tls=TlsMode.INTERNAL)
-        backup = BackupPolicy(schedule="@yearly", mode=BackupMode.LIVE)
-        await swarm.create(replace(spec, routes=(route,), backup=backup))
-        await swarm.running("db", 1)
-        await wait_for_https(swarm.manager.location, 443)
-        await back_up(swarm.client)
-        await wait_for_trials(swarm.client)
-        return await settled_pss_mib(daemons(swarm.manager))
+SIDES: Final[Mapping[str, Callable[[Path, NodeLocation], Server]]] = {
+    "swarmpy": SwarmpyServer,
+    "crun": partial(SwarmpyServer, runtime="crun"),
+    "docker": DockerServer,
+}
+COMMANDS: Final = {
+    "service_ls": ("service", "ls"),
+    "stack_ps": ("stack", "ps", "app0"),
+    "ps": ("ps",),
+    "service_logs": ("service", "logs", "--tail", "10", "app0_worker"),
+}
+UNITS: Final = {
+    "cpu": CPU_UNIT,
+    "daemons_cpu": CPU_UNIT,
+    "memory": "MB",
+    "writes": "kB a second",
+    **dict.fromkeys((*COMMANDS, "deploy", "reboot"), "s"),
+}
+_DAEMONS: Final = ("python", "dockerd")
+"""The orchestrator's own programs, as opposed to containerd, the runtime and the proxy."""
+_COMMAND_RUNS: Final = 5
+_POLL_S: Final = 0.5
+_SERVE_TIMEOUT_S: Final = 90.0
+_SERVE_TIMEOUT_PER_STACK_S: Final = 15.0
+_SERVE: Final = "mkdir -p /data; echo ok > /data/index.html; trap 'exit 0' TERM; httpd -f -p 80 -h /data & wait"
+_LOG: Final = "trap 'exit 0' TERM; mkfifo /tmp/never; while :; do echo working; read -t 1 <> /tmp/never; done"
+_CHECKED_SERVER: Final = {
+    "image": IMAGE,
+    "command": ["sh", "-c", _SERVE],
+    "healthcheck": {"test": ["CMD-SHELL", "wget -q -O /dev/null http://127.0.0.1/"], "interval": "10s"},
+}
+SERVICES: Final = {
+    "web": _CHECKED_SERVER,
+    "db": {**_CHECKED_SERVER, "volumes": ["data:/data"]},
+    "worker": {"image": IMAGE, "command": ["sh", "-c", _LOG]},
+}
 
 
-async def measure_docker() -> dict[str, float]:
-    async with DockerSwarm(1, options=()) as swarm:
-        daemon = await swarm.leader()
-        location, directory = daemon.location, daemon.socket.parent
-        docker = await prepare_docker(daemon)
-        await docker.create("db", 1)
-        command = dict(peer_commands(directory, location.address, [f"{location.address}:80"]))["traefik"]
-        with run_peer([*location.nsenter, *command], dict(os.environ)) as traefik:
-            await wait_for_https(location, PEER_PORT + 3)
-            pids = docker_daemons(daemon.pid) | {"traefik": traefik}
-            return await settled_pss_mib(pids)
+def responds(location: NodeLocation, host: str) -> bool:
+    """Return whether the server responds with status 200 to an HTTPS request for a host."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    connection = http.client.HTTPConnection(host)
+    try:
+        plain = open_in(location.netns, partial(socket.create_connection, (location.address, HTTPS_PORT), 5.0))
+        connection.sock = context.wrap_socket(plain, server_hostname=host)
+        connection.request("GET", "/")
+        return connection.getresponse().status == 200
+    except (OSError, http.client.HTTPException):
+        return False
+    finally:
+        connection.close()
 
 
-async def measure(rounds: int) -> None:
-    ours, peer = summarize("swarmpy", "PSS MiB", [await measure_swarmpy() for _ in range(rounds)]), None
-    if docker_unavailable_reason() is None and shutil.which("traefik"):
-        peer = summarize("Docker Swarm", "PSS MiB", [await measure_docker() for _ in range(rounds)])
-    report("server_pss", ours, peer, "MiB")
+async def wait_until_all_serve(server: Server, names: Sequence[str]) -> None:
+    """Wait until each stack's route responds, and then until all services have their task."""
+    async with asyncio.timeout(_SERVE_TIMEOUT_S + _SERVE_TIMEOUT_PER_STACK_S * len(names)):
+        for name in names:
+            while not await asyncio.to_thread(responds, server.location, f"{name}.test"):  # noqa: ASYNC110  # a poll
+                await asyncio.sleep(_POLL_S)
+        listing = ("service", "ls", "--format", "{{.Replicas}}")
+        while set((await servers.run(server, *listing)).splitlines()) != {"1/1"}:  # noqa: ASYNC110  # a poll
+            await asyncio.sleep(_POLL_S)
 
 
-async def measure_cpu(rounds: int, window_s: float) -> None:
-    require({"ufw": "ufw"})
-    async with contextlib.AsyncExitStack() as stack:
-        dockers = {}
-        if docker_unavailable_reason() is None:
-            daemon = await (await stack.enter_async_context(DockerSwarm(1, options=()))).leader()
-            await (await prepare_docker(daemon)).create("db", 1)
-            dockers = docker_daemons(daemon.pid)
-        directory = stack.enter_context(tempfile.TemporaryDirectory())
-        swarm = OverlaySwarm(1, mesh=True, wrap=("unshare", "--mount", "sh", "-c", _COPY_UFW, directory))
-        swarm.spec = replace(swarm.spec, firewall=True, heartbeat_period_s=ClusterSpec().heartbeat_period_s)
+async def deploy(server: Server, names: Sequence[str]) -> float:
+    """Deploy the stacks, and return the time until all serve."""
+    files = {name: servers.write_stack(server, name, SERVICES, f"{name}.test") for name in names}
+    started_s = time.monotonic()
+    for name, file in files.items():
+        await servers.run(server, "stack", "deploy", "--detach", "--resolve-image=never", "-c", str(file), name)
+    await wait_until_all_serve(server, names)
+    return time.monotonic() - started_s
 
-        async def is_firewall_in_force() -> bool:
-            (node,) = await swarm.client.nodes.list()
-            return node.description.firewall is not None and not node.description.firewall.problem
 
-        await stack.enter_async_context(swarm)
-        await swarm.create(service("db"))
-        await swarm.running("db", 1)
-        await until(is_firewall_in_force, what="the firewall is in force")
-        await asyncio.sleep(SETTLE_S)
-        await compare_cpu("server_cpu", daemons(swarm.manager), dockers, rounds, window_s)
+def find_processes(directory: Path) -> dict[int, str]:
+    """Return the programs of the processes whose command lines name a directory, and of their descendants, by pid."""
+    children = defaultdict(list)
+    for pid in proc.all_pids():
+        if stat := proc.read_stat(pid):
+            children[stat.parent].append(pid)
+    pids = [pid for pid in proc.all_pids() if f"{directory}/".encode() in proc.read(pid, "cmdline")]
+    for pid in pids:
+        pids += [child for child in children[pid] if child not in pids]
+    return {pid: proc.read(pid, "comm").decode().strip() for pid in pids}
+
+
+def sum_by_program(programs: Mapping[int, str], read: Callable[[int], float]) -> Counter[str]:
+    """Add up a quantity for each program. Processes that exit meanwhile are left out."""
+    totals = Counter[str]()
+    for pid, program in programs.items():
+        try:
+            totals[program] += read(pid)  # type: ignore[assignment]  # a Counter works with floats too
+        except (OSError, IndexError):
+            continue
+    return totals
+
+
+async def measure_steady_state(machine: Machine, window_s: float) -> dict[str, float]:
+    """Measure one window, and print each program's share. A check's CPU time counts for the shim that ran it."""
+    programs = find_processes(machine.directory)
+    await asyncio.sleep(1)
+    programs = dict(programs.items() & find_processes(machine.directory).items())  # without a check's own processes
+
+    def read_cpu_s() -> Counter[str]:
+        return sum_by_program(programs, lambda pid: cpu_s([pid]) + reaped_children_cpu_s(pid))
+
+    written_bytes, before, started_s = machine.written_bytes(), read_cpu_s(), time.monotonic()
+    await asyncio.sleep(window_s)
+    after, elapsed_s = read_cpu_s(), time.monotonic() - started_s
+    written_bytes = machine.written_bytes() - written_bytes
+    cpu = {program: 100 * (after[program] - before[program]) / elapsed_s for program in after}
+    memory = sum_by_program(programs, lambda pid: memory_mb(pid)[1])
+    print_table(("program", CPU_UNIT, "PSS MB"), [(program, cpu[program], memory[program]) for program in sorted(cpu)])
+    return {
+        "cpu": sum(cpu.values()),
+        "daemons_cpu": sum(share for program, share in cpu.items() if program.startswith(_DAEMONS)),
+        "memory": sum(memory.values()),
+        "writes": written_bytes / 1000 / elapsed_s,
+    }
+
+
+async def time_command(server: Server, args: Sequence[str]) -> float:
+    times_s = []
+    for _ in range(_COMMAND_RUNS):
+        started_s = time.monotonic()
+        await servers.run(server, *args)
+        times_s.append(time.monotonic() - started_s)
+    return median(times_s)
+
+
+async def reboot(machine: Machine, server: Server, names: Sequence[str]) -> float:
+    await asyncio.to_thread(server.shut_down)
+    machine.reset()
+    started_s = time.monotonic()
+    server.boot()
+    await wait_until_all_serve(server, names)
+    return time.monotonic() - started_s
+
+
+async def measure_round(side: str, stacks: int, window_s: float) -> dict[str, float]:
+    names = [f"app{number}" for number in range(stacks)]
+    with servers.new_machine() as machine:
+        async with servers.running(SIDES[side](machine.directory, machine.location)) as server:
+            results = {"deploy": await deploy(server, names)}
+            await asyncio.sleep(SETTLE_S)
+            results |= await measure_steady_state(machine, window_s)
+            results |= {name: await time_command(server, args) for name, args in COMMANDS.items()}
+            results["reboot"] = await reboot(machine, server, names)
+    print(f"{side}: {', '.join(f'{name} {format_cell(value)}' for name, value in results.items())}\n")
+    return results
+
+
+async def measure(sides: Sequence[str], stacks: int, rounds: int, window_s: float) -> None:
+    results = [{side: await measure_round(side, stacks, window_s) for side in sides} for _ in range(rounds)]
+    medians = {side: {name: median([row[side][name] for row in results]) for name in UNITS} for side in sides}
+    print_table(("", "unit", *sides), [(name, UNITS[name], *(medians[side][name] for side in sides)) for name in UNITS])
+    dockers = medians.pop("docker", {})
+    for side, values in medians.items():
+        for name, value in values.items():
+            suffix = "" if side == "swarmpy" else f"_{side}"
+            report(f"server_{stacks}_{name}{suffix}", value, dockers.get(name), UNITS[name])
+
+
+def available_sides() -> list[str]:
+    has_docker = docker_unavailable_reason() is None and shutil.which("traefik")
+    return ["swarmpy", *(["crun"] if shutil.which("crun") else []), *(["docker"] if has_docker else [])]
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--stacks", type=int, default=30)
     parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--cpu", action="store_true", help="measure the idle CPU use instead")
-    parser.add_argument("--window-s", type=float, default=WINDOW_S, help="for --cpu")
+    parser.add_argument("--window-s", type=float, default=60.0)
+    parser.add_argument("--sides", nargs="+", choices=SIDES, help="by default, all whose programs are installed")
     args = parser.parse_args()
     if os.geteuid() != 0:
         print("skipped: needs root")
     else:
-        asyncio.run(measure_cpu(args.rounds, args.window_s) if args.cpu else measure(args.rounds))
+        asyncio.run(measure(args.sides or available_sides(), args.stacks, args.rounds, args.window_s))
 
 
 if __name__ == "__main__":
