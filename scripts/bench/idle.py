@@ -2,7 +2,8 @@
 
     python -m scripts.bench idle [--windows 3] [--window-s 40]
 
-Each side is a swarm of one manager and one worker, without services, and each node has its own network namespace.
+Each side is a swarm of one manager and one worker, and each node has its own network namespace. The swarm has one
+service, without replicas.
 """
 
 from __future__ import annotations
@@ -35,6 +36,7 @@ WINDOWS: Final = 3
 WINDOW_S: Final = 40.0
 """Work that is done once a minute falls into two of three such windows, so the median includes it."""
 CPU_UNIT: Final = "% of a core"
+_IMAGE: Final = "127.0.0.1:1/app:1"
 _CPUCLOCK_SCHED: Final = 2
 PAGE_PRESENT: Final = 1 << 63
 PAGE_FILE_BACKED: Final = 1 << 61
@@ -136,8 +138,13 @@ async def measure(windows: int, window_s: float) -> None:
         if reason is None:
             swarm = await stack.enter_async_context(DockerSwarm(2, options=(), role="Worker"))
             dockers = docker_daemons(swarm.daemons[1].pid)
+            service = {"TaskTemplate": {"ContainerSpec": {"Image": _IMAGE}}, "Mode": {"Replicated": {"Replicas": 0}}}
+            await swarm.daemons[0].api.call("POST", "/services/create", service)
         network = Namespaces() if can_make_namespaces() else None  # a node on a loopback address probes no peers
-        node = (await stack.enter_async_context(Cluster(workers=1, network=network, environ=environment())))[1]
+        manager, node = (
+            await stack.enter_async_context(Cluster(workers=1, network=network, environ=environment()))
+        ).nodes
+        await manager.cli("service", "create", "--detach", "--no-resolve-image", "--replicas=0", _IMAGE)
         await asyncio.sleep(SETTLE_S)
         names = {pid: name for name, pid in node.pids().items()}
         ours = {names.get(pid, str(pid)): pid for pid in node.processes()}

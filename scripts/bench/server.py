@@ -1,6 +1,6 @@
 """What a full server costs, beside Docker Swarm with Traefik.
 
-    python -m scripts.bench server [--stacks 30] [--rounds 3] [--window-s 60] [--sides swarmpy crun docker]
+    python -m scripts.bench server [--stacks 30] [--rounds 3] [--window-s 60] [--sides swarmpy crun http docker]
 
 Each stack has its own network, a web server with an HTTPS route, a database with a volume, and a worker that logs a
 line a second. The first two have a `CMD-SHELL` check every 10 s. BusyBox plays all three, so that nearly all of the
@@ -12,24 +12,26 @@ cost is the orchestrator's. Each round of each side has a new server, which runs
 3. Four commands are timed.
 4. The server is shut down, and the time runs from its boot until all routes and services work.
 
-Needs root, and Traefik from conda-forge. The side `crun` is swarmpy with that runtime; Docker uses runc.
+Needs root, and Traefik from conda-forge. The side `crun` is swarmpy with that runtime, and `http` is swarmpy with
+its own `HTTP` checks. Docker uses runc.
 """
 
 from __future__ import annotations
 
 import argparse
 import asyncio
+import contextlib
 import http.client
 import os
 import shutil
 import socket
 import ssl
 import time
-from collections import Counter, defaultdict
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from scripts.bench import servers
 from scripts.bench.dockers import docker_unavailable_reason
@@ -43,6 +45,7 @@ from swarmpy.worker.machine.namespace import open_in
 SIDES: Final[Mapping[str, Callable[[Path, NodeLocation], Server]]] = {
     "swarmpy": SwarmpyServer,
     "crun": partial(SwarmpyServer, runtime="crun"),
+    "http": SwarmpyServer,
     "docker": DockerServer,
 }
 COMMANDS: Final = {
@@ -66,16 +69,15 @@ _SERVE_TIMEOUT_S: Final = 90.0
 _SERVE_TIMEOUT_PER_STACK_S: Final = 15.0
 _SERVE: Final = "mkdir -p /data; echo ok > /data/index.html; trap 'exit 0' TERM; httpd -f -p 80 -h /data & wait"
 _LOG: Final = "trap 'exit 0' TERM; mkfifo /tmp/never; while :; do echo working; read -t 1 <> /tmp/never; done"
-_CHECKED_SERVER: Final = {
-    "image": IMAGE,
-    "command": ["sh", "-c", _SERVE],
-    "healthcheck": {"test": ["CMD-SHELL", "wget -q -O /dev/null http://127.0.0.1/"], "interval": "10s"},
-}
-SERVICES: Final = {
-    "web": _CHECKED_SERVER,
-    "db": {**_CHECKED_SERVER, "volumes": ["data:/data"]},
-    "worker": {"image": IMAGE, "command": ["sh", "-c", _LOG]},
-}
+_COMMAND_CHECK: Final = ("CMD-SHELL", "wget -q -O /dev/null http://127.0.0.1/")
+_HTTP_CHECK: Final = ("HTTP", ":80/")
+
+
+def new_stack(check: Sequence[str]) -> dict[str, Any]:
+    server = {"image": IMAGE, "command": ["sh", "-c", _SERVE], "healthcheck": {"test": check, "interval": "10s"}}
+    worker = {"image": IMAGE, "command": ["sh", "-c", _LOG]}
+    services = {"web": dict(server), "db": {**server, "volumes": ["data:/data"]}, "worker": worker}
+    return {"services": services, "volumes": {"data": {}}}
 
 
 def responds(location: NodeLocation, host: str) -> bool:
@@ -105,9 +107,9 @@ async def wait_until_all_serve(server: Server, names: Sequence[str]) -> None:
             await asyncio.sleep(_POLL_S)
 
 
-async def deploy(server: Server, names: Sequence[str]) -> float:
+async def deploy(server: Server, names: Sequence[str], check: Sequence[str]) -> float:
     """Deploy the stacks, and return the time until all serve."""
-    files = {name: servers.write_stack(server, name, SERVICES, f"{name}.test") for name in names}
+    files = {name: servers.write_stack(server, name, new_stack(check), f"{name}.test") for name in names}
     started_s = time.monotonic()
     for name, file in files.items():
         await servers.run(server, "stack", "deploy", "--detach", "--resolve-image=never", "-c", str(file), name)
@@ -127,14 +129,12 @@ def find_processes(directory: Path) -> dict[int, str]:
     return {pid: proc.read(pid, "comm").decode().strip() for pid in pids}
 
 
-def sum_by_program(programs: Mapping[int, str], read: Callable[[int], float]) -> Counter[str]:
-    """Add up a quantity for each program. Processes that exit meanwhile are left out."""
-    totals = Counter[str]()
+def sum_by_program(programs: Mapping[int, str], read: Callable[[int], float]) -> dict[str, float]:
+    """Add up a quantity for each program. A process that has exited has left its CPU time to its parent."""
+    totals = dict.fromkeys(programs.values(), 0.0)
     for pid, program in programs.items():
-        try:
-            totals[program] += read(pid)  # type: ignore[assignment]  # a Counter works with floats too
-        except (OSError, IndexError):
-            continue
+        with contextlib.suppress(OSError):
+            totals[program] += read(pid)
     return totals
 
 
@@ -144,7 +144,7 @@ async def measure_steady_state(machine: Machine, window_s: float) -> dict[str, f
     await asyncio.sleep(1)
     programs = dict(programs.items() & find_processes(machine.directory).items())  # without a check's own processes
 
-    def read_cpu_s() -> Counter[str]:
+    def read_cpu_s() -> dict[str, float]:
         return sum_by_program(programs, lambda pid: cpu_s([pid]) + reaped_children_cpu_s(pid))
 
     written_bytes, before, started_s = machine.written_bytes(), read_cpu_s(), time.monotonic()
@@ -184,7 +184,7 @@ async def measure_round(side: str, stacks: int, window_s: float) -> dict[str, fl
     names = [f"app{number}" for number in range(stacks)]
     with servers.new_machine() as machine:
         async with servers.running(SIDES[side](machine.directory, machine.location)) as server:
-            results = {"deploy": await deploy(server, names)}
+            results = {"deploy": await deploy(server, names, _HTTP_CHECK if side == "http" else _COMMAND_CHECK)}
             await asyncio.sleep(SETTLE_S)
             results |= await measure_steady_state(machine, window_s)
             results |= {name: await time_command(server, args) for name, args in COMMANDS.items()}
@@ -206,7 +206,7 @@ async def measure(sides: Sequence[str], stacks: int, rounds: int, window_s: floa
 
 def available_sides() -> list[str]:
     has_docker = docker_unavailable_reason() is None and shutil.which("traefik")
-    return ["swarmpy", *(["crun"] if shutil.which("crun") else []), *(["docker"] if has_docker else [])]
+    return ["swarmpy", "http", *(["crun"] if shutil.which("crun") else []), *(["docker"] if has_docker else [])]
 
 
 def main() -> None:

@@ -159,9 +159,8 @@ class DockerServer:
         self._daemon.start()
 
 
-def write_stack(server: Server, name: str, services: Mapping[str, Any], host: str) -> Path:
-    """Write a stack file with these services, the volume `data` and a route, and return its path."""
-    stack = {"services": {name: dict(service) for name, service in services.items()}, "volumes": {"data": {}}}
+def write_stack(server: Server, name: str, stack: dict[str, Any], host: str) -> Path:
+    """Add a route to a stack, write its file, and return the path."""
     server.add_route(stack, host)
     (path := server.directory.with_name(name)).mkdir()
     (path / "compose.yaml").write_text(json.dumps(stack))
