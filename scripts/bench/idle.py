@@ -141,9 +141,8 @@ async def measure(windows: int, window_s: float) -> None:
             service = {"TaskTemplate": {"ContainerSpec": {"Image": _IMAGE}}, "Mode": {"Replicated": {"Replicas": 0}}}
             await swarm.daemons[0].api.call("POST", "/services/create", service)
         network = Namespaces() if can_make_namespaces() else None  # a node on a loopback address probes no peers
-        manager, node = (
-            await stack.enter_async_context(Cluster(workers=1, network=network, environ=environment()))
-        ).nodes
+        cluster = Cluster(workers=1, network=network, environ=environment())
+        manager, node = (await stack.enter_async_context(cluster)).nodes
         await manager.cli("service", "create", "--detach", "--no-resolve-image", "--replicas=0", _IMAGE)
         await asyncio.sleep(SETTLE_S)
         names = {pid: name for name, pid in node.pids().items()}

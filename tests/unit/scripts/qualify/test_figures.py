@@ -51,8 +51,8 @@ def test_missing_peers_are_named_with_their_remedy(monkeypatch, tmp_path):
     debian, conda = missing_peers()[0].split("; ")
     assert "apt-get install" in debian
     assert "dnsmasq-base" in debian
-    assert "restic" not in debian
-    assert conda.endswith("from conda-forge: caddy restic traefik")
+    assert "traefik" not in debian
+    assert conda.endswith("from conda-forge: caddy traefik")
 
 
 def test_a_new_result_replaces_the_row():
