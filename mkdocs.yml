@@ -63,6 +63,7 @@ nav:
           - reference/unsaved-files.md
           - reference/compose.md
           - reference/tasks.md
+          - reference/deploy-results.md
           - reference/health-checks.md
           - reference/canaries.md
           - reference/autoscaling.md

@@ -424,7 +424,7 @@ RULES: Final = (
     Rule(_stays_up, outside_update=True),  # an update has its proof instead: see `proof.py`
     Rule(_is_not_ready, outside_update=True),  # an update has its own deadline: see `phase.py`
 )
-"""The rules for a slot, in order of precedence. docs/reference/tasks.md describes the common ones."""
+"""The rules for a slot, in order of precedence. docs/reference/deploy-results.md has the common ones."""
 
 
 def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:

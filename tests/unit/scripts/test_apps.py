@@ -57,9 +57,9 @@ def test_a_missing_result_is_a_failure() -> None:
 
 
 def test_the_manual_names_existing_projects_and_all_events() -> None:
-    page = MANUAL_PAGE.read_text()
-    assert [event.name for event in EVENTS if f"`{event.name}`" not in page] == []
-    for difference in parse_differences(page):
+    method = (MANUAL_PAGE.parents[1] / "contributing" / "scenarios.md").read_text()
+    assert [event.name for event in EVENTS if f"`{event.name}`" not in method] == []
+    for difference in parse_differences(MANUAL_PAGE.read_text()):
         assert set(difference.projects) <= {project.name for project in COMPARED_PROJECTS}
         assert set(difference.events) <= {event.name for event in EVENTS}
 
