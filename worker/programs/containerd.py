@@ -13,13 +13,15 @@ A downgrade is left to the next reboot: containerd 1.7 cannot talk to the shims 
 containers. That happens when Debian's package replaces Docker's.
 
 A containerd that hangs is restarted under the same conditions, unless the disk is what it waits for. Tasks leave the
-node only if no restart is possible, or if it has not helped. A shim that hangs too can keep the new containerd from
-listening, or be taken for dead, which ends its container.
+node only if no restart is possible, or if it has not helped.
+
+Every restart waits while a shim hangs: the new containerd would take that shim for dead, and kill its container.
 """
 
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
@@ -33,6 +35,8 @@ RESTART_WAIT_S: Final = 60.0
 """How long a restart may take to cure a hang, before the node's tasks are better off elsewhere."""
 HANG_RESTART_INTERVAL_S: Final = 600.0
 """The shortest time between two restarts for a hang. A containerd with many containers may be slow to start."""
+SHIM_RETRY_S: Final = 15.0
+"""How long a hung shim postpones a restart, after which the shims are tested again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +78,8 @@ class ContainerdRestartPolicy:
         self._restarted_for: object = None
         self._has_failed_start = False
         self._silence, self._hang_restarted_s = Silence(), -math.inf
+        self._hung_shims: Sequence[str] = ()
+        self._postponed_until_s = -math.inf
         self.fault: ProgramFault | None = None
         self.is_waiting = False
 
@@ -95,16 +101,24 @@ class ContainerdRestartPolicy:
         is_safe = self._is_own and observation.are_files_usable and not observation.is_downgrade
         self.is_waiting = is_outdated and is_new and is_safe
         may_cure = is_safe and self.is_hung and now_s >= self._hang_restarted_s + HANG_RESTART_INTERVAL_S
-        self.fault = self._find_fault(now_s, expects_cure=may_cure or now_s < self._hang_restarted_s + RESTART_WAIT_S)
+        if not (self.is_waiting or may_cure):
+            self._hung_shims = ()
+        expects_cure = (may_cure and not self._hung_shims) or now_s < self._hang_restarted_s + RESTART_WAIT_S
+        self.fault = self._find_fault(now_s, expects_cure=expects_cure)
         is_due = (self.is_waiting and observation.files == previous.files) or may_cure
-        return is_due and not observation.is_installing and not observation.is_disk_suspect
+        must_wait = observation.is_installing or observation.is_disk_suspect or now_s < self._postponed_until_s
+        return is_due and not must_wait
 
     @property
     def is_hung(self) -> bool:
         return self._silence.is_hung
 
+    def postpone_restart(self, hung_shims: Sequence[str], now_s: float) -> None:
+        """Record that a restart was due, but would have killed the containers with these IDs."""
+        self._hung_shims, self._postponed_until_s = hung_shims, now_s + SHIM_RETRY_S
+
     def record_restart(self, now_s: float) -> None:
-        self._restarted_for = self._previous.files
+        self._restarted_for, self._hung_shims = self._previous.files, ()
         if self.is_hung:
             self._hang_restarted_s = now_s
 
@@ -129,7 +143,7 @@ class ContainerdRestartPolicy:
         elif self._has_failed_start:
             problem = "was replaced while it was running, and cannot start containers until it restarts"
             finish = "let the package manager finish, after which the node restarts containerd"
-            action = finish if self._is_own else f"restart {other}"
+            action = self._shim_action() or (finish if self._is_own else f"restart {other}")
         else:
             return None
         return ProgramFault("containerd", problem, (ProgramUse.CONTAINERS,), action=action)
@@ -142,4 +156,12 @@ class ContainerdRestartPolicy:
             "find the cause in `journalctl -u swarmpyd`, or reboot the node" if self._is_own else f"restart {other}"
         )
         uses = (ProgramUse.CONTAINERS, ProgramUse.SUPERVISION)
-        return ProgramFault("containerd", "does not respond", uses, action=action)
+        return ProgramFault("containerd", "does not respond", uses, action=self._shim_action() or action)
+
+    def _shim_action(self) -> str:
+        if not self._hung_shims:
+            return ""
+        return (
+            f"stop task {self._hung_shims[0]}, whose shim hangs, for example by scaling its service to 0. The node "
+            "then restarts containerd, which would otherwise have killed that task"
+        )

@@ -43,6 +43,7 @@ from swarmpy.worker.programs.running import (
     listener_pid,
     process_search_path,
 )
+from swarmpy.worker.programs.shims import find_hung_shims
 from swarmpy.worker.programs.table import Program
 
 CHECK_INTERVAL_S: Final = 5.0
@@ -100,6 +101,7 @@ class ProgramMonitor:
         self._installed = {program.name: InstalledProgram(program, environ) for program in programs}
         self._known_path = state_dir / KNOWN_PROGRAMS_FILE
         self._haproxy_sockets = [state_dir / "run" / name for name in (haproxy.SOCKET, haproxy.PROXY_PROTOCOL_SOCKET)]
+        self._containerd_state = state_dir / "run" / "containerd"
         self._writer = BackgroundWriter()
         self._known = _read_names(self._known_path)
         socket_path = None if containerd is None else containerd.socket
@@ -285,7 +287,13 @@ class ProgramMonitor:
             is_working=is_silent and is_working(self._listener.pid()),
             is_disk_suspect=self._disks is not None and self._disks.is_suspect,
         )
-        if not self._containerd.observe(observation, self._clock.monotonic(), has_failed_start=has_failed_start):
+        if self._containerd.observe(observation, self._clock.monotonic(), has_failed_start=has_failed_start):
+            await self._restart_unless_shims_hang()
+
+    async def _restart_unless_shims_hang(self) -> None:
+        if hung := await find_hung_shims(self._containerd_state):
+            _log.warning("containerd_restart_postponed", reason="it would kill tasks whose shims hang", tasks=hung)
+            self._containerd.postpone_restart(hung, self._clock.monotonic())
             return
         try:
             await self._restart_containerd()

@@ -19,6 +19,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.hung_shims import kill_shim
 from swarmpy.worker.executor.container.start_errors import is_aborted_start_error, translate_start_error
+from swarmpy.worker.programs.shims import BUNDLES
 from swarmpy.worker.volume.mount_syscalls import unmount_below
 
 ROLLBACK_TIMEOUT_S: Final = 15.0
@@ -27,7 +28,6 @@ ROLLBACK_TIMEOUT_S: Final = 15.0
 RUNC_ROOT: Final = Path("/run/containerd/runc")
 """The default state directory of runc under the containerd shim."""
 
-_BUNDLES: Final = "io.containerd.runtime.v2.task"
 _log = structlog.get_logger()
 
 
@@ -42,7 +42,7 @@ class AbortedStartTracker:
             state: containerd's state directory. Nothing is cleaned up if containerd is not managed by this node.
             namespace: the node's containerd namespace.
         """
-        self.bundles = state / _BUNDLES / namespace
+        self.bundles = state / BUNDLES / namespace
         self._records = runc_root / namespace
         self._namespace = namespace
         self._cgroups = cgroups

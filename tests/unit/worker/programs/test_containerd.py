@@ -113,3 +113,19 @@ def test_another_programs_hung_containerd_is_only_reported():
     assert not restarts(policy, SILENT, 0, 30)
     assert policy.fault.uses == ("containers", "supervision")
     assert policy.fault.action == "restart the containerd that serves /other.sock"
+
+
+def test_a_hung_shim_postpones_the_restart_and_is_named(policy):
+    assert [policy.observe(SILENT, now_s) for now_s in range(0, 30, 5)][-1]
+    policy.postpone_restart(["db1"], 25)
+    assert not restarts(policy, SILENT, 30, 40)
+    assert policy.fault.uses == ("containers", "supervision")
+    assert "task db1, whose shim hangs" in policy.fault.action
+    assert restarts(policy, SILENT, 40, 50) == [40]
+    assert policy.fault.uses == ("containers",)
+
+
+def test_a_hung_shim_postpones_the_restart_for_an_upgrade_too(policy):
+    assert [policy.observe(UPGRADED, now_s) for now_s in (0, 1)][-1]
+    policy.postpone_restart(["db1"], 1)
+    assert restarts(policy, UPGRADED, 5, 60) == [20]
