@@ -21,6 +21,8 @@ from swarmpy.worker.programs.silence import Silence
 PROBE_FILE: Final = ".disk-probe"
 PROBE_INTERVAL_S: Final = 10.0
 OBSERVE_INTERVAL_S: Final = 2.5
+MAX_FAILED_PROBES: Final = 3
+"""How many probes in a row must fail. An I/O error may be transient, unlike a read-only file system."""
 OPERATION_WAIT_S: Final = 5.0
 """How long an operation on a task waits for the disk before it reports the delay, and lets the task be withdrawn."""
 
@@ -71,12 +73,13 @@ class DiskProbe:
         self.directory, self._clock, self._write, self._count_writes = directory, clock, write, count_writes
         self._device = directory.stat().st_dev
         self._writer, self._silence = BackgroundWriter(), Silence()
+        self._failed_probes = 0
         self.fault: ProgramFault | None = None
 
     @property
     def is_suspect(self) -> bool:
-        """Whether the disk has a fault, or is slow to finish a probe."""
-        return self.fault is not None or self._silence.total_s > 0
+        """Whether the disk has a fault, has failed the latest probe, or is slow to finish one."""
+        return self.fault is not None or self._failed_probes > 0 or self._silence.total_s > 0
 
     @property
     def is_stalled(self) -> bool:
@@ -90,13 +93,17 @@ class DiskProbe:
 
     async def probe(self) -> None:
         """Make one write, however long that takes, and update `fault`."""
-        path, problem = self.directory / PROBE_FILE, ""
+        path, number = self.directory / PROBE_FILE, 0
         try:
             await race(self._writer.run(path, lambda: self._write(path)), self._observe_silence())
         except OSError as error:
-            problem = _PROBLEMS.get(error.errno or 0, "")
+            number = error.errno or 0
         self._silence.end()
-        self.fault = failure_fault(self.directory, problem) if problem else None
+        self._failed_probes = self._failed_probes + 1 if number in _PROBLEMS else 0
+        if not self._failed_probes:
+            self.fault = None
+        elif number == errno.EROFS or self._failed_probes >= MAX_FAILED_PROBES or self.fault is not None:
+            self.fault = failure_fault(self.directory, _PROBLEMS[number])
 
     async def _observe_silence(self) -> None:
         writes = None

@@ -13,7 +13,7 @@ import pytest
 from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import SwarmError
 from swarmpy.reasons import Reason
-from swarmpy.worker.programs.disk import OPERATION_WAIT_S, DiskProbe, NodeDisks, probes_for
+from swarmpy.worker.programs.disk import MAX_FAILED_PROBES, OPERATION_WAIT_S, DiskProbe, NodeDisks, probes_for
 from swarmpy.worker.programs.silence import Silence
 from tests.support.clock import FakeClock
 
@@ -57,7 +57,7 @@ def test_a_paused_machine_is_no_stall():
     ("number", "problem"), [(errno.EROFS, "is read-only"), (errno.EIO, "fails with I/O errors"), (errno.ENOSPC, "")]
 )
 async def test_a_refused_write_is_a_fault_until_one_succeeds_unless_the_disk_is_full(tmp_path, number, problem):
-    errors, clock = [OSError(number, os.strerror(number))], FakeClock()
+    errors, clock = [OSError(number, os.strerror(number))] * MAX_FAILED_PROBES, FakeClock()
 
     def write(_path: Path) -> None:
         if errors:
@@ -65,7 +65,8 @@ async def test_a_refused_write_is_a_fault_until_one_succeeds_unless_the_disk_is_
 
     probe = DiskProbe(tmp_path, clock, write)
     disks = NodeDisks([probe], BackgroundWriter(), clock)
-    await probe.probe()
+    while errors:
+        await probe.probe()
     refusal = await disks.wait_for_write()
     if problem:
         assert (refusal.reason, refusal.retryable) == (Reason.PROGRAM_FAULT, False)
@@ -74,6 +75,22 @@ async def test_a_refused_write_is_a_fault_until_one_succeeds_unless_the_disk_is_
         assert refusal is None
     await probe.probe()
     assert await disks.wait_for_write() is None
+
+
+@pytest.mark.parametrize(
+    ("numbers", "is_fault"),
+    [([errno.EIO], False), ([errno.EIO, errno.EIO, 0, errno.EIO, errno.EIO], False), ([errno.EROFS], True)],
+)
+async def test_an_io_error_is_a_fault_only_if_it_lasts(tmp_path, numbers, is_fault):
+    def write(_path: Path) -> None:
+        if number := numbers.pop():
+            raise OSError(number, os.strerror(number))
+
+    probe = DiskProbe(tmp_path, FakeClock(), write)
+    while numbers:
+        await probe.probe()
+        assert (probe.fault is not None) is is_fault
+    assert probe.is_suspect
 
 
 async def test_an_operation_does_not_begin_before_the_journal_is_written(tmp_path):
