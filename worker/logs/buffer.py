@@ -2,7 +2,9 @@
 
 the disk is          a full buffer means that          so that
 slow                 the task's output is not read     no line is lost
-stalled              new lines are dropped, counted    the task keeps serving
+stalled              the node's shared buffer is used  the task keeps serving
+
+Only when the shared buffer is full too are new lines dropped, and counted.
 """
 
 from __future__ import annotations
@@ -18,17 +20,24 @@ from swarmpy.worker.logs.file import LogBlock, LogFile
 from swarmpy.worker.logs.format import Stream
 
 MAX_BUFFERED_BYTES: Final = 512 * 1024
+MAX_SHARED_BYTES: Final = 32 * 1024 * 1024
 STALLED_AFTER_S: Final = 2.0
 """How long a task with a full buffer waits while no write to any log finishes."""
+_BLOCK_OVERHEAD_BYTES: Final = 128
 
 _T = TypeVar("_T")
 
 
 class LogWriteThread:
-    """The thread that makes all changes to a node's open logs, in order. `finished` counts its jobs."""
+    """The thread that makes all changes to a node's open logs, in order.
 
-    def __init__(self, stalled_after_s: float = STALLED_AFTER_S) -> None:
-        self.stalled_after_s = stalled_after_s
+    Attributes:
+        finished: the number of its jobs.
+        spare_bytes: what is left of the buffer that all logs share during a stall.
+    """
+
+    def __init__(self, stalled_after_s: float = STALLED_AFTER_S, shared_bytes: int = MAX_SHARED_BYTES) -> None:
+        self.stalled_after_s, self.spare_bytes = stalled_after_s, shared_bytes
         self.finished = 0
         self._executor = ThreadPoolExecutor(1, thread_name_prefix="log-writer")
         self._executor.submit(int)  # start the thread now, because tasks may later use up the process IDs
@@ -60,7 +69,7 @@ class LogBuffer:
         """
         self._file, self._thread, self._clock, self._on_space = file, thread, clock, on_space
         self._blocks: list[LogBlock] = []
-        self._size_bytes = 0
+        self._size_bytes = self._shared_bytes = 0
         self._is_writing = self._is_stalled = False
         self._stall_timer: asyncio.TimerHandle | None = None
         self._dropped_lines = self._unreported_lines = 0
@@ -77,13 +86,16 @@ class LogBuffer:
 
     def append(self, stream: Stream, pieces: Sequence[bytes]) -> None:
         """Store complete lines (ending in a newline) and fragments of long lines."""
-        if self._is_stalled:
+        if self._is_stalled and (self._thread.spare_bytes <= 0 or self._unreported_lines):
             self._dropped_lines += len(pieces)
             self._unreported_lines += len(pieces)
             return
         for block in self._file.encode(self._clock.now(), stream, pieces):
             self._blocks.append(block)
             self._size_bytes += len(block.data)
+            if self._is_stalled:
+                self._shared_bytes += len(block.data) + _BLOCK_OVERHEAD_BYTES
+                self._thread.spare_bytes -= len(block.data) + _BLOCK_OVERHEAD_BYTES
         self._start_write()
         if self.must_wait and self._stall_timer is None:
             self._check_for_stall(None)
@@ -98,6 +110,8 @@ class LogBuffer:
 
     def _take(self) -> list[LogBlock]:
         blocks, self._blocks, self._size_bytes, self._is_stalled = self._blocks, [], 0, False
+        self._thread.spare_bytes += self._shared_bytes
+        self._shared_bytes = 0
         if self._stall_timer is not None:
             self._stall_timer.cancel()
             self._stall_timer = None

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from scripts.cluster import until
 from swarmpy.model.spec import LogDriver
-from swarmpy.worker.logs.buffer import MAX_BUFFERED_BYTES, LogWriteThread
+from swarmpy.worker.logs.buffer import MAX_BUFFERED_BYTES, MAX_SHARED_BYTES, LogWriteThread
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.store import LogStore, TaskLog
 from tests.support.clock import FakeClock
@@ -21,16 +21,16 @@ def print_lines(log: TaskLog) -> None:
         output.writelines(LINES)
 
 
-def open_on_blocked_disk(tmp_path: Path, stalled_after_s: float) -> tuple[LogStore, TaskLog, threading.Event]:
+def open_on_blocked_disk(tmp_path: Path, thread: LogWriteThread) -> tuple[LogStore, TaskLog, threading.Event]:
     (tmp_path / "task").mkdir()
-    thread, thawed = LogWriteThread(stalled_after_s), threading.Event()
+    thawed = threading.Event()
     thread.submit(lambda: thawed.wait(60))
     store = LogStore(tmp_path, FakeClock(), thread=thread)
     return store, store.open("task", LogDriver()), thawed
 
 
 async def test_a_slow_disk_holds_the_task_back_and_loses_no_line(tmp_path: Path) -> None:
-    store, log, thawed = open_on_blocked_disk(tmp_path, 3600.0)
+    store, log, thawed = open_on_blocked_disk(tmp_path, LogWriteThread(3600.0))
     async with asyncio.TaskGroup() as group:
         printing = group.create_task(asyncio.to_thread(print_lines, log))
         await until(lambda: log.buffer.must_wait, what="the buffer is full")
@@ -40,8 +40,17 @@ async def test_a_slow_disk_holds_the_task_back_and_loses_no_line(tmp_path: Path)
     assert texts(store.directory("task")) == LINES
 
 
-async def test_a_stalled_disk_lets_the_task_continue_and_counts_the_dropped_lines(tmp_path: Path) -> None:
-    store, log, thawed = open_on_blocked_disk(tmp_path, 0.0)
+async def test_a_stalled_disk_lets_the_task_continue_and_loses_no_line_that_fits_in_memory(tmp_path: Path) -> None:
+    store, log, thawed = open_on_blocked_disk(tmp_path, thread := LogWriteThread(0.0))
+    await asyncio.to_thread(print_lines, log)
+    thawed.set()
+    await store.finish("task")
+    assert texts(store.directory("task")) == LINES
+    assert thread.spare_bytes == MAX_SHARED_BYTES
+
+
+async def test_lines_beyond_the_shared_buffer_are_dropped_and_counted(tmp_path: Path) -> None:
+    store, log, thawed = open_on_blocked_disk(tmp_path, LogWriteThread(0.0, MAX_BUFFERED_BYTES))
     await asyncio.to_thread(print_lines, log)
     log.drain()
     thawed.set()
@@ -49,6 +58,6 @@ async def test_a_stalled_disk_lets_the_task_continue_and_counts_the_dropped_line
     *kept, notice = texts(store.directory("task"))
     dropped = len(LINES) - len(kept)
     assert kept == LINES[: len(kept)]
-    assert MAX_BUFFERED_BYTES / 2 < len("".join(kept)) < 2 * MAX_BUFFERED_BYTES
+    assert 1.5 * MAX_BUFFERED_BYTES < len("".join(kept)) < 3 * MAX_BUFFERED_BYTES
     assert notice == f"[swarmpy: {dropped} lines were dropped here: the node's disk stalled]\n"
     assert store.totals[1] == dropped
