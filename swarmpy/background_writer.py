@@ -36,11 +36,15 @@ class BackgroundWriter:
         self._late: set[Future[None]] = set()
         self._started_s: float | None = None
 
-    def write(self, key: Hashable, work: Write) -> None:
-        """Run `work` like an ordinary call, and raise its error. If it is late, return, and only log a failure."""
+    def write(self, key: Hashable, work: Write) -> Future[None]:
+        """Run `work` like an ordinary call, and raise its error. If it is late, return, and only log a failure.
+
+        Return its outcome, for a caller that needs it later.
+        """
         done = self._submit(key, work)
         wait((done,), self._remaining_s())
         self._raise_or_log_failure(done)
+        return done
 
     async def write_async(self, key: Hashable, work: Write) -> None:
         """Do the same as `write`, without blocking the event loop at all."""

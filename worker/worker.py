@@ -8,6 +8,7 @@ import os
 import random
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -38,6 +39,7 @@ from swarmpy.rpc.server import AuthAndErrorInterceptor, UnavailableServiceHandle
 from swarmpy.security.identity import Identity
 from swarmpy.worker.access.servicer import TaskAccessServicer
 from swarmpy.worker.backup.servicer import NodeBackupsServicer
+from swarmpy.worker.concurrency.fairness import MAX_SHARED_THREADS
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.identity_store import IdentityStore
@@ -79,6 +81,7 @@ class Worker:
         """Serve until cancelled. Tasks keep running afterwards."""
         raise_open_files_limit()
         sys.setswitchinterval(GIL_SWITCH_INTERVAL_S)
+        asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(MAX_SHARED_THREADS))
         gc.freeze()
         await self._runtime.mesh.restore()
         await self._membership.restore_key()

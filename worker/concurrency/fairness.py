@@ -10,10 +10,16 @@ from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from typing import Final, ParamSpec, TypeVar
 
+from swarmpy.aio.cancellation import run_to_completion
+from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
+
 TIME_SLICE_S: Final = 0.002
 _T = TypeVar("_T")
 
 MAX_THREADS: Final = 4
+MAX_SHARED_THREADS: Final = 32
+"""The size of the event loop's thread pool. A stalled disk blocks a thread for each write that has begun, and network
+updates need the remaining threads. A thread is started only if all others are busy."""
 _P = ParamSpec("_P")
 _threads: Final = ThreadPoolExecutor(MAX_THREADS, thread_name_prefix="trees")
 
@@ -53,3 +59,11 @@ class ExpiringSemaphore:
 async def run_tree_operation(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
     """Run `work`, which removes, copies or scans a directory tree, in a dedicated thread pool. Return its result."""
     return await asyncio.get_running_loop().run_in_executor(_threads, partial(work, *args, **kwargs))
+
+
+async def run_disk_write(work: Callable[_P, _T], *args: _P.args, **kwargs: _P.kwargs) -> _T:
+    """Run `work`, which writes a task's files, in a thread of its own, so that a stalled disk blocks nothing else.
+
+    Cancelling waits for it, because the task's cleanup must not run beside it.
+    """
+    return await run_to_completion(run_in_dedicated_thread(partial(work, *args, **kwargs)))

@@ -17,7 +17,7 @@ from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.ids import short_id
 from swarmpy.model.endpoints import HostPort, Transport
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_tree_operation
+from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_disk_write, run_tree_operation
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.protocols import TaskNetworking
@@ -97,8 +97,8 @@ class ProcessExecutor:
         process = self._plan_without_secrets(assignment, held)  # validate before creating anything
         identity = process.identity
         owner = (identity.uid, identity.gid or 0) if identity.uid is not None else None
-        self._directories.create(assignment.id, owner)
-        self._open_log(assignment, owner)
+        await run_disk_write(self._create_files, assignment.id, owner)
+        self._open_log(assignment)
         await self._files.provide(assignment, owner)
         self._cgroups.create(assignment.id, assignment.version.task.limits)
         if held:
@@ -113,11 +113,20 @@ class ProcessExecutor:
                 raise
         return ports
 
+    def _create_files(self, task_id: str, owner: tuple[int, int] | None) -> None:
+        self._directories.create(task_id, owner)
+        try:
+            self._logs.create_files(task_id, owner)
+        except OSError as error:
+            raise disk_error(self._directories.task_dir(task_id), error) from error
+
     async def _attach(self, assignment: Assignment, ports: tuple[HostPort, ...]) -> None:
         """Attach the task to its networks and write its hostname, hosts and resolv.conf files."""
         if self._networks is None:
             raise not_supported("attaching a process to networks on this node, which does not run as root")
-        attachment = await self._networks.attach(assignment, ports)
+        await run_disk_write(self._write_host_files, assignment, await self._networks.attach(assignment, ports))
+
+    def _write_host_files(self, assignment: Assignment, attachment: Attachment) -> None:
         files = self._container_files(assignment.id)
         files.create_directory()
         files.save_attachment(attachment)
@@ -366,12 +375,10 @@ class ProcessExecutor:
         host_files_dir = self._container_files(assignment.id).host_files_dir
         return {"netns": attachment.netns, "binds": {name: str(host_files_dir / Path(name).name) for name in names}}
 
-    def _open_log(
-        self, assignment: Assignment, owner: tuple[int, int] | None = None, *, is_running: bool = False
-    ) -> TaskLog:
+    def _open_log(self, assignment: Assignment, *, is_running: bool = False) -> TaskLog:
         try:
             driver = self._logs.driver_for(assignment)
-            return self._logs.open(assignment.id, driver, owner, partial(log_source, assignment), runs=is_running)
+            return self._logs.open(assignment.id, driver, partial(log_source, assignment), runs=is_running)
         except OSError as error:
             raise disk_error(self._directories.task_dir(assignment.id), error) from error
 

@@ -110,7 +110,7 @@ class ImageApi:
         """
         components = await self.components()
         # The file is unlinked, so it is cleaned up even after a crash.
-        with tempfile.TemporaryFile(dir=self._temp_dir) as file:
+        with await asyncio.to_thread(lambda: tempfile.TemporaryFile(dir=self._temp_dir)) as file:
             await _write_chunks(file, chunks)
             path = Path(f"/proc/self/fd/{file.fileno()}")
             return list(await components.importer.load(path, name=name, called=called, tree=tree))

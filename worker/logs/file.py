@@ -82,7 +82,8 @@ class LogFile:
         Args:
             directory: holds `json.log`, `json.log.1` (older) and so on; created if missing.
         """
-        directory.mkdir(parents=True, exist_ok=True)
+        if not directory.is_dir():  # even a `mkdir` that has nothing to do waits for a stalled disk
+            directory.mkdir(parents=True, exist_ok=True)
         self._path = directory / options.layout.file_name
         self._options = options
         self._descriptor: int | None = None

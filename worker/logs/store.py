@@ -80,19 +80,11 @@ class TaskLog:
     def fifo(self, stream: Stream) -> Path:
         return self._directory / _FIFO[stream]
 
-    def open(self, loop: asyncio.AbstractEventLoop, owner: tuple[int, int] | None) -> None:
-        """Create any missing FIFOs and start reading them.
-
-        Args:
-            owner: the task's uid and gid, so that it can reopen `/dev/stdout`. None leaves the owner unchanged.
-        """
+    def open(self, loop: asyncio.AbstractEventLoop) -> None:
+        """Create any missing FIFOs and start reading them."""
+        _create_fifos(self._directory, None)
         for stream in Stream:
-            path = self.fifo(stream)
-            if not path.exists():
-                os.mkfifo(path, 0o600)
-            if owner is not None and os.geteuid() == 0:  # only root can chown
-                os.chown(path, *owner)
-            descriptor = os.open(path, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
+            descriptor = os.open(self.fifo(stream), os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
             self._descriptors[stream] = descriptor
             loop.add_reader(descriptor, self._read, stream)
 
@@ -328,11 +320,19 @@ class LogStore:
         """Return whether a previous worker left a task's FIFOs without draining them."""
         return task_id not in self._open and any((self._tasks / task_id / name).exists() for name in _FIFO.values())
 
+    def create_files(self, task_id: str, owner: tuple[int, int] | None) -> None:
+        """Create a task's FIFOs and log directory, so that `open` need not write. This blocks, and raises OSError.
+
+        Args:
+            owner: the task's uid and gid, so that it can reopen `/dev/stdout`. None leaves the owner unchanged.
+        """
+        self.directory(task_id).mkdir(exist_ok=True)
+        _create_fifos(self._tasks / task_id, owner)
+
     def open(
         self,
         task_id: str,
         driver: LogDriver,
-        owner: tuple[int, int] | None = None,
         source: Callable[[], LogSource] | None = None,
         *,
         runs: bool = False,
@@ -367,7 +367,7 @@ class LogStore:
                     sender.close()
                 raise
             try:
-                log.open(asyncio.get_running_loop(), owner)
+                log.open(asyncio.get_running_loop())
             except OSError:
                 log.stop_reading()
                 raise
@@ -418,6 +418,14 @@ class LogStore:
         wait([self._thread.submit(log.buffer.close()) for log in logs], CLOSE_TIMEOUT_S)
         for log in logs:
             log.mark_closed()
+
+
+def _create_fifos(directory: Path, owner: tuple[int, int] | None) -> None:
+    for path in (directory / name for name in _FIFO.values()):
+        if not path.exists():
+            os.mkfifo(path, 0o600)
+        if owner is not None and os.geteuid() == 0:  # only root can chown
+            os.chown(path, *owner)
 
 
 def _attributes(driver: LogDriver, source: LogSource) -> dict[str, str]:

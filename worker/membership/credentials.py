@@ -48,6 +48,7 @@ class NodeCredentials:
         self._on_identity, self._on_renewed, self._report_security = on_identity, on_renewed, report_security
         self._role_watch, self._keys = role_watch, keys
         self._role = identity.role
+        self._is_saving = False
         self._desired_security: DesiredRootCaDigests | None = None
         self._renewal = NodeCertificateRenewer(
             clock, rng, lambda: self.identity, renew, self._save_renewed, self._is_certificate_overdue
@@ -98,7 +99,7 @@ class NodeCredentials:
 
     def _apply_security(self) -> None:
         """Apply the cluster's autolock setting to the keys on disk, and report the node's security state."""
-        if self._desired_security is None:
+        if self._desired_security is None or self._is_saving:
             return
         is_manager = self.identity.role is NodeRole.MANAGER
         if self._keys.set_unlock_key(self._desired_security.unlock_key if is_manager else ""):
@@ -116,6 +117,11 @@ class NodeCredentials:
     async def _save_renewed(self, identity: Identity) -> None:
         before = self.identity
         self._save(msgspec.structs.replace(identity, clone_id=before.clone_id))  # it may have changed meanwhile
+        self._is_saving = True  # the leader may drop the old root once it hears of the new certificate
+        try:
+            await self._keys.wait_until_updated()
+        finally:
+            self._is_saving = False
         self._apply_security()
         await self._on_renewed(before, identity)
 

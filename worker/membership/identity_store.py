@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -34,6 +35,7 @@ class IdentityStore:
 
     def __init__(self, state_dir: Path, clock: Clock) -> None:
         self._writer = BackgroundWriter()
+        self._update: Future[None] | None = None
         self._state_dir, self._clock = state_dir, clock
         self._stored: node_key.StoredKey | None = None
         self._key = b""
@@ -85,9 +87,15 @@ class IdentityStore:
         self._node_id = identity.node_id
         self._key_changed.set()
 
-    def save_managers(self, identity: Identity) -> None:
-        """Store an identity of which only the list of managers has changed. This does not wait for a stalled disk."""
-        self._writer.write(identities.FILE, partial(identities.save, self._state_dir, identity, self._key))
+    def update(self, identity: Identity) -> None:
+        """Store a newer identity of the same node. Unlike `save`, this does not wait for a stalled disk."""
+        write = partial(identities.save, self._state_dir, identity, self._key)
+        self._update = self._writer.write(identities.FILE, write)
+
+    async def wait_until_updated(self) -> None:
+        """Wait until the latest `update` is on the disk. Raise `SwarmError` if it has failed."""
+        if self._update is not None and not self._update.done():
+            await asyncio.wrap_future(self._update)
 
     def seal(self, purpose: str, data: bytes) -> bytes:
         """Encrypt data that is written to disk for this node's manager. Without a node key, return it unchanged."""

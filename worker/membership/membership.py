@@ -486,8 +486,8 @@ class Membership:
         if self._identity is None or self._identity.node_id != identity.node_id:
             return  # a late update from a previous membership
         before, self._identity = self._identity, identity
-        if identity == msgspec.structs.replace(before, managers=identity.managers, contact_addr=identity.contact_addr):
-            self._keys.save_managers(identity)
+        if identity.clone_id == before.clone_id:
+            self._keys.update(identity)
         else:
             self._keys.save(identity)
 

@@ -24,6 +24,7 @@ from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.node_settings import read_registry_settings
 from swarmpy.security.identity import Identity
 from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.instance import containerd_namespace
@@ -153,8 +154,7 @@ class LazyImageStore:
         file = layer_file(self._state_dir, self.snapshotter, key)
         if not file.exists():
             try:
-                file.parent.mkdir(parents=True, exist_ok=True)
-                file.write_text(key)
+                await run_disk_write(_write_layer_file, file, key)
             except OSError as error:
                 raise disk_error(file, error) from error
         return root
@@ -164,7 +164,8 @@ class LazyImageStore:
 
     async def remove_snapshot(self, key: str) -> None:
         await (await self.open()).remove_snapshot(key)
-        shutil.rmtree(layer_file(self._state_dir, self.snapshotter, key).parent, ignore_errors=True)
+        directory = layer_file(self._state_dir, self.snapshotter, key).parent
+        await run_tree_operation(shutil.rmtree, directory, ignore_errors=True)
 
     async def snapshots(self) -> tuple[str, ...]:
         return await (await self.open()).snapshots()
@@ -319,3 +320,8 @@ class ContainerSubsystem:
         runtime = f"containerd {version.version}"
         driver = components.images.snapshotter
         return msgspec.structs.replace(description, container_runtime=runtime, storage_driver=driver)
+
+
+def _write_layer_file(file: Path, key: str) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    file.write_text(key)

@@ -13,8 +13,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import race, run_to_completion
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.aio.cancellation import race
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
@@ -27,7 +26,7 @@ from swarmpy.model.spec import TaskSpec
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.units import is_whole_number
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_tree_operation
+from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_disk_write, run_tree_operation
 from swarmpy.worker.containerd.types import Mount, ProcessExit, ProcessStatus
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
@@ -182,7 +181,8 @@ class ContainerExecutor:
         result = await self._images.snapshot(assignment.id, image)
         root = self._roots[assignment.id] = result.mounts
         user = await self._preparer.resolve_user(assignment, image, result)
-        self._open_log(assignment, (user.uid, user.gid))
+        await run_disk_write(self._create_streams, assignment, (user.uid, user.gid))
+        self._open_log(assignment)
         await self._image_volumes.require_names(assignment, image, root)
         assignment = await self._refiller.before_mounting(assignment, files, root)
         mounts = await self._preparer.mounts.prepare(assignment, image, root, (user.uid, user.gid))
@@ -197,7 +197,7 @@ class ContainerExecutor:
             mounts += await self._preparer.provide_archives(assignment, user, files.sent, (*mounts, *host_files))
             shared_namespaces = await self._preparer.shared_namespace_paths(assignment)
             spec = self._preparer.build_oci_spec(assignment, image, user, attached, mounts, devices, shared_namespaces)
-            files.save_spec(spec)
+            await run_disk_write(files.save_spec, spec)
             self._probes.forget(assignment.id)
             await self._preparer.save_record(assignment, image, spec)
         except BaseException:
@@ -233,7 +233,7 @@ class ContainerExecutor:
         if image is None:
             image = await self._preparer.ensure_image(assignment, partial(self._on_pull_event, assignment.id))
             build_argv(assignment.version.task.container, image.config)  # validate before creating anything
-            await run_to_completion(run_in_dedicated_thread(partial(self._save_image, assignment, image)))
+            await run_disk_write(self._save_image, assignment, image)
         self._configs[assignment.id] = image.config
         return image
 
@@ -242,6 +242,14 @@ class ContainerExecutor:
         files = self._files(assignment.id)
         files.create_directory()
         files.save_image(image, durable=assignment.local)
+
+    def _create_streams(self, assignment: Assignment, owner: tuple[int, int]) -> None:
+        try:
+            self._logs.create_files(assignment.id, owner)
+        except OSError as error:
+            raise disk_error(self._directories.task_dir(assignment.id), error) from error
+        if assignment.stdin:
+            self._files(assignment.id).stdin_fifo()
 
     def _on_pull_event(self, task_id: str, event: PullEvent) -> None:
         if self._listener is not None and (event.trouble or event.is_progress):
@@ -510,16 +518,14 @@ class ContainerExecutor:
     def _files(self, task_id: str) -> ContainerFiles:
         return ContainerFiles(self._directories.task_dir(task_id))
 
-    def _open_log(
-        self, assignment: Assignment, owner: tuple[int, int] | None = None, *, is_running: bool = False
-    ) -> TaskLog:
+    def _open_log(self, assignment: Assignment, *, is_running: bool = False) -> TaskLog:
         files, driver = self._files(assignment.id), self._logs.driver_for(assignment)
 
         def source() -> LogSource:
             return log_source(assignment, files.image(), files.prepared_at())
 
         try:
-            return self._logs.open(assignment.id, driver, owner, source, runs=is_running)
+            return self._logs.open(assignment.id, driver, source, runs=is_running)
         except OSError as error:
             raise disk_error(self._directories.task_dir(assignment.id), error) from error
 

@@ -7,6 +7,7 @@ from pathlib import Path
 
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import precondition
+from swarmpy.worker.concurrency.fairness import run_disk_write
 from swarmpy.worker.executor.container.mount_setup import SOURCE_TIMEOUT_S
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 from swarmpy.worker.secrets.trees import create_mount_point
@@ -25,7 +26,7 @@ async def create_mount_points(trees: Sequence[BindMountSpec], mounts: Sequence[B
                 is_directory = isinstance(mount, TmpfsMountSpec) or await run_in_dedicated_thread(
                     Path(mount.source).is_dir, SOURCE_TIMEOUT_S
                 )
-                create_mount_point(Path(tree.source), relative, is_directory=is_directory)
+                await run_disk_write(create_mount_point, Path(tree.source), relative, is_directory=is_directory)
             except OSError as error:
                 cause = (error.strerror or "its source does not respond").lower()
                 raise precondition(

@@ -21,6 +21,7 @@ from swarmpy.model.states import NamespaceMode
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.concurrency.fairness import run_disk_write
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.containerd.types import STOP_GRACE_LABEL, STOP_SIGNAL_LABEL, Container, Mount, RuncOptions
 from swarmpy.worker.executor.container.apparmor import DefaultAppArmorProfile, check_apparmor
@@ -221,10 +222,10 @@ class ContainerPreparer:
         """
         if other := assignment.version.task.neighbour:
             self._networks.mark_shared(other)
-            return self._write_host_files(
-                assignment, files, _check_shared_attachment(files.for_task(other).attachment(), other)
-            )
-        return self._write_host_files(assignment, files, await self._networks.attach(assignment, ports))
+            attachment = _check_shared_attachment(files.for_task(other).attachment(), other)
+        else:
+            attachment = await self._networks.attach(assignment, ports)
+        return await run_disk_write(self._write_host_files, assignment, files, attachment, self._node())
 
     async def update_interfaces(self, assignment: Assignment, files: ContainerFiles) -> None:
         """Update a running container's networks, and its hosts and resolv.conf files."""
@@ -232,13 +233,13 @@ class ContainerPreparer:
         if attachment is None and link_host_entries(assignment, files):
             attachment = files.attachment()  # linked containers may have new addresses
         if attachment is not None:
-            self._write_host_files(assignment, files, attachment)
+            await run_disk_write(self._write_host_files, assignment, files, attachment, self._node())
 
     def _write_host_files(
-        self, assignment: Assignment, files: ContainerFiles, attachment: Attachment
+        self, assignment: Assignment, files: ContainerFiles, attachment: Attachment, node: NodeInfoForTasks
     ) -> tuple[Attachment, dict[str, str], tuple[BindMountSpec, ...]]:
         container = assignment.version.task.container
-        hostname = expand_hostname(container.hostname, assignment, self._node())
+        hostname = expand_hostname(container.hostname, assignment, node)
         if container.isolation.uts is NamespaceMode.HOST or not (hostname or attachment.netns):
             hostname = socket.gethostname()  # monitoring agents on the host network identify the host by this name
         # Keep the container's existing hostname, because programs such as RabbitMQ store their data under that name. It

@@ -219,7 +219,7 @@ class UnsavedFileTracker:
                 Code.UNAVAILABLE, f"cannot keep the files of task {task.id} in a new volume: {error}"
             ) from error
         try:
-            files.searched_marker.touch()
+            await run_tree_operation(files.searched_marker.touch)
         except OSError as error:  # without the marker, a restarted worker merely saves the files again
             _log.warning("task_search_not_recorded", task=task.id, error=error.strerror)
 

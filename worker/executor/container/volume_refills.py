@@ -25,7 +25,7 @@ from swarmpy.model.spec import STACK_LABEL, Mount
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.trees import iter_names, remove_tree
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.fairness import run_tree_operation
+from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.containerd import types
 from swarmpy.worker.executor.container.files import ContainerFiles
@@ -189,7 +189,7 @@ class VolumeRefiller:
         staged = volume.files.data.with_name(_STAGING_DIR)
         await run_tree_operation(remove_tree, staged)
         try:
-            staged.mkdir()
+            await run_disk_write(staged.mkdir)
             await self._rootfs.copy(root, volume.mount.target, staged)
             await self._processes.run(partial(image_files.refill, volume.files, staged))
         except OSError as error:
@@ -209,9 +209,10 @@ class VolumeRefiller:
         try:
             if await self._has_files(root, target):
                 work = partial(image_files.list_directory, target)
-                await self._rootfs.run_in_subprocess(self._rootfs.for_mounts(root), work, listing.open("wb"))
+                output = await run_disk_write(lambda: listing.open("wb"))
+                await self._rootfs.run_in_subprocess(self._rootfs.for_mounts(root), work, output)
             else:
-                listing.write_bytes(image_files.EMPTY_LISTING)
+                await run_disk_write(listing.write_bytes, image_files.EMPTY_LISTING)
         except OSError as error:
             raise disk_error(listing, error) from error
 

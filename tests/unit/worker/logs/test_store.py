@@ -113,7 +113,7 @@ async def test_lines_go_to_the_log_driver_and_the_local_file(tmp_path: Path) -> 
         receiver.bind(str(tmp_path / "syslog"))
         async with asyncio.TaskGroup() as group:
             running = group.create_task(store.run())
-            log = store.open("task", LogDriver("syslog", {"tag": "{{.Name}}"}), None, lambda: LogSource("task", "web"))
+            log = store.open("task", LogDriver("syslog", {"tag": "{{.Name}}"}), lambda: LogSource("task", "web"))
             said = os.open(log.fifo(Stream.STDOUT), os.O_WRONLY)
             os.write(said, b"last words")
             os.close(said)

@@ -392,3 +392,28 @@ async def test_restarted_worker_reattaches_to_ports_and_log(harness: ExecutorHar
     assert later.executor.health_plan(one, ports).readiness is not None
     later.logs.close()
     later.ports.close()
+
+
+async def test_no_step_of_a_task_writes_on_the_event_loop(harness: ExecutorHarness, monkeypatch) -> None:
+    written = []
+
+    def recorded(write):
+        def record(path, *args, **options):
+            is_read = write is real_open and not args[0] & os.O_CREAT
+            if threading.current_thread() is threading.main_thread() and not is_read:
+                written.append((write.__name__, path))
+            return write(path, *args, **options)
+
+        return record
+
+    real_open, one = os.open, task("one", ports=(80,))
+    async with harness.running():
+        with monkeypatch.context() as patch:
+            for name in ("open", "mkdir", "mkfifo", "chmod", "chown", "utime", "replace", "rename", "unlink", "rmdir"):
+                patch.setattr(os, name, recorded(getattr(os, name)))
+            ports = await harness.executor.prepare(one, ())
+            await harness.executor.start(one, ports)
+            harness.containerd.exit_process("one", 0)
+            await harness.executor.release(one, ports)
+            await harness.executor.remove("one")
+    assert written == []
