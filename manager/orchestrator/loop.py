@@ -65,7 +65,8 @@ class Orchestrator:
     Args:
         is_silent: returns whether a node's heartbeat is overdue.
         is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
-        unsaved_files: returns the data that a node's tasks have written outside their volumes, by the node's id.
+        unsaved_files: returns the data that a node's tasks have written outside their volumes, by the node's id;
+            None if that is unknown.
     """
 
     def __init__(
@@ -77,7 +78,7 @@ class Orchestrator:
         throttle: Throttle = no_throttle,
         is_silent: Callable[[str], bool] = lambda node_id: False,
         is_failing_requests: Callable[[str], bool] = lambda service_id: False,
-        unsaved_files: Callable[[str], Sequence[UnsavedFiles]] = lambda node_id: (),
+        unsaved_files: Callable[[str], Sequence[UnsavedFiles] | None] = lambda node_id: (),
     ) -> None:
         self._store = store
         self._throttle, self._is_silent = throttle, is_silent

@@ -54,7 +54,7 @@ class SlotUpdateStatus:
     keeps serving until the new version is proven. `proves_at` is set while the task of an unproven version works; see
     `proof.py`. `needs_space` is set if the slot waits for the tasks of other slots to free a full disk. `reason` is the
     reason for a failure, and `hint` is advice about it. At `due_at` the slot may fail without any event, if its
-    `symptoms` persist.
+    `symptoms` persist. `may_retry` is set if the new task gets a second try on another node at its deadline.
     """
 
     phase: SlotUpdatePhase
@@ -69,6 +69,7 @@ class SlotUpdateStatus:
     hint: str = ""
     due_at: float = math.inf
     symptoms: tuple[Symptom, ...] = ()
+    may_retry: bool = False
 
 
 STEADY: Final = SlotUpdateStatus(SlotUpdatePhase.STEADY)
@@ -89,7 +90,16 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     if status.phase is not SlotUpdatePhase.SWITCHING:
         return status
     hint = failure_hint(context, tasks[-1], tasks) if tasks[-1].state is TaskState.RUNNING else ""
-    return replace(status, hint=hint, due_at=finding.due_at, symptoms=finding.symptoms)
+    may_retry = _may_retry_at_deadline(context, tasks)
+    return replace(status, hint=hint, due_at=finding.due_at, symptoms=finding.symptoms, may_retry=may_retry)
+
+
+def _may_retry_at_deadline(context: ServiceContext, tasks: Sequence[Task]) -> bool:
+    """A second try may take the whole deadline again, so the slot's old task must serve meanwhile."""
+    *older, head = tasks
+    if not (head.is_wanted and head.node_id) or head.state is TaskState.READY or context.proof.is_working(head):
+        return False
+    return any(task.is_endpoint for task in context.live_tasks(older)) and context.gets_second_try(head)
 
 
 def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) -> SlotUpdateStatus:

@@ -19,7 +19,7 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, is_free
 from swarmpy.manager.orchestrator.stages import plan_stage, plan_start
 from swarmpy.manager.orchestrator.successors import has_result
-from swarmpy.manager.orchestrator.updater import UpdatePlan, switch_slot
+from swarmpy.manager.orchestrator.updater import UpdatePlan, retry_slot, switch_slot
 from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.job import Run
 from swarmpy.model.rollout_status import RolloutStatus
@@ -111,7 +111,7 @@ class UpdateProgressTracker:
             plan = self._plan_members(context, members)
         else:
             plan = plan_stage(context, self.rollout, self._canaries)
-        groups = chain(self._switch(context, plan.switch, get_tasks), self._resize_canaries(context, plan, get_tasks))
+        groups = chain(self._switch(context, plan, get_tasks), self._resize_canaries(context, plan, get_tasks))
         return ServiceReconcileStep(
             groups,
             plan.status,
@@ -138,14 +138,12 @@ class UpdateProgressTracker:
         plan = plan_stage(context, rollout, self._canaries)
         return plan if plan.is_over else replace(plan, switch=tuple(members.select(plan.switch, rollout)))
 
-    def _switch(
-        self, context: ServiceContext, slots: Sequence[SlotId], get_tasks: SlotTasksLookup
-    ) -> Iterator[SlotActions]:
-        for slot in slots:
+    def _switch(self, context: ServiceContext, plan: UpdatePlan, get_tasks: SlotTasksLookup) -> Iterator[SlotActions]:
+        for slot in (*plan.switch, *plan.retry):
             lanes = split_slot(context.service, get_tasks(slot))
             if not is_free(lanes.main):
                 self.rollout.put(slot, SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now), context.now)
-                yield lanes.to_actions(slot, switch_slot(context, lanes.main))
+                yield lanes.to_actions(slot, (retry_slot if slot in plan.retry else switch_slot)(context, lanes.main))
 
     def _resize_canaries(
         self, context: ServiceContext, plan: UpdatePlan, get_tasks: SlotTasksLookup

@@ -56,14 +56,15 @@ class Observations(NamedTuple):
         symptoms: the problems of the service's slots.
         is_silent: returns whether a node's heartbeat is overdue.
         is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
-        unsaved_files: returns the data that a node's tasks have written outside their volumes, by the node's id.
+        unsaved_files: returns the data that a node's tasks have written outside their volumes, by the node's id;
+            None if that is unknown, as just after an election.
     """
 
     since: float
     symptoms: SymptomLog
     is_silent: Callable[[str], bool]
     is_failing_requests: Callable[[str], bool]
-    unsaved_files: Callable[[str], Sequence[UnsavedFiles]]
+    unsaved_files: Callable[[str], Sequence[UnsavedFiles] | None]
 
     @classmethod
     def none(cls, service: Service) -> Observations:
@@ -276,7 +277,10 @@ class ServiceContext:
 
     def _has_local_data(self, task: Task) -> bool:
         """Data counts even if the task may leave it behind on a down node, because a fault may end in a moment."""
-        unsaved = (files for files in self._unsaved_files(task.node_id) if files.task_id == task.id)
+        reported = self._unsaved_files(task.node_id)
+        if reported is None and task.state >= TaskState.STARTING:
+            return True
+        unsaved = (files for files in reported or () if files.task_id == task.id)
         if any(files.unacknowledged(self.service.acknowledged_files) for files in unsaved):
             return True
         affinity = placement_affinity(self._view(), task)
@@ -320,7 +324,8 @@ class ServiceContext:
         at, awaits_data = math.inf, False
         for task in (task for task in tasks if task.occupies_node):
             ruling = self.ruling(task)
-            is_polled = ruling.fate is TaskFate.AWAITS_NETWORK or task.may_need_successor
+            awaits_report = self.is_on_faulty_node(task) and self._unsaved_files(task.node_id) is None
+            is_polled = ruling.fate is TaskFate.AWAITS_NETWORK or task.may_need_successor or awaits_report
             at = min(at, ruling.until, self.now + self._need_poll_interval_s if is_polled else math.inf)
             awaits_data |= ruling.fate is TaskFate.AWAITS_DATA or self.is_on_faulty_node(task)
         return at, awaits_data

@@ -196,7 +196,7 @@ def _plan_rollout(context: ServiceContext, rollout: RollingUpdateSlots) -> Updat
     service = context.service
     plan = plan_update(service, rollout, context.now)
     status = plan.status or service.update_status
-    if status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_STARTED):
+    if plan.retry or status.state in (UpdateState.PAUSED, UpdateState.ROLLBACK_STARTED):
         return plan
     if context.stage is RolloutStage.ROLLING:
         if status.state is UpdateState.UPDATING:

@@ -31,7 +31,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from heapq import nsmallest
 
 import msgspec
@@ -65,7 +65,7 @@ class UpdatePlan:
     It has the slots to update now, any new status, the wall-clock time of the next check, and whether the update is
     done. A rollout may also change its own status, and start or stop canaries in some slots. `failure` is set if the
     update is paused or rolled back because the version is bad. `cause` is then the status message without its
-    Docker-style prefix.
+    Docker-style prefix. The slots in `retry` have missed the deadline, and get a second try on another node.
     """
 
     switch: tuple[SlotId, ...] = ()
@@ -77,6 +77,7 @@ class UpdatePlan:
     stop_canaries: tuple[SlotId, ...] = ()
     failure: Reason = Reason.NONE
     cause: str = ""
+    retry: tuple[SlotId, ...] = ()
 
 
 def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> UpdatePlan:
@@ -103,6 +104,8 @@ def plan_update(service: Service, rollout: RollingUpdateSlots, now: float) -> Up
     if is_current and stored.completed_at and not outdated:
         return _wait_for_nodes(service, rollout, overdue, now)
     reason, pause, cause = _reason_to_pause(service, rollout, overdue)
+    if reason and not rollout.slots(SlotUpdatePhase.FAILED) and all(rollout.status(slot).may_retry for slot in overdue):
+        return UpdatePlan(retry=tuple(sorted(overdue)), wake_at=now + progress_deadline_s(service))
     if reason:
         if active_policy(service).failure_action is FailureAction.ROLLBACK and not service.moves:
             state = UpdateState.ROLLBACK_STARTED
@@ -231,4 +234,16 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
             plan.stop(task, context.replacement_reason(task, context.service.spec_version))
     is_held = read_slot(context, tasks).is_occupied if kept is None else context.is_stop_first(kept)
     plan.start(plan_replacement(context, tasks[-1]), is_held=is_held)
+    return plan
+
+
+def retry_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
+    """Replace a slot's new task, which has missed the deadline. That counts as a failed start, so it happens once."""
+    plan, head = SlotPlan(), tasks[-1]
+    older = context.live_tasks(tasks[:-1])
+    if head.is_wanted and older:
+        reason = f"not ready within {format_deadline(context.service)}"
+        plan.stop(head, ": ".join(filter(None, (reason, head.readiness_problem))))
+        successor = replace(plan_replacement(context, head), restarts=head.restarts + 1)
+        plan.start(successor, is_held=any(map(context.is_stop_first, older)))
     return plan

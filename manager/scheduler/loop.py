@@ -65,7 +65,7 @@ from swarmpy.model.node import Node
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_progress import rollout_stage
 from swarmpy.model.run_once import runs_once
-from swarmpy.model.second_tries import find_failing_nodes, gets_second_tries, has_failed_smoke_test
+from swarmpy.model.second_tries import find_failing_nodes, gets_second_tries, has_failed_smoke_test, was_stopped_unready
 from swarmpy.model.service import Service, ServiceVersion, version_id
 from swarmpy.model.states import TaskState, UpdateOrder
 from swarmpy.model.task import Task
@@ -187,7 +187,7 @@ class Scheduler:
         self._node_set.record_failure(task, at_s, is_only_try=service is not None and runs_once(service.spec))
 
     def _note_exit(self, task: Task) -> None:
-        if exited_on_its_own(task) or (task.http_status and has_failed_smoke_test(task)):
+        if exited_on_its_own(task) or (task.http_status and has_failed_smoke_test(task)) or was_stopped_unready(task):
             self._exit_nodes.setdefault(task.service_version_id, set()).add(task.node_id)
 
     def _add(self, task: Task) -> None:

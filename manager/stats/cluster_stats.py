@@ -111,10 +111,10 @@ class ClusterStats:
         """Return the nodes' current reports, by node id."""
         return {node_id: sample.report for node_id, sample in self.samples().items()}
 
-    def unsaved_files(self, node_id: str) -> Sequence[UnsavedFiles]:
-        """Return the data that a node's tasks have written outside their volumes, as far as it has reported that."""
-        report = self.reports().get(node_id)
-        return (report and report.unsaved_files) or ()
+    def unsaved_files(self, node_id: str) -> Sequence[UnsavedFiles] | None:
+        """Return the data that a node's tasks have written outside their volumes; None until it has reported that."""
+        sample = self._table.current(self._store.view(), node_id, self._clock.monotonic())
+        return None if sample is None else sample.report.unsaved_files
 
     def peer_faults(self) -> dict[str, FaultReport]:
         """Return each node's report of broken network paths to other nodes, by node id.

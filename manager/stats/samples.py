@@ -131,7 +131,7 @@ class NodeStatsTable:
 
     def prune(self, view: StoreView, now_s: float) -> None:
         """Drop outdated samples, and everything about objects that were removed."""
-        self._samples = {key: sample for key, sample in self._samples.items() if self._current(view, key, now_s)}
+        self._samples = {key: sample for key, sample in self._samples.items() if self.current(view, key, now_s)}
         self._invalid = {key for key in self._invalid if view.get(NODES, key) is not None}
         self._service_totals = {key: total for key, total in self._service_totals.items() if view.get(SERVICES, key)}
         self._task_totals = {key: total for key, total in self._task_totals.items() if view.get(TASKS, key)}
@@ -139,7 +139,7 @@ class NodeStatsTable:
 
     def current_samples(self, view: StoreView, now_s: float) -> dict[str, NodeStatsSample]:
         """Return the samples that are not outdated, by node ID."""
-        return {key: sample for key in self._samples if (sample := self._current(view, key, now_s))}
+        return {key: sample for key in self._samples if (sample := self.current(view, key, now_s))}
 
     def silent_nodes(self, view: StoreView, now_s: float) -> list[Node]:
         """Return the nodes that run a load balancer and are not down, but whose stats report is missing or overdue."""
@@ -158,7 +158,8 @@ class NodeStatsTable:
             for report in reports
         ]
 
-    def _current(self, view: StoreView, node_id: str, now_s: float) -> NodeStatsSample | None:
+    def current(self, view: StoreView, node_id: str, now_s: float) -> NodeStatsSample | None:
+        """Return a node's sample, unless it is outdated."""
         sample, node = self._samples.get(node_id), view.get(NODES, node_id)
         if sample is None or not is_reachable(node):
             return None
@@ -166,7 +167,7 @@ class NodeStatsTable:
 
     def node_stats(self, view: StoreView, node: Node, now_s: float, unix_offset_s: float) -> NodeStats:
         """Return a node's usage. Adding `unix_offset_s` to a monotonic time gives the Unix time."""
-        sample = self._current(view, node.id, now_s)
+        sample = self.current(view, node.id, now_s)
         running = sum(_is_running(task, sample) for task in view.find(TASKS, "node_id", node.id))
         if sample is None:
             return NodeStats(id=node.id, name=node.name, running_tasks=running, unknown_reason=self._why_unknown(node))
@@ -198,7 +199,7 @@ class NodeStatsTable:
 
     def add_node(self, sums: ServiceUsageAggregator, view: StoreView, node_id: str, now_s: float) -> None:
         """Add a node's tasks and the traffic through its load balancer to `sums`."""
-        sample = self._current(view, node_id, now_s)
+        sample = self.current(view, node_id, now_s)
         for task in view.find(TASKS, "node_id", node_id):
             if _is_running(task, sample):
                 total = sums.of(task.service_id)

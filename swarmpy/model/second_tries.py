@@ -48,12 +48,18 @@ def has_failed_smoke_test(task: Task) -> bool:
     return task.status_reason == Reason.SMOKE_TEST_FAILED or result is SmokeTestResult.FAIL
 
 
+def was_stopped_unready(task: Task) -> bool:
+    """Return whether a task was stopped on its node before it served all its ports, as after the update's deadline."""
+    is_stopped = task.desired_state is TaskState.SHUTDOWN and bool(task.desired_reason and task.node_id)
+    return is_stopped and (not task.ready_since or bool(task.closed_ports))
+
+
 def is_failed_start(service: Service, task: Task) -> bool:
     """Return whether a task of the service's latest change has ended without having worked."""
     if task.is_wanted or task.spec_version != service.spec_version or task.created_at < service.updated_at:
         return False
     if not exited_on_its_own(task):
-        return has_failed_smoke_test(task)
+        return has_failed_smoke_test(task) or (not task.restarts and was_stopped_unready(task))
     if task.status_reason in (Reason.TASK_LOST, Reason.PROGRAM_FAULT) or ready_duration_s(task) > EARLY_S:
         return False
     return task.state is not TaskState.COMPLETE or (service.baseline is not None and service.baseline.was_running)

@@ -127,6 +127,30 @@ async def test_a_new_leader_continues_to_avoid_the_node(world, fault):
     assert started(world, 2).count(failing) == 1
 
 
+DEADLINE = RolloutPolicy(deadline_s=40)
+
+
+@scenario
+async def test_a_task_that_only_misses_the_deadline_gets_a_second_try(world):
+    app, failing = await with_failing_node(world, "readiness check", release=DEADLINE)
+    deploy = await app.deploy(web(2, release=DEADLINE))
+    assert deploy.result is DeployResult.SUCCEEDED, deploy.message
+    assert (started(world, 2).count(failing), named_nodes(world)) == (1, [failing])
+
+
+@pytest.mark.parametrize(("policy", "deadlines"), [("default", 2), ("stop-first", 1)])
+@scenario
+async def test_the_deadline_is_doubled_only_while_the_old_task_serves(world, policy, deadlines):
+    app, _ = await with_failing_node(world, "readiness check", release=DEADLINE, **POLICIES[policy])
+    for worker in world.cluster.workers.values():
+        worker.start_faults[WEB] = "readiness check"
+    started_at = world.cluster.clock.now()
+    await app.start(web(2, release=DEADLINE, **POLICIES[policy]))
+    await world.until(lambda: world.cluster.service(WEB).spec_version == 3)
+    assert len(set(started(world, 2))) == len(started(world, 2)) == deadlines
+    assert world.cluster.clock.now() - started_at < (deadlines + 0.9) * DEADLINE.deadline_s
+
+
 @scenario
 async def test_replicas_stay_spread_if_they_fail_on_most_nodes(world):
     await world.set_availability(MANAGER, Availability.PAUSE)

@@ -22,6 +22,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
+from msgspec import msgpack
 from msgspec.structs import replace
 
 from swarmpy import __version__
@@ -44,6 +45,7 @@ from swarmpy.model.service import ServiceVersion, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.spec import Resources
 from swarmpy.model.states import MountType, TaskState
+from swarmpy.model.stats_report import MIN_PERIOD_S, StatsReport
 from swarmpy.model.task import LocalRestarts, TaskStatus
 from swarmpy.model.volume_claim import slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
@@ -193,11 +195,12 @@ class Worker:
         self.boots, self.boot_time_s, self.reboot_refusal = 1, 30.0, ""
         self.ignores_reboots = self.fails_new_tasks = False
         self.refused_versions: set[tuple[str, str]] = set()  # a service and an image whose new tasks fail
-        self.start_faults: dict[str, str] = {}  # by service, how its new tasks fail here: one of `START_FAULTS`
+        self.start_faults: dict[str, str] = {}  # by service, how its new tasks fail here: see `_fail_start`
         self.returns_at: float | None = None
         self.has_runtime = self._can_stop = True
         self.pull_time_s = 0.0
-        self._next_session_at = 0.0
+        self._is_sick = False
+        self._next_session_at = self._next_report_at = 0.0
         self.release, self._created_at = __version__, 0.0
         self.transfer_calls: list[str] = []
         self._versions: dict[str, ServiceVersion] = {}
@@ -277,11 +280,11 @@ class Worker:
 
     def fall_sick(self, fault: ProgramFault, *, can_stop: bool) -> None:
         """Report a fault of the disk or of containerd. Until `repair_runtime`, no task starts."""
-        self.has_runtime, self._can_stop = False, can_stop
+        self.has_runtime, self._can_stop, self._is_sick = False, can_stop, True
         self._description = replace(self._description, program_faults=(fault,))
 
     def repair_runtime(self) -> None:
-        self._can_stop = True
+        self._can_stop, self._is_sick = True, False
         self.has_runtime, self._description = True, replace(self._description, program_faults=())
 
     def set_memory(self, memory_bytes: int) -> None:
@@ -360,6 +363,9 @@ class Worker:
 
     def tick(self) -> None:
         self._send(heartbeat=pb.Heartbeat())
+        if self._is_sick and self._clock.now() >= self._next_report_at:  # the leader needs its unsaved files
+            self._next_report_at = self._clock.now() + MIN_PERIOD_S
+            self._send(stats=pb.StatsSample(report=msgpack.encode(StatsReport())))
         data_addr = self.mesh.data_addr
         self.mesh.tick()
         if self.mesh.data_addr != data_addr and self.is_reachable:
@@ -445,6 +451,8 @@ class Worker:
             self.crash(process)
         elif fault == "health check" and uptime_s >= LATE_CRASH_S:
             self._exit(process, state=TaskState.FAILED, error="unhealthy: no database", reason=Reason.UNHEALTHY.value)
+        elif fault == "readiness check" and not process.status.not_ready_reason:
+            self._set_status(process, not_ready_reason="no database")
         elif fault == "smoke test" and not process.status.http_status:
             reason = Reason.SMOKE_TEST_FAILED.value
             self._set_status(process, http_status=500, not_ready_reason="GET /: status 500", reason=reason)

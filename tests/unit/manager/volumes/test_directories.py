@@ -101,6 +101,18 @@ async def test_a_stalled_disk_moves_no_task_away_from_its_directory_or_file(sour
         assert swarm.nodes() == [node]
 
 
+async def test_a_task_leaves_a_stalled_disk_only_once_its_node_has_reported_its_unsaved_files():
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, database(REMOTE))
+        swarm.unsaved_files["c"] = None
+        await stall_disk_of_c(swarm)
+        assert swarm.nodes() == ["c"]
+        swarm.unsaved_files["c"] = ()
+        await swarm.clock.advance(5)
+        await swarm.settle()
+        assert swarm.nodes() == ["a"]
+
+
 @pytest.mark.parametrize(("is_running", "node"), [(True, "c"), (False, "a")])
 async def test_a_stalled_disk_moves_no_task_away_from_a_database_outside_its_volumes(is_running, node):
     async with reporting_swarm() as swarm:
