@@ -187,6 +187,12 @@ class ForwardingInterceptor(grpc.aio.ServerInterceptor):
                 await self._read_barrier(metadata)
                 return await handler.unary_unary(request, context)
 
+            async def local() -> Any:
+                # A leader whose disk has stalled still leads, but must not pass its state off as current.
+                if policy_of(method).runs is Runs.LEADER_UNLESS_STALE:
+                    await self._read_barrier(metadata)
+                return await handler.unary_unary(request, context)
+
             async def remote(channel: grpc.aio.Channel, remaining_s: float) -> Any:
                 await self._check_request(request)
                 send = channel.unary_unary(
@@ -195,7 +201,7 @@ class ForwardingInterceptor(grpc.aio.ServerInterceptor):
                 return await send(request, timeout=remaining_s, metadata=self._forwarding_metadata(context))
 
             return await self._forwarder.call(
-                lambda: handler.unary_unary(request, context),
+                local,
                 remote,
                 limit_s=context.time_remaining(),
                 is_relayed=FORWARDED_KEY in metadata,

@@ -400,7 +400,8 @@ class RaftThread:
         """Fail the log: fail all waiters and stop the thread. Only the first call has an effect."""
         if self._failed.done():
             return
-        _log.error("raft_failed", reason=error.message, exc_info=error)
+        is_disks_fault = isinstance(error, LogFailedError)  # a traceback would suggest a bug
+        _log.error("raft_failed", reason=error.message, exc_info=False if is_disks_fault else error)
         self._closed_error = error
         self._failed.set_result(error)
         self._pending.fail_all(error)

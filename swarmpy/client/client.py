@@ -92,7 +92,8 @@ class Client:
         self._transport: Transport
         if isinstance(at, UserTransport):
             self._transport = at
-            self._local = self._call = Caller(at.connect, timeout_s, clock, explain=at.fail_over)
+            self._local = Caller(at.connect, timeout_s, clock, explain=at.fail_over)
+            self._call = Caller(at.connect, timeout_s, clock, explain=lambda: self._fail_over_user_port(at))
         else:
             self._transport = transport(at, stale=stale)
             self._local = Caller(remote.check_node if remote else lambda: reach.check_node(at), timeout_s, clock)
@@ -572,6 +573,13 @@ class Client:
             await self.remote.check_control()
             if self.remote.has_one_host:
                 await self._check_member()
+
+    async def _fail_over_user_port(self, transport: UserTransport) -> None:
+        try:
+            if transport.is_connected:
+                await self._check_member()
+        finally:
+            await transport.fail_over()
 
     async def _check_member(self) -> None:
         """Raise if this node was removed from the swarm, or if its disk keeps its manager from working.

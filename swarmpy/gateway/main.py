@@ -17,11 +17,13 @@ from swarmpy import log as logging
 from swarmpy.aio.cancellation import race
 from swarmpy.bootstrap import startup
 from swarmpy.bootstrap.process import exclude_memory_from_core_dumps, run
+from swarmpy.client import Client
 from swarmpy.client.paths import sockets
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.engine_api.half_close import listen
 from swarmpy.engine_api.server import make_runner
 from swarmpy.gateway.connections import ConnectionTable, HandshakeQueue
+from swarmpy.gateway.disk_faults import DiskFaults
 from swarmpy.gateway.docker_api import DockerApi
 from swarmpy.gateway.listener import GRPC, HTTP, UserPortListener, tls_context
 from swarmpy.gateway.logins import LoginLimiter
@@ -78,7 +80,8 @@ class Gateway:
         backends = {GRPC: self._state_dir / "run" / "user-rpc.sock", HTTP: self._state_dir / "run" / "user-http.sock"}
         async with AsyncExitStack() as stack:
             channel = await stack.enter_async_context(unix_channel(sockets(self._state_dir).control))
-            manager = ManagerLink(channel, self._logins, lambda: self._settings)
+            node = await stack.enter_async_context(Client(sockets(self._state_dir)))
+            manager = ManagerLink(channel, self._logins, lambda: self._settings, DiskFaults(node, self._clock))
             server = grpc.aio.server(
                 handlers=(RpcProxy(self._connections, manager),),
                 interceptors=(AuthAndErrorInterceptor(),),

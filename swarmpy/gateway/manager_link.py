@@ -7,12 +7,15 @@ from typing import Any, Final
 
 import grpc
 import grpc.aio
+from msgspec.structs import replace
 
 from swarmpy.api.v1 import access_pb2, node_pb2, types_pb2
 from swarmpy.client.user_transport import Metadata, UserTransport
 from swarmpy.gateway.connections import Connection
+from swarmpy.gateway.disk_faults import DiskFaults
 from swarmpy.gateway.logins import LoginLimiter
 from swarmpy.gateway.protocol import GatewaySettings
+from swarmpy.model.host_programs import DISK
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import fill
 from swarmpy.rpc.policy import ANONYMOUS_CREDENTIAL
@@ -25,10 +28,11 @@ class ManagerLink:
     """Creates the transports on which users' calls reach the manager."""
 
     def __init__(
-        self, channel: grpc.aio.Channel, logins: LoginLimiter, settings: Callable[[], GatewaySettings]
+        self, channel: grpc.aio.Channel, logins: LoginLimiter, settings: Callable[[], GatewaySettings], disk: DiskFaults
     ) -> None:
         self._channel = channel
         self._logins = logins
+        self._disk = disk
         self._settings = settings
 
     async def log_in(self, connection: Connection, credential: str, digest: str) -> CredentialTransport:
@@ -38,7 +42,7 @@ class ManagerLink:
             SwarmError: UNAUTHENTICATED, or RESOURCE_EXHAUSTED after too many failures.
         """
         await self._logins.admit(connection, digest)
-        transport = CredentialTransport(self._channel, credential, connection.source, self._settings())
+        transport = CredentialTransport(self._channel, credential, connection.source, self._settings(), self._disk)
         if not self._logins.is_valid(digest):
             try:
                 stub = transport.control(access_pb2, "Access")
@@ -55,13 +59,16 @@ class ManagerLink:
     async def anonymous(self, connection: Connection) -> CredentialTransport:
         """Return the transport for a method that needs no credential. Raise RESOURCE_EXHAUSTED above the rate limit."""
         await self._logins.admit_anonymous(connection)
-        return CredentialTransport(self._channel, ANONYMOUS_CREDENTIAL, connection.source, self._settings())
+        return CredentialTransport(self._channel, ANONYMOUS_CREDENTIAL, connection.source, self._settings(), self._disk)
 
 
 class CredentialTransport(UserTransport):
     """A transport to the local manager that acts with one user's credential. It does not own its channel."""
 
-    def __init__(self, channel: grpc.aio.Channel, credential: str, source: str, settings: GatewaySettings) -> None:
+    def __init__(
+        self, channel: grpc.aio.Channel, credential: str, source: str, settings: GatewaySettings, disk: DiskFaults
+    ) -> None:
+        self._disk = disk
         self._channel = channel
         self._metadata = ((CREDENTIAL_KEY, credential), (SOURCE_KEY, source))
         self._settings = settings
@@ -87,5 +94,7 @@ class CredentialTransport(UserTransport):
             state="connected",
             addr=settings.addr,
         )
-        fill(response.description, settings.description)
+        others = (fault for fault in settings.description.program_faults if fault.program != DISK)
+        faults = (*await self._disk.get(), *others)
+        fill(response.description, replace(settings.description, program_faults=faults))
         return response

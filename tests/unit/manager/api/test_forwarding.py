@@ -96,6 +96,9 @@ class Manager(control_pb2_grpc.ControlServicer):
         self._note(context)
         return pb.GetTaskResponse()
 
+    async def ListIssues(self, request: pb.ListIssuesRequest, context: Any) -> pb.ListIssuesResponse:
+        return pb.ListIssuesResponse()
+
     async def Logs(self, request: pb.LogsRequest, context: Any) -> AsyncIterator[pb.LogsResponse]:
         self._note(context)
         yield pb.LogsResponse(warnings=[self.name])
@@ -126,7 +129,7 @@ class Pair:
 @pytest.fixture
 async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
     clock = ElectionClock()
-    make: Any = Manager  # it serves three calls of the API, and the others not at all
+    make: Any = Manager  # it serves four calls of the API, and the others not at all
     managers: dict[str, Manager] = {name: make(name, FakeConsensus()) for name in ("m1", "m2")}
     channels = {name: unix_channel(tmp_path / name) for name in managers}
 
@@ -276,3 +279,12 @@ async def test_logs_come_from_the_leader(pair: Pair) -> None:
     pair.elect(pair.m2)
     answers = [answer.warnings[0] async for answer in pair.stub.Logs(pb.LogsRequest(ref="web"), timeout=DEADLINE_S)]
     assert answers == ["m2"]
+
+
+async def test_a_leader_that_cannot_commit_does_not_claim_that_there_are_no_issues(pair: Pair) -> None:
+    pair.elect(pair.m1)
+    pair.m1.consensus.quorum = False
+    with pytest.raises(grpc.RpcError) as raised:
+        await pair.stub.ListIssues(pb.ListIssuesRequest(), timeout=DEADLINE_S)
+    assert to_error(raised.value).code is Code.UNAVAILABLE
+    await pair.stub.ListIssues(pb.ListIssuesRequest(), timeout=DEADLINE_S, metadata=((STALE_KEY, "1"),))

@@ -47,7 +47,9 @@ class FakeManager(grpc.GenericRpcHandler):
             self.calls.append((details.method.rpartition("/")[2], metadata))
             if metadata[CREDENTIAL_KEY] not in self.accepted:
                 raise SwarmError(Code.UNAUTHENTICATED, "unknown credential")
-            return self.responses.get(details.method.rpartition("/")[2], b"")
+            if isinstance(response := self.responses.get(details.method.rpartition("/")[2], b""), SwarmError):
+                raise response
+            return response
 
         return grpc.unary_unary_rpc_method_handler(respond)
 

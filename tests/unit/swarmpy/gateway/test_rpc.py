@@ -4,19 +4,25 @@ from __future__ import annotations
 
 import os
 import time
+from pathlib import Path
 
 import grpc
 import pytest
 
+from swarmpy.api.v1 import node_pb2, node_pb2_grpc
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.node import NodeDescription
 from swarmpy.model.states import NodeRole
+from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.dial import user_port_channel
 from swarmpy.rpc.policy import POLICIES
+from swarmpy.rpc.server import serving
 from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, to_error
 from swarmpy.security import x509
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.user_tokens import new_user_token
+from swarmpy.worker.programs.disk import stall_fault
 from tests.unit.swarmpy.gateway.conftest import ROOT, TOKEN, RunningGateway
 
 LIST = "/swarmpy.api.v1.Control/ListServices"
@@ -65,6 +71,23 @@ async def test_the_client_describes_the_manager_but_has_no_node(gateway):
     async with gateway.connect() as client:
         assert (await client.node.info()).description.hostname == "host"
         assert "--node" in (await failure(client.containers.list())).message
+
+
+class StalledWorker(node_pb2_grpc.LocalNodeServicer):
+    async def Info(self, request, context):  # noqa: N802  # gRPC's name
+        description = NodeDescription(program_faults=(stall_fault(Path("/state")),))
+        return node_pb2.InfoResponse(description=to_proto(description))
+
+
+async def test_an_error_names_the_disk_that_keeps_the_manager_from_working(gateway):
+    worker = grpc.aio.server()
+    node_pb2_grpc.add_LocalNodeServicer_to_server(StalledWorker(), worker)
+    worker.add_insecure_port(f"unix:{gateway.state_dir}/run/node.sock")
+    gateway.manager.responses["ListServices"] = SwarmError(Code.UNAVAILABLE, "the swarm has no leader")
+    async with serving(worker, 0), gateway.connect() as client:
+        await client.nodes.list()
+        error = await failure(client.services.list(timeout_s=0.2))
+    assert "the manager on host cannot work, because the disk of /state does not respond" in error.message
 
 
 async def test_failed_logins_stop_reaching_the_manager_while_a_valid_token_from_that_address_works(gateway):
