@@ -63,10 +63,12 @@ class Hosts(Cluster):
         return node
 
     @contextlib.asynccontextmanager
-    async def extra_host(self, log_directory: Path) -> AsyncIterator[Node]:
-        """Boot a fourth host, outside the swarm. On exit, destroy it and keep its log."""
+    async def extra_host(self, log_directory: Path, *, clone_of: Node | None = None) -> AsyncIterator[Node]:
+        """Boot a fourth host, with an empty disk or a copy of another's. On exit, destroy it and keep its log."""
         node = self.new_node()
         try:
+            if clone_of is not None:
+                self.disk(node).restore(await self.snapshot(clone_of))
             await self.power_on(node)
             yield node
         finally:

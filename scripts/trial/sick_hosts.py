@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import signal
 import time
+from collections.abc import AsyncIterator
 from typing import Final
 
 from scripts.cluster import Node, until
@@ -48,14 +50,23 @@ async def read_only_disk(production: Production) -> None:
 async def hung_containerd(production: Production) -> None:
     """Stop containerd on the host with the shop's database. The node must restart it."""
     host = production.data_host
+    async with containerd_stopped(host):
+        await _await_issue(production, host, "containerd does not respond")
+    await _await_no_issue(production, host)
+
+
+@contextlib.asynccontextmanager
+async def containerd_stopped(host: Node) -> AsyncIterator[None]:
+    """Stop a host's containerd. On exit, wait until the node has replaced it."""
     pid = host.pid("containerd")
     host.freeze("containerd")
     try:
-        await _await_issue(production, host, "containerd does not respond")
-        await until(lambda: host.pids().get("containerd", pid) != pid, what="containerd is restarted")
+        yield
+        await until(
+            lambda: host.pids().get("containerd", pid) != pid, what="containerd is restarted", deadline_s=2 * REPORT_S
+        )
     finally:
         host.thaw()
-    await _await_no_issue(production, host)
 
 
 async def hung_shim(production: Production) -> None:

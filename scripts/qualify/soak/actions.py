@@ -26,9 +26,11 @@ from scripts.trial.containers import running_programs
 from scripts.trial.deployment import COMMAND_TIMEOUT_S, CommandError, TrialError
 from scripts.trial.events import host_of_shop_data
 from scripts.trial.production import SHOP_HOST, Production
+from scripts.trial.sick_hosts import REPORT_S, containerd_stopped
 from swarmpy.client.call import DEFAULT_TIMEOUT_S
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploys import DeployResult, StackDeploy
+from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.spec import ServiceSpec
 
 _KILL_INTERVAL_S: Final = 10.0
@@ -245,6 +247,11 @@ async def stalled_disk(production: Production, step: Step) -> None:
     await production.hosts.disk(production.hosts[step.host]).stall(step.duration_s)
 
 
+async def long_stall(production: Production, step: Step) -> None:
+    """Stall a host's disk for so long that its tasks without data leave."""
+    await production.hosts.disk(production.hosts[step.host]).stall(REPORT_S + step.duration_s)
+
+
 async def read_only_disk(production: Production, step: Step) -> None:
     """Turn a host's disk read-only, and then reboot the host."""
     host = production.hosts[step.host]
@@ -256,9 +263,50 @@ async def read_only_disk(production: Production, step: Step) -> None:
         await production.hosts.power_on(host)
 
 
+async def hung_containerd(production: Production, step: Step) -> None:
+    async with containerd_stopped(production.hosts[step.host]):
+        await asyncio.sleep(step.duration_s)
+
+
+async def clone(production: Production, step: Step) -> None:
+    """Boot a copy of a host's disk. Keep the original with the issue's command, and let the copy leave."""
+
+    async def find_issue() -> ClusterIssue | None:
+        await asyncio.sleep(1.0)
+        with contextlib.suppress(SwarmError):  # the snapshot may have stalled the leader
+            issues = await production.control_host.client.cluster.issues()
+            return next((issue for issue in issues if issue.condition == Condition.NODE_CLONED), None)
+        return None
+
+    async with production.hosts.extra_host(production.output, clone_of=production.hosts[step.host]) as copy:
+        issue = await until(find_issue, what="an issue names the clone", deadline_s=REPORT_S)
+        await asyncio.sleep(step.duration_s / 2)
+        if programs := list(running_programs(copy)):
+            raise TrialError(f"the clone runs tasks: {programs}")
+        await production.cli(*issue.remedies[0].command)
+        await production.cli("swarm", "leave", on=copy)
+
+
+async def restore(production: Production, step: Step) -> None:
+    """Restore a manager's disk from a snapshot. It is drained meanwhile, so that its volumes lose no write."""
+    others = (production.hosts[step.host], *reversed(production.hosts.nodes))
+    host = next(node for node in others if node not in (production.data_host, production.control_host))
+    async with _drained(production, host):
+        await until(lambda: not any(running_programs(host)), what=f"the tasks on {host.name} have stopped")
+        snapshot = await production.hosts.snapshot(host)
+        await production.cli("node", "update", f"--label-add=restored={secrets.token_hex(4)}", host.name)
+        await asyncio.sleep(step.duration_s)
+        await production.hosts.power_off(host)
+        try:
+            production.hosts.disk(host).restore(snapshot)
+        finally:
+            await production.hosts.power_on(host)
+
+
 _WEB: Final = frozenset({"web"})
 _NODES: Final = frozenset({"availability"})
 _DATA: Final = frozenset({"data"})
+_FAULTY: Final = frozenset({Condition.PROGRAM_UNUSABLE})
 
 ACTIONS: Final = (
     Action("deploy", deploy, cards=2, changes=_WEB, min_duration_s=20.0),
@@ -284,6 +332,12 @@ ACTIONS: Final = (
     Action("crash-without-quorum", crash_without_quorum, is_fault=True),
     Action("manager-kills", manager_kills, is_fault=True, restarts_host=True),
     Action("full-disk", full_disk, cards=2, is_fault=True),
-    Action("stalled-disk", stalled_disk, cards=2, is_fault=True),
-    Action("read-only-disk", read_only_disk, is_fault=True, restarts_host=True),
+    Action("stalled-disk", stalled_disk, is_fault=True, alarms=_FAULTY),
+    Action("long-stall", long_stall, is_fault=True, alarms=_FAULTY),
+    Action("read-only-disk", read_only_disk, is_fault=True, restarts_host=True, alarms=_FAULTY),
+    Action(
+        "hung-containerd", hung_containerd, is_fault=True, restarts_host=True, alarms=_FAULTY, restarts_containerd=True
+    ),
+    Action("clone", clone, is_fault=True, runs_alone=True, alarms=frozenset({Condition.NODE_CLONED})),
+    Action("restore", restore, is_fault=True, restarts_host=True, runs_alone=True),
 )

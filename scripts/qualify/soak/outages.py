@@ -62,7 +62,11 @@ BOUNDS: Final = {
     "power-cut": Bound(RECONNECT_S + STARTUP_GRACE_S, (NODE_DOWN_S, RECONNECT_S)),
     "full-disk": Bound(FAILED_RETRY_DELAY_S + MAX_BACKOFF_S + STARTUP_GRACE_S, (0.0, 0.0)),
     "stalled-disk": Bound(RECONNECT_S + MAX_BACKOFF_S + STARTUP_GRACE_S, None),
+    "long-stall": Bound(RECONNECT_S + MAX_BACKOFF_S + STARTUP_GRACE_S, None),
     "read-only-disk": Bound(RECONNECT_S + MAX_BACKOFF_S + STARTUP_GRACE_S, None),
+    "hung-containerd": Bound(0.0, (0.0, 0.0), hosts=0),
+    "clone": Bound(RECONNECT_S, None),  # the snapshot stalls the original's disk
+    "restore": Bound(RECONNECT_S, None),
 }
 
 

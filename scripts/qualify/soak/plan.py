@@ -36,6 +36,9 @@ class Action:
         min_duration_s: roughly how long an operation takes at least. An overlapping step starts within that time.
         changes: what it changes. Operations that change the same thing do not overlap, since one would undo the other.
         stops_database: it interrupts the shop's single database, so requests that need the database may fail.
+        runs_alone: it overlaps with no other step, because it adds a host or chooses its own.
+        alarms: the conditions of `verdict.ALARMS` that it may cause for its host.
+        restarts_containerd: its host may restart containerd.
     """
 
     name: str
@@ -46,6 +49,9 @@ class Action:
     changes: frozenset[str] = frozenset()
     stops_database: bool = False
     restarts_host: bool = False
+    runs_alone: bool = False
+    alarms: frozenset[str] = frozenset()
+    restarts_containerd: bool = False
 
 
 @dataclass(frozen=True)
@@ -74,9 +80,11 @@ def draw_rounds(seed: int, actions: Sequence[Action]) -> Iterator[Round]:
         # Keep a whole deck in reserve, so that it contains every action that could overlap with the first step.
         if len(deck) <= len(cards):
             deck += rng.sample(cards, len(cards))
-        first = _draw_step(rng, deck.pop(0))
-        partner = next((action for action in deck if action.changes.isdisjoint(first.action.changes)), None)
-        if has_two_steps and partner:
+        overlapping = [action for action in deck if not action.runs_alone] if has_two_steps else []
+        deck.remove(chosen := (overlapping or deck)[0])
+        first = _draw_step(rng, chosen)
+        partner = next((action for action in overlapping[1:] if action.changes.isdisjoint(chosen.changes)), None)
+        if partner:
             deck.remove(partner)
             yield first, _draw_step(rng, partner, during=first)
         else:

@@ -16,6 +16,7 @@ class Check(enum.StrEnum):
     FAILED_REQUEST = "failed-request"
     TRACEBACK = "traceback"
     RECOVERY = "recovery"
+    FALSE_ALARM = "false-alarm"
     GROWTH = "growth"
     RECURRENCE = "recurrence"
     OPERATION = "operation"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import shutil
 import time
@@ -49,9 +50,10 @@ async def soak(
         async with short_periods(production):
             with unwrap_exception_group():
                 async with asyncio.TaskGroup() as group:
-                    watcher = group.create_task(run.watch_writers())
+                    watchers = [group.create_task(watch()) for watch in (run.watch_writers, run.watch_issues)]
                     await run.run_rounds(actions, minutes)
-                    watcher.cancel()
+                    for watcher in watchers:
+                        watcher.cancel()
     except _StopError:
         pass  # the violation is already recorded in the result
     except _FAILURES as error:
@@ -71,6 +73,7 @@ class _Soak:
         self._seed, self._stop_at = seed, stop_at
         self._start_s = time.time()
         self._round = 0
+        self._faults: dict[str, Action] = {}  # those of the current round, by the name of their host
         self._finished: list[tuple[Action, Period]] = []
         self._violations: list[Violation] = []
         self._reported: set[object] = set()
@@ -85,6 +88,7 @@ class _Soak:
         self._start_s = self._judged_until_s = time.time()
         for steps in plan.draw_rounds(self._seed, actions):
             self._round += 1
+            self._faults = {self._hosts[step.host].name: step.action for step in steps if step.action.is_fault}
             production.control_host = self._hosts[plan.command_host(steps)]
             try:
                 placement = await self._placement()
@@ -215,6 +219,15 @@ class _Soak:
                 self.report(Check.TWO_WRITERS, f"{volume} is mounted by {' and '.join(containers)}", tuple(containers))
             await asyncio.sleep(_WRITERS_INTERVAL_S)
 
+    async def watch_issues(self) -> None:
+        """Report each issue that blames a machine without a reason, however briefly, until canceled."""
+        while True:
+            await asyncio.sleep(_POLL_INTERVAL_S)
+            with contextlib.suppress(SwarmError):  # there is no leader
+                issues = await self._production.control_host.client.cluster.issues(timeout_s=_POLL_INTERVAL_S)
+                for issue in verdict.false_alarms(issues, self._faults):
+                    self.report(Check.FALSE_ALARM, f"{issue.summary}: {issue.cause}", (issue.key, self._round))
+
     async def _check_data(self) -> None:
         production, read_at_s = self._production, time.time()
         stored, operations = await production.stored_keys(), production.operations()
@@ -243,10 +256,13 @@ class _Soak:
                 self.report(Check.GROWTH, f"{gauge.resource} of {gauge.owner} has not leveled off: {levels}", gauge)
 
     def _check_logs(self) -> None:
-        """Look for tracebacks, and copy the logs, so that even a soak that is killed leaves them behind."""
+        """Check the logs, and copy them, so that even a soak that is killed leaves them behind."""
         for node in self._hosts.nodes:
             shutil.copy(node.log_path, self._production.output / f"{node.name}.log")
-            if found := verdict.tracebacks(self._reader.new_lines(node.log_path)):
+            lines = list(self._reader.new_lines(node.log_path))
+            for line in verdict.needless_restarts(lines, self._faults.get(node.name)):
+                self.report(Check.FALSE_ALARM, f"{node.name} has restarted containerd: {line}")
+            if found := verdict.tracebacks(lines):
                 self.report(Check.TRACEBACK, f"{len(found)} in the log of {node.name}, such as ...{found[0][-300:]}")
         for line in verdict.cli_bugs(self._reader.new_lines(self._production.transcript)):
             self.report(Check.TRACEBACK, line)

@@ -14,6 +14,7 @@ from typing import Final
 
 from scripts.cluster.command_line import CLI_BUG
 from scripts.qualify.soak.periods import ACME_LIFETIME_S, BACKUP_PERIOD_S, LOG_RETENTION_S
+from scripts.qualify.soak.plan import Action
 from scripts.qualify.soak.result import Check
 from scripts.trial.accounting import Period
 from swarmpy.daemon.child import FAILED_RETRY_DELAY_S
@@ -38,6 +39,10 @@ _LONGER_RETRIES_S: Final[Mapping[str, float]] = {
 }
 _LASTING: Final = frozenset({Condition.MESH_IN_USERSPACE})
 """Conditions that describe the test machine, and that no repair ends."""
+ALARMS: Final = frozenset(
+    {Condition.PROGRAM_UNUSABLE, Condition.NODE_CLONED, Condition.STATE_OUTDATED, Condition.PACKET_LOSS}
+)
+"""Conditions that blame a machine, mostly with consequences for its tasks. Only a step that names one may cause it."""
 ALLOWED_GROWTH: Final = {"memory": 12 << 20, "descriptors": 8, "disk": 64 << 20, "nftables": 8}
 """By how much a resource may grow from one third of a soak to the next: about what one more task on a host takes."""
 MIN_SAMPLES: Final = 12
@@ -78,6 +83,17 @@ def issue_symptoms(issues: Iterable[ClusterIssue], *, after_fault: bool) -> Iter
         if issue.condition not in _LASTING:
             limit_s = RECOVERY_S + _LONGER_RETRIES_S.get(issue.condition, 0.0)
             yield Symptom(issue.key, Check.RECOVERY, f"{issue.summary}: {issue.cause}", limit_s, remedy)
+
+
+def false_alarms(issues: Iterable[ClusterIssue], actions: Mapping[str, Action]) -> list[ClusterIssue]:
+    """Return the issues that a round must not cause, given its faults by the name of their host."""
+    allowed = {(condition, host) for host, action in actions.items() for condition in action.alarms}
+    return [issue for issue in issues if issue.condition in ALARMS and (issue.condition, issue.name) not in allowed]
+
+
+def needless_restarts(log: Iterable[str], action: Action | None) -> list[str]:
+    """Return the lines of a node's log in which it restarts containerd, unless the fault of its host calls for that."""
+    return [] if action and action.restarts_containerd else [line for line in log if "containerd_restarted" in line]
 
 
 def stale_backups(statuses: Iterable[BackupStatus], since_s: float, now_s: float) -> Iterator[Symptom]:

@@ -20,6 +20,7 @@ from scripts.trial.deployment import TrialError
 from scripts.trial.outages import figures
 from scripts.trial.outages.copies import cloned_manager, cloned_worker, restored_manager
 from scripts.trial.outages.crashes import no_managers
+from scripts.trial.outages.failing_disks import read_only_disk, stalled_disks
 from scripts.trial.outages.figures import Figure
 from scripts.trial.outages.services import API, BALLAST, DATABASE, JOB, SCHEDULER, SOLO, WEB
 from scripts.trial.outages.swarm import SETTLE_S, Swarm
@@ -205,6 +206,12 @@ OUTAGES: Final = (
     Outage("all-links", all_links_cut, managers=3, workers=0),
     Outage("all-links-workers", all_links_cut, managers=1, workers=2),
     Outage("single-copies", single_copies, managers=3, workers=2),
+    Outage("stalled-worker", stalled_disks, managers=1, workers=1),
+    Outage("stalled-leader", stalled_disks, managers=3, workers=0),
+    Outage("stalled-server", stalled_disks, managers=1, workers=0),
+    Outage("read-only-worker", read_only_disk, managers=1, workers=1),
+    Outage("read-only-leader", read_only_disk, managers=3, workers=0),
+    Outage("read-only-server", read_only_disk, managers=1, workers=0),
     Outage("cloned-worker", cloned_worker, managers=1, workers=1),
     Outage("cloned-leader", cloned_manager, managers=3, workers=0),
     Outage("cloned-only-manager", cloned_manager, managers=1, workers=1),

@@ -31,7 +31,7 @@ def test_a_third_of_the_steps_start_during_another(seed):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_short_soak_has_every_action(seed):
-    assert {step.action for steps in rounds(seed, 23) for step in steps} == set(ACTIONS)
+    assert {step.action for steps in rounds(seed, 25) for step in steps} == set(ACTIONS)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
@@ -53,3 +53,8 @@ def test_one_host_has_every_fault_but_a_restart():
 def test_action_that_cannot_overlap_with_itself_runs_alone():
     moves = [action for action in ACTIONS if action.name == "move"]
     assert set(map(len, rounds(0, actions=moves))) == {1}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_clones_and_restores_run_alone(seed):
+    assert {len(steps) for steps in rounds(seed) if any(step.action.runs_alone for step in steps)} == {1}

@@ -114,3 +114,21 @@ def test_planted_bug_still_fits_the_sources(name):
     bug = BUGS[name]
     assert bug.wrong in bug.applied_to((ROOT / "swarmpy" / bug.file).read_text())
     assert set(bug.actions) <= BY_NAME.keys()
+
+
+@pytest.mark.parametrize(
+    ("faults", "is_false"), [({"node1": "long-stall"}, False), ({"node2": "long-stall", "node1": "full-disk"}, True)]
+)
+def test_only_its_own_fault_may_blame_a_machine(faults, is_false):
+    issues = [
+        ClusterIssue("key", "critical", "node", "id", "node1", "summary", "cause", "fix", condition=condition)
+        for condition in (Condition.PROGRAM_UNUSABLE, Condition.NODE_DOWN)
+    ]
+    actions = {host: BY_NAME[name] for host, name in faults.items()}
+    assert verdict.false_alarms(issues, actions) == issues[:is_false]
+
+
+def test_only_a_hung_containerd_may_be_restarted():
+    log = ['{"event": "worker_started"}', '{"event": "containerd_restarted"}']
+    assert verdict.needless_restarts(log, BY_NAME["hung-containerd"]) == []
+    assert verdict.needless_restarts(log, BY_NAME["long-stall"]) == verdict.needless_restarts(log, None) == log[1:]
