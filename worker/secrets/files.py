@@ -18,7 +18,6 @@ from swarmpy.model.payloads import archives, file_references, mounted_files, wri
 from swarmpy.model.secret_variables import secret_variables, variable_value
 from swarmpy.model.spec import FileReference
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.fairness import run_disk_write
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
@@ -59,8 +58,7 @@ class TaskSecretAndConfigFiles:
         container = assignment.version.task.container
         wanted = mounted_files(container)
         if file_references(container):
-            if self._store.lacks_mount_point:
-                await run_disk_write(self._store.create_mount_point)
+            await self._store.create_mount_point()
             self._store.create_task_directory(assignment.id, owner)
         for target, reference in (*wanted, *(("", reference) for reference in secret_variables(container).values())):
             lock = self._locks.get(reference.payload)

@@ -22,6 +22,7 @@ from typing import Final
 import structlog
 
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry, content_bytes, unpack_tree
+from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.spec import FileReference
 from swarmpy.worker.secrets.trees import write_tree
@@ -42,22 +43,20 @@ class SecretAndConfigDataStore:
     def __init__(self, root: Path, *, in_memory: bool) -> None:
         """
         Args:
-            root: created on first use, and emptied when unused. It is removed then, unless it is a mount point.
+            root: created on first use and removed when empty.
             in_memory: mount a tmpfs on `root`. If mounting is not permitted, the files are kept on disk.
         """
         self._root = root
         self._data, self._tasks, self._used = root / "data", root / "tasks", root / "used"
         self._trees = root / "trees"
         self._in_memory = in_memory
+        self._writer = BackgroundWriter()
 
-    @property
-    def lacks_mount_point(self) -> bool:
-        return self._in_memory and not self._root.is_dir()
-
-    def create_mount_point(self) -> None:
-        """Make the only write that a store in memory needs on the disk. Raise RESOURCE_EXHAUSTED if it fails."""
-        with _translate_os_errors(self._root):
-            self._root.mkdir(mode=0o711, exist_ok=True)
+    async def create_mount_point(self) -> None:
+        """Create the directory that a store in memory needs on the disk. Raise RESOURCE_EXHAUSTED if that fails."""
+        if self._in_memory and not self._root.is_mount():
+            with _translate_os_errors(self._root):
+                await self._writer.run("create", lambda: self._root.mkdir(mode=0o711, exist_ok=True))
 
     def contains(self, payload: str) -> bool:
         return bool(_entries(self._data / payload))  # an empty directory is left from an interrupted delete
@@ -252,8 +251,14 @@ class SecretAndConfigDataStore:
     def _close(self) -> None:
         if self._root.is_mount() and (problem := unmount(str(self._root))):
             _log.warning("payload_tmpfs_unmount_failed", reason=problem)
-        elif not self._in_memory or _entries(self._root):  # removing the mount point would wait for the disk
+        elif self._in_memory and not _entries(self._root):
+            self._writer.write("remove", self._remove_mount_point)
+        else:
             shutil.rmtree(self._root, ignore_errors=True)
+
+    def _remove_mount_point(self) -> None:
+        with contextlib.suppress(OSError):  # it is in use again, or the disk is read-only
+            self._root.rmdir()
 
 
 def _mount_tmpfs(location: Path) -> None:
