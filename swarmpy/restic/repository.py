@@ -78,7 +78,7 @@ async def open_repository(
     """
     check_credentials(access.url, access.credentials)
     program, work_dir = await find_restic(os.environ), state_dir / WORK_DIRECTORY
-    make_directory(work_dir, mode=0o700)
+    await asyncio.to_thread(make_directory, work_dir, mode=0o700)
     with contextlib.ExitStack() as cleanup:
         command = build_command(program, access, work_dir, os.environ, cleanup)
         yield Repository(command, access, node, run_id or new_id(os.urandom), clock_error_s)

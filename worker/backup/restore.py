@@ -14,6 +14,7 @@ from swarmpy.model.backup import BackupPoint
 from swarmpy.restic.repository import Repository
 from swarmpy.units import human_bytes
 from swarmpy.worker.backup.confine import confined_to
+from swarmpy.worker.concurrency.fairness import run_disk_write
 
 MIN_FREE_BYTES: Final = 256 * 1024 * 1024
 """A restore fails before it fills the disk, which the node shares with its tasks and the Raft log."""
@@ -25,13 +26,13 @@ async def restore_files(repository: Repository, point: BackupPoint, data: Path, 
     """Restore a backup into a scratch directory, and then rename it over the volume's empty data directory."""
     scratch = data.with_name(_SCRATCH_DIRECTORY)
     try:
-        scratch.mkdir(mode=0o700)
+        await run_disk_write(scratch.mkdir, mode=0o700)
         await race(
             raise_when_full(scratch, point, clock),
             repository.restore_directory(point, confined_to(scratch, writable=True)),
         )
-        (scratch / data.name).rename(data)  # fails for anything but a directory
-        scratch.rmdir()
+        await run_disk_write((scratch / data.name).rename, data)  # fails for anything but a directory
+        await run_disk_write(scratch.rmdir)
     except OSError as error:
         raise precondition(f"cannot restore into {data}: {error.strerror}") from error
 
