@@ -9,15 +9,18 @@ from swarmpy import legacy_messages
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import Caller
-from swarmpy.client.results import Initialised, Joined, NodeInfo, Recovered
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import NodeDescription
+from swarmpy.model.node_info import NodeInfo
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.node_pb2_grpc import LocalNodeAsyncStub  # exists only in the type stubs
+
+    # These import all kinds of objects, which `info` does not need.
+    from swarmpy.client.results import Initialised, Joined, Recovered
+    from swarmpy.model.cluster import ClusterSpec
 
 CHANGE_TIMEOUT_S: Final = 60.0
 """The timeout of `unlock`, `reconnect` and `leave`, and of the wait for the node to restart."""
@@ -77,6 +80,8 @@ class LocalNode:
         Args:
             advertise_addr: host or host:port; empty takes the node's address and port 2377.
         """
+        from swarmpy.client.results import Initialised
+
         request = pb.InitRequest(
             request_id=self._call.request_id(),
             advertise_addr=advertise_addr,
@@ -112,6 +117,8 @@ class LocalNode:
         Args:
             join_addr: the manager's bootstrap address, if it is not the port next to that of `remote_addr`.
         """
+        from swarmpy.client.results import Joined
+
         request = pb.JoinRequest(
             request_id=self._call.request_id(),
             remote_addr=remote_addr,
@@ -134,6 +141,8 @@ class LocalNode:
         Args:
             advertise_addr: host or host:port; empty keeps the current one.
         """
+        from swarmpy.client.results import Recovered
+
         request = pb.ForceNewClusterRequest(advertise_addr=advertise_addr, listen_addr=listen_addr)
         response = await self._call(self._stub.ForceNewCluster, request, timeout_s)
         return Recovered(node_id=response.node_id, cluster_id=response.cluster_id, kept=tuple(response.kept))
@@ -165,6 +174,7 @@ class LocalNode:
             advertise_addr: host or host:port; defaults to the node's address and port 2377.
             is_drill: leave out the alert receivers, because the original is still running. Nodes up to 0.5.0 keep them.
         """
+        from swarmpy.client.results import Recovered
 
         async def requests() -> AsyncIterator[pb.RestoreRequest]:
             for chunk in chunks():

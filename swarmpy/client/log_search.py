@@ -11,8 +11,8 @@ import msgspec
 
 from swarmpy.api.v1 import logs_pb2 as pb
 from swarmpy.client.call import Caller
+from swarmpy.client.log_duplicates import skip_duplicates
 from swarmpy.client.log_lines import LogBatch, LogLine, MissingNode, PurgedLogs
-from swarmpy.client.streams import skip_duplicates
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.logs.search import LogPage

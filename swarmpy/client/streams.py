@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Iterable, Iterator, Mapping, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
-from itertools import groupby
-from operator import attrgetter
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client.call import Caller
+from swarmpy.client.log_duplicates import skip_duplicates as skip_duplicates
 from swarmpy.client.log_lines import LogBatch, LogLine
 from swarmpy.client.results import Change, Changes, ObjectKind
 from swarmpy.errors import SwarmError
@@ -94,17 +93,6 @@ async def logs(
         for task_id, cursor in cursors.items():
             cursor.prepare_replay()
             request.task_since[task_id] = cursor.since
-
-
-def skip_duplicates(lines: Iterable[LogLine], cursors: Mapping[str, LogCursor]) -> Iterator[LogLine]:
-    """Yield the lines that were not received before, and advance each task's cursor."""
-    for task_id, together in groupby(lines, attrgetter("task_id")):
-        same = list(together)
-        times = [line.at for line in same]
-        known = cursors[task_id].count_duplicates(times)
-        if times[known:]:
-            cursors[task_id].advance(times[known:])
-            yield from same[known:]
 
 
 def _to_changes(response: pb.WatchResponse) -> Changes:

@@ -5,8 +5,13 @@ r"""The commonly used subset of Go templates, for `--format` and for placeholder
 An unknown field is an error that lists the valid fields, whereas Go would print `<no value>`.
 """
 
-from swarmpy.template.render import Template, TemplateStepBudget, TooManyStepsError, parse
+import importlib
+from typing import TYPE_CHECKING
+
 from swarmpy.template.values import Base64Bytes, LabelPairs, as_json, format_value
+
+if TYPE_CHECKING:
+    from swarmpy.template.render import Template, TemplateStepBudget, TooManyStepsError, parse
 
 __all__ = [
     "Base64Bytes",
@@ -18,3 +23,12 @@ __all__ = [
     "format_value",
     "parse",
 ]
+
+
+if not TYPE_CHECKING:  # type checkers use the imports above
+
+    def __getattr__(name: str) -> object:
+        """Import the parser on first use, since most commands format values without a template."""
+        if name in __all__:
+            return getattr(importlib.import_module("swarmpy.template.render"), name)
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

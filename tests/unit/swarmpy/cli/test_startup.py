@@ -1,10 +1,12 @@
-"""`--help` does not import the modules needed to talk to a cluster."""
+"""Commands import only what they need, because imports take most of their time."""
 
 from __future__ import annotations
 
 import json
 import subprocess
 import sys
+
+import pytest
 
 HEAVY = ("grpc", "google.protobuf", "wcwidth", "structlog", "asyncio", "yaml", "tenacity", "platformdirs")
 
@@ -65,3 +67,25 @@ def test_wcwidth_is_imported_only_for_progress_bars() -> None:
         "import sys, swarmpy.client, swarmpy.cli.service.wait, swarmpy.deploy.runner; print('wcwidth' in sys.modules)"
     )
     assert loaded == "False\n"
+
+
+NEVER_NEEDED = (
+    *("cryptography", "structlog", "wcwidth", "yaml"),
+    *("swarmpy.client.results", "swarmpy.model.validate", "swarmpy.stack", "swarmpy.template.syntax"),
+)
+
+
+@pytest.mark.parametrize(
+    ("modules", "unneeded"),
+    [
+        pytest.param("cli.service.ls client.services", ("swarmpy.model.node",), id="service ls"),
+        pytest.param("cli.stack.group client.services client.tasks client.nodes", (), id="stack ps"),
+        pytest.param("cli.container.ls client.containers client.local", ("swarmpy.model.service",), id="ps"),
+        pytest.param("cli.service.logs client.log_search", ("swarmpy.model.spec",), id="service logs"),
+    ],
+)
+def test_frequent_commands_import_no_unneeded_modules(modules: str, unneeded: tuple[str, ...]) -> None:
+    """`modules` are the command's own module and those of the client's calls that it makes."""
+    names = ", ".join(f"swarmpy.{name}" for name in ("cli.main", "client.client", *modules.split()))
+    loaded = run(f"import sys, {names}; print(*sys.modules)").split()
+    assert {*NEVER_NEEDED, *unneeded}.isdisjoint(loaded), {*NEVER_NEEDED, *unneeded}.intersection(loaded)
