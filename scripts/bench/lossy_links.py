@@ -29,7 +29,6 @@ from scripts.cluster.node import Node, NodeLocation
 from scripts.cluster.polling import until
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.mesh import MeshSpec
-from tests.support.swarm import process_spec
 
 
 def lose_packets(location: NodeLocation, percent: float) -> None:
@@ -88,7 +87,6 @@ async def measure(args: argparse.Namespace) -> int:
     network, spec = Namespaces(), ClusterSpec(mesh=MeshSpec() if args.mesh else None)
     async with Cluster(workers=args.nodes - 1, spec=spec, network=network) as cluster:
         nodes = cluster.nodes
-        await cluster.client.services.create(process_spec("web", "true", replicas=0))  # ends the probes' standby
 
         async def is_connected() -> bool:
             return not any(result.is_failure for result in await cluster.client.ping.nodes())

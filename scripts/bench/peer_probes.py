@@ -31,7 +31,7 @@ from scripts.cluster.node import NodeLocation
 from scripts.cluster.polling import blocking_until
 from swarmpy.bootstrap.process import raise_open_files_limit
 from swarmpy.clock import SystemClock
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, ServiceEndpoint
+from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.probes import PeerProber
@@ -47,7 +47,7 @@ async def monitor_peers(count: int, directory: Path) -> None:
         "own", SOURCE, PeerProber, ContactedPeers(directory / "contacted"), SystemClock(), lambda _: None
     )
     nodes = tuple(NodeAddress(f"peer{number}", str(PEERS[number + 1])) for number in range(count))
-    monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=nodes, services=(ServiceEndpoint("web", "web"),)))
+    monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=nodes))
     await monitor.run()
 
 

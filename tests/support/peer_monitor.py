@@ -9,13 +9,13 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, ServiceEndpoint
+from swarmpy.aio.repeat import Step
+from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from tests.support.clock import FakeClock
 
 OWN, B, C = (NodeAddress(name, f"10.0.0.{number}") for number, name in enumerate("abc", 1))
-WEB = ServiceEndpoint("web", "web")
 
 
 class Rig:
@@ -31,14 +31,18 @@ class Rig:
             ContactedPeers(directory / "contacted"),
             self.clock,
             lambda ids: self.changes.append({*ids}),
+            self._repeat,
         )
         self.targets: dict[str, str] = {}
         self.lost: set[str] = set()
         self.loss: dict[str, float] = {}  # the share of lost probes, by node ID
         self._rng = random.Random(0)
         self.is_exhausted = False
-        self.probes_sent = 0
         self._answers: dict[str, int] = {}
+
+    async def _repeat(self, step: Step) -> None:
+        while (delay_s := step()) is not None:
+            await self.clock.sleep(delay_s)
 
     def add(self, node_id: str, address: str) -> None:
         self.targets[node_id] = address
@@ -50,7 +54,6 @@ class Rig:
     def send(self, node_id: str, attempt: int) -> None:
         if self.is_exhausted:
             raise OSError(errno.EMFILE, "Too many open files")
-        self.probes_sent += 1
         if self.targets[node_id] not in self.lost and self._rng.random() >= self.loss.get(node_id, 0):
             self._answers.setdefault(node_id, attempt)
 
@@ -68,7 +71,7 @@ async def running(directory: Path, lost: Collection[str] = ()) -> AsyncIterator[
     rig.lost.update(lost)
     async with asyncio.TaskGroup() as group:
         task = group.create_task(rig.monitor.run())
-        rig.monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=(OWN, B, C), services=(WEB,)))
+        rig.monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=(OWN, B, C)))
         await rig.clock.advance(1)
         yield rig
         task.cancel()

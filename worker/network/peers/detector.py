@@ -18,9 +18,6 @@ Three rules keep a bad link from flapping:
 A rebooted peer's kernel answers before its worker can report that its tasks are gone. So after a silence that a reboot
 could explain, the peer stays dropped for up to 10 s, until the managers report it as down or rebooted. This does not
 apply if another peer is lost too: the network is then the likelier cause, and a peer that answers is the better choice.
-
-A swarm without services has no traffic that a quick verdict could save. The detector is then on *standby*, and pauses
-between rounds for as long as all peers answer.
 """
 
 from __future__ import annotations
@@ -35,7 +32,6 @@ from swarmpy.model.ping import LOSSY_FROM, PeerFault
 STEP_S: Final = 0.025
 """How often responses are collected while probes are outstanding. This is also the resolution of round-trip times."""
 ROUND_S: Final = 0.3
-STANDBY_PAUSE_S: Final = 4.7
 MAX_PROBES_PER_S: Final = 500
 """The probe rate limit, which bounds CPU time. With more than 150 peers, a round of probes takes longer."""
 RETRIES: Final = 12
@@ -134,7 +130,6 @@ class FailureDetector:
 
     def __init__(self, now_s: float) -> None:
         self.unreachable: frozenset[str] = frozenset()
-        self.is_on_standby = False
         self.next_step_s = now_s
         self._next_round_s = now_s
         self._peers: dict[str, _Peer] = {}
@@ -170,19 +165,6 @@ class FailureDetector:
             if peer.lossy_since_s is not None and not is_broken:
                 yield PeerFault(node_id, now_s - peer.lossy_since_s, loss=peer.loss)
 
-    @property
-    def is_pausing(self) -> bool:
-        """Whether the next round of probes is postponed, because the swarm has no services and all peers answer.
-
-        Call `step` early if a peer is added or `is_on_standby` becomes false.
-        """
-        if not self.is_on_standby or self._awaited or self.unreachable:
-            return False
-        return all(
-            peer.has_answered and peer.silent_since_s is None and peer.loss < LOSSY_FROM / 2
-            for peer in self._peers.values()
-        )
-
     def step(self, now_s: float, answers: Mapping[str, int]) -> list[Probe]:
         """Take in the answers since the last step, and return the probes to send now.
 
@@ -196,13 +178,10 @@ class FailureDetector:
             for peer in self._awaited.values():
                 peer.sent_at_s = [now_s]
         probes = self._retry(now_s)
-        if now_s >= self._round_due_s():
+        if now_s >= self._next_round_s:
             probes += self._start_round(now_s)
-        self.next_step_s = min(now_s + STEP_S, self._next_round_s) if self._awaited else self._round_due_s()
+        self.next_step_s = min(now_s + STEP_S, self._next_round_s) if self._awaited else self._next_round_s
         return probes
-
-    def _round_due_s(self) -> float:
-        return self._next_round_s + (STANDBY_PAUSE_S if self.is_pausing else 0.0)
 
     def _on_answer(self, node_id: str, attempt: int, now_s: float) -> None:
         peer = self._peers[node_id]

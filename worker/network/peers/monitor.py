@@ -6,13 +6,15 @@ import asyncio
 import contextlib
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
 from ipaddress import ip_address
 from typing import Final, Protocol
 
 import structlog
 
 from swarmpy.addresses import ECHO_PORT, is_ip_address
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.aio.repeat import Repeat, repeat
+from swarmpy.clock import Clock
 from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, Transport
 from swarmpy.model.ping import PeerFault
 from swarmpy.worker.network.peers.contacts import ContactedPeers
@@ -60,11 +62,13 @@ class PeerMonitor:
         contacted: ContactedPeers,
         clock: Clock,
         on_change: Callable[[frozenset[str]], None],
+        repeat: Repeat = repeat,
     ) -> None:
         """
         Args:
             source: this node's data address.
             on_change: called with the IDs of all unreachable nodes whenever they change.
+            repeat: runs the steps, and waits between them in the time of `clock`.
         """
         self._node_id = node_id
         self.source = source
@@ -72,10 +76,10 @@ class PeerMonitor:
         self._contacted = contacted
         self._clock = clock
         self._on_change = on_change
+        self._repeat = repeat
         self._detector = FailureDetector(clock.monotonic())
         self._nodes_changed = asyncio.Event()
         self._cannot_probe = False
-        self._service_ids: set[str] = set()  # a standalone container on an overlay network counts as a service
         self.applied = 0
         self.nodes: dict[str, NodeAddress] = {}
         self.addresses: dict[str, str] = {}
@@ -104,9 +108,7 @@ class PeerMonitor:
         was_published = bool(self.echo_port_publishers)
         if update.complete:
             self.echo_port_publishers.clear()
-            self._service_ids.clear()
         for service in update.services:
-            self._service_ids.add(service.service_id)
             if any(port.published == ECHO_PORT and port.transport is Transport.UDP for port in service.ports):
                 self.echo_port_publishers.add(service.service_id)
             else:
@@ -114,10 +116,6 @@ class PeerMonitor:
         self.echo_port_publishers.difference_update(update.removed_services)
         if was_published != bool(self.echo_port_publishers):
             self.updated.set()
-        self._service_ids.difference_update(update.removed_services)
-        if self._detector.is_on_standby and self._service_ids:
-            self._nodes_changed.set()  # resume probing, which pauses while there are no services
-        self._detector.is_on_standby = not self._service_ids
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
         """Do nothing. All receivers of endpoint updates get this call, but `node_ids` came from this monitor."""
@@ -145,17 +143,16 @@ class PeerMonitor:
     async def _probe(self) -> None:
         with contextlib.closing(self._make_prober(self.source)) as prober:
             while True:
-                if not self.addresses:
-                    await self._nodes_changed.wait()
-                if self._nodes_changed.is_set():
-                    self._nodes_changed.clear()
-                    self._follow_nodes(prober)
-                self._step(prober)
-                delay_s = max(0.0, self._detector.next_step_s - self._clock.monotonic())
-                if self._detector.is_pausing:
-                    await wait_with_timeout(self._clock, delay_s, self._nodes_changed.wait())
-                else:
-                    await self._clock.sleep(delay_s)
+                await self._nodes_changed.wait()
+                await self._repeat(partial(self._poll, prober))
+
+    def _poll(self, prober: Prober) -> float | None:
+        """Run one step, and return the delay until the next, or None if there is no peer."""
+        if self._nodes_changed.is_set():
+            self._nodes_changed.clear()
+            self._follow_nodes(prober)
+        self._step(prober)
+        return max(0.0, self._detector.next_step_s - self._clock.monotonic()) if self.addresses else None
 
     def _follow_nodes(self, prober: Prober) -> None:
         wanted = {
@@ -183,8 +180,8 @@ class PeerMonitor:
 
     def _step(self, prober: Prober) -> None:
         now_s = self._clock.monotonic()  # read first, so that a stall cannot make an answered probe look overdue
-        answers = prober.collect()
-        self._contacted.add([self.addresses[node_id] for node_id in answers])
+        if answers := prober.collect():
+            self._contacted.add([self.addresses[node_id] for node_id in answers])
         probes = self._detector.step(now_s, answers)
         if self._detector.unreachable != self.unreachable:
             self._publish(self._detector.unreachable)

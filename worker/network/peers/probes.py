@@ -65,6 +65,8 @@ class PeerProber:
 
     def collect(self) -> dict[str, int]:
         """Return the earliest answered attempt of each peer that has answered since the last call."""
+        if not self._outstanding:
+            return {}
         answers: dict[str, int] = {}
         for descriptor, _ in self._poller.poll(0, max(1, 2 * len(self._outstanding) + len(self._targets))):
             if (probe := self._outstanding.pop(descriptor, None)) is None:

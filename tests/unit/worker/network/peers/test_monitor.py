@@ -8,7 +8,7 @@ from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
 from swarmpy.model.mesh import MeshPeer
 from swarmpy.worker.network.peers.monitor import can_probe
 from swarmpy.worker.session.metrics import PeerMetrics
-from tests.support.peer_monitor import OWN, WEB, B, C, Rig, running
+from tests.support.peer_monitor import OWN, B, C, Rig, running
 
 
 def metrics(rig: Rig) -> dict[str, float]:
@@ -104,7 +104,7 @@ async def test_verdict_survives_the_complete_update_of_a_new_leader(tmp_path: Pa
     async with running(tmp_path) as rig:
         rig.lost.add(B.address)
         await rig.clock.advance(1)
-        rig.monitor.apply_update(EndpointsUpdate(2, complete=True, nodes=(OWN, B, C), services=(WEB,)))
+        rig.monitor.apply_update(EndpointsUpdate(2, complete=True, nodes=(OWN, B, C)))
         await rig.clock.advance(5)
         assert rig.changes == [{"b"}]
 
@@ -146,32 +146,3 @@ async def test_new_peer_that_never_answers_is_dropped_only_on_the_mesh(tmp_path:
 )
 def test_addresses_that_are_never_probed(source: str, address: str) -> None:
     assert not can_probe(source, address)
-
-
-async def test_a_swarm_without_services_is_probed_every_five_seconds(tmp_path: Path) -> None:
-    async with running(tmp_path) as rig:
-        rig.monitor.apply_update(EndpointsUpdate(2, removed_services=(WEB.service_id,)))
-        await rig.clock.advance(1)
-        rig.probes_sent = 0
-        await rig.clock.advance(50)
-        assert rig.probes_sent == 2 * 10
-        rig.lost.add(B.address)
-        await rig.clock.advance(5.5)
-        assert rig.monitor.unreachable == {"b"}
-        rig.lost.clear()
-        await rig.clock.advance(3)
-        assert not rig.monitor.unreachable
-
-
-async def test_the_first_service_and_a_new_peer_each_end_the_pause_at_once(tmp_path: Path) -> None:
-    async with running(tmp_path) as rig:
-        rig.monitor.apply_update(EndpointsUpdate(2, removed_services=(WEB.service_id,)))
-        await rig.clock.advance(1)
-        rig.probes_sent = 0
-        rig.monitor.apply_update(EndpointsUpdate(3, nodes=(NodeAddress("d", "10.0.0.4"),)))
-        await rig.clock.advance(1)
-        assert rig.probes_sent == 3
-        rig.lost.add(B.address)
-        rig.monitor.apply_update(EndpointsUpdate(4, services=(WEB,)))
-        await rig.clock.advance(0.7)
-        assert rig.monitor.unreachable == {"b"}
