@@ -45,6 +45,7 @@ def room(client: ContainerdConnection) -> ImageComponents:
         client,
         DRIVER,
         RegistrySettings(),
+        state_dir=Path("/nonexistent"),  # only tasks use it
         clock=SystemClock(),
         rng=random.Random(5),
         platform=Platform("linux", "amd64"),

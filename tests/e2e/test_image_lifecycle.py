@@ -25,7 +25,7 @@ from swarmpy.worker.image.collector import (
     containerd_free_bytes,
 )
 from swarmpy.worker.image.components import build_image_components
-from swarmpy.worker.image.task_images import CHECK_TIMEOUT_S, RECHECK_INTERVAL_S, TaskImageProvider
+from swarmpy.worker.image.task_images import CHECK_TIMEOUT_S
 from swarmpy.worker.image.types import image_labels
 from tests.support.clock import FakeClock
 from tests.support.containerd_process import ContainerdProcess
@@ -43,12 +43,15 @@ def built(word):
 class Rig:
     """A node's images. Each image takes 10 % of a disk of which other data takes `other_percent`."""
 
-    def __init__(self, client, registry):
+    def __init__(self, client, registry, state_dir):
         self.client, self.registry = client, registry
         self.clock = FakeClock(SystemClock().now())
         settings = RegistrySettings(keep_versions=1)
-        self.room = build_image_components(client, DRIVER, settings, clock=self.clock, rng=random.Random(1))
-        self.tasks = TaskImageProvider(self.room.images, self.clock)
+        (state_dir / "worker").mkdir(exist_ok=True)
+        self.room = build_image_components(
+            client, DRIVER, settings, state_dir=state_dir, clock=self.clock, rng=random.Random(1)
+        )
+        self.tasks = self.room.tasks
         self.events = EventBus(self.clock)
         self.other_percent = 100
         self.in_use = set()
@@ -96,8 +99,8 @@ class Rig:
 
 
 @pytest.fixture
-def rig(client, registry):
-    return Rig(client, registry)
+def rig(client, registry, tmp_path):
+    return Rig(client, registry, tmp_path)
 
 
 async def test_a_tag_is_checked_once_for_each_version(rig, registry):
@@ -122,14 +125,30 @@ async def test_a_tag_is_checked_once_for_each_version(rig, registry):
         ("blob", Status(429, {"Retry-After": "60"})),
     ],
 )
-async def test_the_local_image_is_the_fallback_until_the_next_check(rig, registry, kind, fault):
+async def test_the_local_image_is_the_fallback_until_the_next_version(rig, registry, kind, fault):
     name = rig.publish("old", "latest")
     await rig.run(name, "s.1")
     rig.publish("new", "latest")
     registry.fail(kind, fault)
     assert await rig.run(name, "s.2") == await rig.run(name, "s.2") == "old"
-    await rig.clock.advance(RECHECK_INTERVAL_S)
-    assert await rig.run(name, "s.2") == "new"
+    await rig.clock.advance(3600)
+    assert await rig.run(name, "s.2") == "old"
+    assert await rig.run(name, "s.3") == "new"
+
+
+@pytest.mark.parametrize("has_check_failed", [False, True])
+async def test_a_restarted_worker_does_not_check_a_tag_again(rig, client, registry, tmp_path, has_check_failed):
+    name = rig.publish("old", "latest")
+    await rig.run(name, "s.1")
+    if has_check_failed:
+        registry.fail("manifest", Status(404))
+    await rig.run(name, "s.2")
+    rig.publish("new", "latest")
+    registry.requests.clear()
+    restarted = Rig(client, registry, tmp_path)
+    assert await restarted.run(name, "s.2") == "old"
+    assert not registry.requests
+    assert await restarted.run(name, "s.3") == "new"
 
 
 async def test_a_hanging_registry_is_abandoned_at_the_deadline(rig, registry):
@@ -264,7 +283,7 @@ async def test_prune_all_removes_the_spare_tags_of_an_image_in_use(rig, tmp_path
 
 
 @pytest.mark.parametrize("is_pinned", [False, True])
-async def test_a_private_image_runs_only_for_stacks_that_the_registry_accepts(client, is_pinned):
+async def test_a_private_image_runs_only_for_stacks_that_the_registry_accepts(client, tmp_path, is_pinned):
     login = Credentials("anna", "secret")
 
     async def prepare(name, stack, auth, *, is_restricted=True):
@@ -272,7 +291,7 @@ async def test_a_private_image_runs_only_for_stacks_that_the_registry_accepts(cl
         await rig.tasks.ensure(name, task_id="task", version_id=f"{stack}.1", auth=auth, watch=None, user=user)
 
     async with ScriptedRegistry("basic") as registry:
-        rig = Rig(client, registry)
+        rig = Rig(client, registry, tmp_path)
         tag = rig.publish("private")
         name = f"{tag}@{built('private').digest}" if is_pinned else tag
         await prepare(tag, "shop", login)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from dataclasses import dataclass
+from pathlib import Path
 
 from swarmpy.clock import Clock
 from swarmpy.registry.platforms import Platform
@@ -11,6 +12,7 @@ from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageCatalog
+from swarmpy.worker.image.checked_versions import CheckedVersions
 from swarmpy.worker.image.committer import ContainerCommitter
 from swarmpy.worker.image.compressor import LayerCompressor
 from swarmpy.worker.image.exporter import Exporter
@@ -39,6 +41,7 @@ def build_image_components(
     driver: str,
     settings: RegistrySettings,
     *,
+    state_dir: Path,
     clock: Clock,
     rng: random.Random,
     platform: Platform | None = None,
@@ -58,5 +61,5 @@ def build_image_components(
         committer=ContainerCommitter(client, driver, importer, clock, images.platform),
         exporter=exporter,
         pusher=Pusher(client, exporter, settings, clock=clock, rng=rng, retry_policy=retry_policy),
-        tasks=TaskImageProvider(images, clock),
+        tasks=TaskImageProvider(images, CheckedVersions(state_dir), clock),
     )

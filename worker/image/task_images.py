@@ -1,12 +1,11 @@
 """Images for tasks.
 
 An image is protected from garbage collection until its task is removed. A tag without a digest is checked at the
-registry once per service version.
+registry once per service version, whatever the result. A task that restarts therefore does not depend on the registry.
 """
 
 from __future__ import annotations
 
-import math
 from typing import Final
 
 import structlog
@@ -20,15 +19,13 @@ from swarmpy.registry.errors import DENIED_CODES, PRIVATE_IMAGE_CODES, RegistryE
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.worker.image.access import ANY_USER, ImageUser, is_allowed
+from swarmpy.worker.image.checked_versions import CheckedVersions
 from swarmpy.worker.image.single_flight import SingleFlight
 from swarmpy.worker.image.store import ImageStore
 from swarmpy.worker.image.types import Image, ProgressCallback
 
 CHECK_TIMEOUT_S: Final = 5.0
 """How long a task that has a local image waits for the registry to resolve its tag."""
-RECHECK_INTERVAL_S: Final = 300.0
-"""After a failed tag check, a service version's tasks start from the local image for this long without a new check."""
-MAX_VERSIONS: Final = 4096
 
 _CHECK_RETRY_POLICY: Final = RegistryRetryPolicy(connect_s=2.0, call_s=4.0, attempts=1)
 _PULL_RETRY_POLICY: Final = RegistryRetryPolicy(
@@ -44,11 +41,11 @@ _log = structlog.get_logger()
 class TaskImageProvider:
     """Provides images for service tasks and standalone containers."""
 
-    def __init__(self, images: ImageStore, clock: Clock) -> None:
+    def __init__(self, images: ImageStore, checked: CheckedVersions, clock: Clock) -> None:
         self._images = images
+        self._checked = checked
         self._clock = clock
         self._checks: SingleFlight[None] = SingleFlight()
-        self._next_check_s: dict[str, float] = {}
 
     async def ensure(
         self,
@@ -75,7 +72,7 @@ class TaskImageProvider:
         name = parse_reference(reference).canonical()
         holds = self._images.catalog.holds
         holds.hold(task_id, name.familiar())
-        if version_id and not name.digest and self._next_check_s.get(version_id, 0.0) <= self._clock.monotonic():
+        if version_id and not name.digest and version_id not in self._checked:
             await self._checks.run(version_id, lambda: self._refresh_tag(name, version_id, auth, watch, user.stack))
         try:
             image = await self._images.ensure(
@@ -105,7 +102,6 @@ class TaskImageProvider:
     ) -> None:
         """Update a local tag from its registry. On any failure the tag stays as it is."""
         record = await self._images.local.find_record(str(name))
-        next_check_s = math.inf
         try:
             if record is not None and await self._resolve(name, auth) != record.target.digest:
                 image = await self._images.ensure(
@@ -121,10 +117,7 @@ class TaskImageProvider:
         except SwarmError as error:
             report = _log.info if error.code in _UNKNOWN_TO_REGISTRY else _log.warning
             report("image_tag_check_failed", image=name.familiar(), reason=error.message, fallback="local image")
-            next_check_s = self._clock.monotonic() + RECHECK_INTERVAL_S
-        self._next_check_s[version_id] = next_check_s
-        if len(self._next_check_s) > MAX_VERSIONS:
-            del self._next_check_s[next(iter(self._next_check_s))]
+        await self._checked.add(version_id)
 
     async def _resolve(self, name: Reference, auth: Credentials | None) -> str:
         """Return the digest that the registry has for a tag."""

@@ -115,7 +115,13 @@ class LazyImageStore:
                 driver = await choose_driver(self._client, self._state_dir, self._driver)
                 registry = read_registry_settings(self._state_dir)
                 self._components = build_image_components(
-                    self._client, driver, registry, clock=self._clock, rng=self._rng, peers=self._peers
+                    self._client,
+                    driver,
+                    registry,
+                    state_dir=self._state_dir,
+                    clock=self._clock,
+                    rng=self._rng,
+                    peers=self._peers,
                 )
             return self._components
 

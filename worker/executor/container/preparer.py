@@ -127,7 +127,8 @@ class ContainerPreparer:
         auth = None
         if given is not None:
             auth = Credentials(given.username, given.password, given.identity_token, given.registry_token)
-        version_id = "" if assignment.local else version.id
+        # A swarm that was restored from a snapshot uses version numbers again, so the ID alone is not unique.
+        version_id = "" if assignment.local else f"{version.id}@{version.created_at}"
         reference = version.task.container.image
         user = ImageUser(version.labels.get(STACK_LABEL, ""), is_restricted=version.has_deployer)
         return await self._images.ensure(
