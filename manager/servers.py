@@ -45,6 +45,7 @@ from swarmpy.daemon import access
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes
+from swarmpy.linux import proc
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.interceptor import CallerInterceptor
@@ -88,6 +89,7 @@ from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.ca.authority import CertificateAuthority
 from swarmpy.manager.ca.bootstrap import admit_node
 from swarmpy.manager.ca.servicer import CAServicer
+from swarmpy.manager.dispatcher.clones import LeaderMachine
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.dns_relay import DnsQueryRelay
 from swarmpy.manager.dispatcher.logs import LogBroker
@@ -304,6 +306,7 @@ class GrpcServers:
             random_bytes=self.random_bytes,
             peer=caller_name,
             is_relayed=is_relayed,
+            leader=LeaderMachine(self.settings.identity.node_id, proc.boot_id()),
             stats=self.stats,
             wake=self.autoscaler.wake,
             on_version_sample=self.analyzer.receive,

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 import structlog
 
@@ -22,7 +22,7 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
-from swarmpy.model.clones import find_clone, is_refused, with_clone, without_current_machine
+from swarmpy.model.clones import find_clone, is_known_clone, is_refused, with_clone, without_current_machine
 from swarmpy.model.node import CloneState, Node, NodeClone
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import sanitize_text
@@ -36,11 +36,24 @@ _MAX_TEXT_LENGTH: Final = 64
 _log: Final = structlog.get_logger()
 
 
+class LeaderMachine(NamedTuple):
+    """The node and the boot on which this manager runs."""
+
+    node_id: str
+    boot_id: str
+
+
 class CloneGuard:
     """Decides whether a hello comes from the machine that serves as its node."""
 
-    def __init__(self, store: Store, clock: Clock, get_session: Callable[[str], WorkerSession | None]) -> None:
-        self._store, self._clock, self._get_session = store, clock, get_session
+    def __init__(
+        self,
+        store: Store,
+        clock: Clock,
+        get_session: Callable[[str], WorkerSession | None],
+        leader: LeaderMachine | None,
+    ) -> None:
+        self._store, self._clock, self._get_session, self._leader = store, clock, get_session, leader
         self._stopping_s: dict[str, float] = {}  # by node: when a refused machine last reported a running task
 
     async def admit(self, handshake: Handshake) -> None:
@@ -62,13 +75,15 @@ class CloneGuard:
             raise SwarmError(Code.UNAVAILABLE, message, reason=Reason.NODE_CLONED)
         if node.boot_id and hello.boot_id in node.former_boot_ids:
             await handshake.probe(pb.Probe())
-            await self._change(node.id, partial(_refuse_later_boot, hello.boot_id, self._clock.now()))
-            _log.warning("node_cloned", node=node.id, kept=hello.addr, refused=node.addr)
+            await self._change(node.id, partial(_suspect_later_boot, hello.boot_id, self._clock.now()))
+            _log.warning("earlier_boot_returned", node=node.id, kept=hello.addr, displaced=node.addr)
         elif await self._is_other_boot_alive(node.id, hello.boot_id):
             await handshake.probe(pb.Probe())
             await self._refuse(handshake, node, hello.boot_id)
 
     async def _is_other_boot_alive(self, node_id: str, boot_id: str) -> bool:
+        if self._leader is not None and self._leader.node_id == node_id:
+            return self._leader.boot_id != boot_id  # this process proves it, even before its own worker has connected
         session, node = self._get_session(node_id), self._store.view().get(NODES, node_id)
         if session is None or node is None or session.boot_id == boot_id or is_refused(node, session.boot_id):
             return False
@@ -90,7 +105,7 @@ class CloneGuard:
         if any(TaskState.STARTING <= report.status.state <= TaskState.RUNNING for report in hello.reports):
             self._stopping_s[node.id] = self._clock.monotonic()
         machine_id, addr = (sanitize_text(text[:_MAX_TEXT_LENGTH]) for text in (machine_id, hello.addr))
-        if not is_refused(node, machine_id):
+        if not is_known_clone(node, machine_id):
             _log.warning("node_cloned", node=node.id, kept=node.addr, refused=addr)
         await self._change(node.id, partial(_record, NodeClone(machine_id, addr, self._clock.now())))
         await handshake.refuse(pb.Refusal(clone_id=machine_id), refused_error(node))
@@ -111,9 +126,9 @@ def refused_error(node: Node) -> SwarmError:
 
 
 def _record(clone: NodeClone, node: Node) -> Node:
-    return node if is_refused(node, clone.id) else with_clone(node, clone)
+    return node if is_known_clone(node, clone.id) else with_clone(node, clone)
 
 
-def _refuse_later_boot(earlier_boot_id: str, now: float, node: Node) -> Node:
+def _suspect_later_boot(earlier_boot_id: str, now: float, node: Node) -> Node:
     is_earlier = earlier_boot_id in node.former_boot_ids  # another hello may have settled it during the probe
-    return without_current_machine(node, CloneState.UNDECIDED, now) if is_earlier else node
+    return without_current_machine(node, CloneState.SUSPECTED, now) if is_earlier else node

@@ -16,7 +16,7 @@ from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, node_removed
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.manager.dispatcher.clones import CloneGuard
+from swarmpy.manager.dispatcher.clones import CloneGuard, LeaderMachine
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.halt import HaltGuard
 from swarmpy.manager.dispatcher.handshake import Handshake
@@ -81,6 +81,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         random_bytes: RandomBytes,
         peer: Callable[[Context], CertificateSubject],
         is_relayed: Callable[[Context], bool] = lambda _: False,
+        leader: LeaderMachine | None = None,
         stats: StatsReceiver | None = None,
         on_version_sample: Callable[[bytes], None] | None = None,
         wake: Callable[[Iterable[str]], None] | None = None,
@@ -96,7 +97,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         self._on_version_sample = on_version_sample
         self._wake = wake
         self._halt = HaltGuard(store, clock, dispatcher.expect_reconnect)
-        self._clones = CloneGuard(store, clock, dispatcher.get_session)
+        self._clones = CloneGuard(store, clock, dispatcher.get_session, leader)
         self._large_updates = asyncio.Semaphore(MAX_CONCURRENT_LARGE_UPDATES)
 
     async def Session(self, request_iterator: AsyncIterator[pb.WorkerMessage], context: Any) -> None:  # type: ignore[override]  # noqa: N802  # gRPC's name; a coroutine handler, which the stub does not know

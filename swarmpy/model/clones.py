@@ -3,7 +3,8 @@
 A machine is known by its boot id. With the boots A and B, in the order in which the managers hear them:
 
     A, B         a reboot, a new address or a restored disk: B is the node
-    A, B, A      clones, since each was heard after the other: A is the node, and B is refused
+    A, B, A      A is the node again. B is only suspected, since A may be a restored snapshot of the machine's memory
+    A, B, A, B   clones, since each was heard after the other: A is the node, and B is refused
 """
 
 from __future__ import annotations
@@ -27,6 +28,11 @@ def is_refused(node: Node, machine_id: str) -> bool:
     return (clone := find_clone(node, machine_id)) is not None and clone.state is not CloneState.KEPT
 
 
+def is_known_clone(node: Node, machine_id: str) -> bool:
+    """Return whether a machine is refused, and has been heard since it was suspected."""
+    return any(clone.id == machine_id for clone in _known_clones(node))
+
+
 def undecided_clones(node: Node) -> list[NodeClone]:
     return [clone for clone in node.clones if clone.state is CloneState.UNDECIDED]
 
@@ -44,7 +50,7 @@ def former_boots(node: Node, boot_id: str) -> tuple[str, ...]:
 
 
 def with_clone(node: Node, clone: NodeClone) -> Node:
-    """Return the node with a refused machine. A full list gives up a decided entry, or else stays as it is."""
+    """Return the node with a refused machine. A full list gives up an entry that is no issue, if it has one."""
     others = [other for other in node.clones if other.id != clone.id]
     if len(others) >= MAX_CLONES:
         if not (decided := [other for other in others if other.state is not CloneState.UNDECIDED]):
@@ -66,7 +72,7 @@ def keep_machine(node: Node, ref: str, now: float) -> Node:
         SwarmError: NOT_FOUND or INVALID_ARGUMENT unless `ref` names one machine; FAILED_PRECONDITION if the node has no
             clone, or the choice would replace a Raft member.
     """
-    if not node.clones:
+    if all(clone.state is CloneState.SUSPECTED for clone in node.clones):
         raise precondition(f"node {node.name} has no clone, so there is no machine to choose")
     machines = _machines(node)
     choices = ", ".join(machine_ref(node, *machine) for machine in machines)
@@ -85,14 +91,17 @@ def keep_machine(node: Node, ref: str, now: float) -> Node:
     kept_id = chosen[0] if is_switch else ""
     clones = tuple(
         replace(clone, state=CloneState.KEPT if clone.id == kept_id else CloneState.REJECTED)
-        for clone in node.clones
-        if clone.id == kept_id or clone.state is not CloneState.KEPT
+        for clone in _known_clones(node)
     )
-    node = replace(node, clones=clones)
+    node = replace(node, clones=(*(clone for clone in node.clones if clone.state is CloneState.SUSPECTED), *clones))
     return without_current_machine(node, CloneState.REJECTED, now) if is_switch else node
 
 
 def _machines(node: Node) -> list[tuple[str, str]]:
     """Return the id and the address of each machine that an admin can choose."""
-    refused = [(clone.id, clone.addr) for clone in node.clones if clone.state is not CloneState.KEPT]
+    refused = [(clone.id, clone.addr) for clone in _known_clones(node)]
     return [(node.boot_id, node.addr), *refused] if node.boot_id else refused
+
+
+def _known_clones(node: Node) -> list[NodeClone]:
+    return [clone for clone in node.clones if clone.state in (CloneState.UNDECIDED, CloneState.REJECTED)]

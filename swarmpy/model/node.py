@@ -238,8 +238,12 @@ class NodeAbsence(Model, frozen=True):
 
 
 class CloneState(enum.StrEnum):
-    """What an admin has decided about a clone. A clone runs nothing unless it is KEPT."""
+    """What an admin has decided about a clone. A clone runs nothing unless it is KEPT.
 
+    A machine is SUSPECTED from the return of an earlier boot until it is heard again, since it may no longer exist.
+    """
+
+    SUSPECTED = "suspected"
     UNDECIDED = "undecided"
     REJECTED = "rejected"
     KEPT = "kept"

@@ -17,6 +17,7 @@ import grpc.aio
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc, types_pb2
 from swarmpy.errors import SwarmError
+from swarmpy.manager.dispatcher.clones import LeaderMachine
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.servicer import DispatcherServicer
@@ -206,7 +207,7 @@ async def fill_store(store: Store, *, nodes: Iterable[str] = ("n1", "n2"), tasks
 
 @asynccontextmanager
 async def run_dispatcher(
-    tmp_path: Path, *, leads: bool = True, filled: bool = True
+    tmp_path: Path, *, leads: bool = True, filled: bool = True, leader: LeaderMachine | None = None
 ) -> AsyncIterator[DispatcherHarness]:
     """Run a dispatcher over a store with nodes n1 and n2 (DOWN) and the task t1 on n1."""
     clock, log = FakeClock(), FakeProposer()
@@ -223,6 +224,7 @@ async def run_dispatcher(
             clock,
             random_bytes=random_source(2),
             peer=name_by_metadata,
+            leader=leader,
         )
         server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(),), options=COMMON)
         dispatcher_pb2_grpc.add_DispatcherServicer_to_server(servicer, server)

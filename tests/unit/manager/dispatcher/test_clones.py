@@ -11,7 +11,8 @@ from msgspec.structs import replace
 from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.dispatcher.clones import HANDOVER_S, MAX_PROBE_WAIT_S
+from swarmpy.manager.alerts.clones import clone_issues
+from swarmpy.manager.dispatcher.clones import HANDOVER_S, MAX_PROBE_WAIT_S, LeaderMachine
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model import features
 from swarmpy.model.clones import MAX_CLONES, keep_machine, machine_ref, with_clone
@@ -91,7 +92,9 @@ async def test_returning_original_displaces_its_clone(harness: DispatcherHarness
         await reply(original)
         await original.next("welcome")
         await clone.wait_for_end()
+    assert (await (await connect(harness, "b")).next("refusal")).clone_id == "b"
     assert (refused(harness), harness.node().boot_id) == (["b"], "a")
+    assert len(list(clone_issues(harness.store.view()))) == 1
 
 
 async def test_refusal_that_the_managers_have_forgotten_is_recorded_again(harness: DispatcherHarness) -> None:
@@ -143,3 +146,28 @@ def test_list_of_clones_is_bounded() -> None:
     assert with_clone(full, NodeClone("new")) == full
     clones = with_clone(keep_machine(full, "a", 0.0), NodeClone("new")).clones
     assert (len(clones), clones[-1].state) == (MAX_CLONES, CloneState.UNDECIDED)
+
+
+async def test_return_to_an_earlier_boot_makes_no_clone_of_a_machine_that_stays_silent(
+    harness: DispatcherHarness,
+) -> None:
+    """A snapshot with the machine's memory is restored after a reboot."""
+    for boot_id in "ab":
+        async with harness.worker(boot_id=boot_id):
+            pass
+        await until(lambda: not harness.dispatcher.connected_nodes())
+    restored = await connect(harness, "a")
+    await reply(restored)
+    await restored.next("welcome")
+    assert list(clone_issues(harness.store.view())) == []
+    assert machine_ref(harness.node(), "a", harness.node().addr) == harness.node().addr
+
+
+async def test_clone_of_the_leader_is_refused_even_if_it_connects_before_the_original(tmp_path: Path) -> None:
+    async with run_dispatcher(tmp_path, leader=LeaderMachine("n1", "a")) as harness:
+        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.CLONES))
+        clone = await connect(harness, "b")
+        await reply(clone)
+        assert (await clone.next("refusal")).clone_id == "b"
+        await (await connect(harness, "a")).next("welcome")
+        assert (refused(harness), harness.node().boot_id) == (["b"], "a")
