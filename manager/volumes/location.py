@@ -175,6 +175,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
             hostname=task.hostname,
             image=image,
             is_local=None if stored is None else stored.is_local,
+            is_local_file=stored is not None and stored.is_local_file,
         )
 
 

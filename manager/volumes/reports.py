@@ -39,7 +39,10 @@ def report_from_proto(message: pb.LocalVolumeNames) -> VolumeReport | None:
         return VolumeReport(dict.fromkeys(message.names, VolumeCopy()), has_identities=False)
     copies = (from_proto(copy, VolumeCopy) for copy in message.copies)
     return VolumeReport(
-        dict(zip(message.names, copies, strict=True)), frozenset(message.removed), directories=dict(message.directories)
+        dict(zip(message.names, copies, strict=True)),
+        frozenset(message.removed),
+        directories=dict(message.directories),
+        files=frozenset(message.files),
     )
 
 
@@ -56,8 +59,9 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     if (report := reports.get(claim.node_id)) is None:
         return claim
     if claim.is_directory:
-        is_local = report.directories.get(claim.source, claim.is_local)
-        return replace(claim, is_local=is_local) if cluster_level(view) >= features.LOCAL_DIRECTORIES else claim
+        if claim.source not in report.directories or cluster_level(view) < features.LOCAL_DIRECTORIES:
+            return claim
+        return replace(claim, is_local=report.directories[claim.source], is_local_file=claim.source in report.files)
     if claim.is_void and report.has_identities and is_orphaned(view, claim):
         # The claim is about to be deleted. Do not revive it: a new volume of that name holds another service's data.
         return claim

@@ -4,7 +4,6 @@ from enum import Enum, auto
 from typing import Final
 
 from swarmpy.model.base import Model
-from swarmpy.model.mounts import is_system_path
 from swarmpy.model.volume_copy import VolumeCopy
 
 ANY_SLOT: Final = 0
@@ -69,6 +68,7 @@ class VolumeClaim(Model, frozen=True):
             file server; None until the node has reported it. Only such a directory holds its replica by default.
         is_outdated: `other_copy` was newer when an admin accepted older state. The copy stays missing until a user
             chooses, since the restored managers may have run the replica on it, which makes it look recent.
+        is_local_file: the node has reported that `source` is a regular file on its own disk.
     """
 
     id: str
@@ -93,6 +93,7 @@ class VolumeClaim(Model, frozen=True):
     image: str = ""
     is_local: bool | None = None
     is_outdated: bool = False
+    is_local_file: bool = False
 
     @property
     def owner(self) -> tuple[str, int]:
@@ -114,12 +115,8 @@ class VolumeClaim(Model, frozen=True):
 
     @property
     def is_known_remote(self) -> bool:
-        """Whether the node has reported that the path has no data on its own disk, as with an NFS mount.
-
-        Its report is the same for a single file, such as an SQLite database, so a name like a file's does not count.
-        """
-        may_be_file = "." in self.source.rpartition("/")[2] and not is_system_path(self.source)
-        return self.is_directory and self.is_local is False and not may_be_file
+        """Whether the node has reported that the path has no data on its own disk, as with an NFS mount."""
+        return self.is_directory and self.is_local is False and not self.is_local_file
 
     @property
     def label(self) -> str:

@@ -70,10 +70,10 @@ class Swarm(FakeCluster):
         self.recorder.set_volumes(node, VolumeReport(copies, frozenset(removed)))
         await self.settle()
 
-    async def report_directories(self, directories):
+    async def report_directories(self, directories, files=()):
         """Let every node report whether each of these paths is a local directory."""
         for node in "abc":
-            self.recorder.set_volumes(node, VolumeReport(directories=directories))
+            self.recorder.set_volumes(node, VolumeReport(directories=directories, files=frozenset(files)))
         await self.settle()
 
     async def set_level(self, level):

@@ -167,7 +167,12 @@ def local_volumes(report: VolumeReport) -> pb.WorkerMessage:
         return pb.WorkerMessage(local_volumes=pb.LocalVolumeNames(too_many=True))
     copies = [cast(pb.VolumeCopy, to_proto(copy)) for copy in report.copies.values()]
     volumes = pb.LocalVolumeNames(
-        names=report.copies, has_identities=True, copies=copies, removed=report.removed, directories=report.directories
+        names=report.copies,
+        has_identities=True,
+        copies=copies,
+        removed=report.removed,
+        directories=report.directories,
+        files=report.files,
     )
     return pb.WorkerMessage(local_volumes=volumes)
 

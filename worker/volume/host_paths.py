@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import enum
 import os
 from collections.abc import Collection, Sequence
 from functools import partial
@@ -24,6 +25,14 @@ _TIMEOUT_S: Final = 3.0
 _log = structlog.get_logger()
 
 
+class PathKind(enum.Enum):
+    """What the source of a bind mount is. OTHER has no data on this node: a system path, a socket, or a remote path."""
+
+    LOCAL_DIRECTORY = enum.auto()
+    LOCAL_FILE = enum.auto()
+    OTHER = enum.auto()
+
+
 class NodePathsServicer(host_paths_pb2_grpc.NodePathsServicer):
     async def FindPaths(self, request: pb.FindPathsRequest, context: Any) -> pb.FindPathsResponse:  # noqa: N802  # the proto's name
         try:
@@ -32,16 +41,16 @@ class NodePathsServicer(host_paths_pb2_grpc.NodePathsServicer):
             raise precondition(f"the node's file system did not respond within {_TIMEOUT_S:g} s") from error
 
 
-async def examine_directories(paths: Collection[str], mounts: DirectoryMountLog) -> dict[str, bool | None]:
-    """Return whether each path is a local directory, and record its mount point. None means that it is unknown."""
+async def examine_directories(paths: Collection[str], mounts: DirectoryMountLog) -> dict[str, PathKind | None]:
+    """Return the kind of each path, and record its mount point. None means that it is unknown."""
 
-    def classify(path: str) -> bool | None:
+    def classify(path: str) -> PathKind | None:
         if mounts.absent_mount(path):
             return None  # the empty mount point of a file server would look local
         mounts.record(path)
-        return _is_local_directory(path)
+        return _kind_of(path)
 
-    async def examine(path: str) -> bool | None:
+    async def examine(path: str) -> PathKind | None:
         try:
             return await run_in_dedicated_thread(partial(classify, path), _TIMEOUT_S)
         except TimeoutError:
@@ -59,23 +68,28 @@ def is_on_file_server(path: str, mounts: Sequence[tuple[str, str]]) -> bool:
 
 def _find(paths: Sequence[str]) -> pb.FindPathsResponse:
     found = list(filter(_may_exist, paths))
-    return pb.FindPathsResponse(
-        found=found, local=filter(_is_local_directory, found), empty=filter(has_no_files, found)
-    )
+    local = (path for path in found if _kind_of(path) is PathKind.LOCAL_DIRECTORY)
+    return pb.FindPathsResponse(found=found, local=local, empty=filter(has_no_files, found))
 
 
-def _is_local_directory(path: str) -> bool | None:
-    """Return whether a path is a directory for data on one of the node's own disks; None if it cannot be examined."""
+def _kind_of(path: str) -> PathKind | None:
+    """Return None if the path cannot be examined."""
     if is_system_path(path):
-        return False
+        return PathKind.OTHER
     try:
-        os.stat(f"{path}/.")  # noqa: PTH116  # Path drops the dot, which triggers an automount
+        kind = _kind_if_local(path)
         mounts = mount_types(Path("/proc/self/mountinfo").read_text(errors="surrogateescape"))
-    except NotADirectoryError:
-        return False
     except (OSError, ValueError):
         return None
-    return not is_on_file_server(os.path.realpath(path), mounts)
+    return PathKind.OTHER if is_on_file_server(os.path.realpath(path), mounts) else kind
+
+
+def _kind_if_local(path: str) -> PathKind:
+    try:
+        os.stat(f"{path}/.")  # noqa: PTH116  # Path drops the dot, which triggers an automount
+    except NotADirectoryError:
+        return PathKind.LOCAL_FILE if Path(path).is_file() else PathKind.OTHER
+    return PathKind.LOCAL_DIRECTORY
 
 
 def _may_exist(path: str) -> bool:

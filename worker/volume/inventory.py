@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Final
 
@@ -14,7 +14,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.mounts import is_local_device
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
-from swarmpy.worker.volume.host_paths import examine_directories, is_on_file_server
+from swarmpy.worker.volume.host_paths import PathKind, examine_directories, is_on_file_server
 from swarmpy.worker.volume.mount_syscalls import mount_points, mount_types
 from swarmpy.worker.volume.store import Volume, VolumeStore
 
@@ -40,7 +40,7 @@ async def report_local_volumes(
     loop, has_changes = asyncio.get_running_loop(), asyncio.Event()
     changed: set[str] = set()
     mounted: set[str] = set()
-    examined: dict[str, bool | None] = {}
+    examined: dict[str, PathKind | None] = {}
     reported: VolumeReport | None = None
     scan_at_s = 0.0
 
@@ -74,10 +74,17 @@ async def report_local_volumes(
                 scan_at_s = clock.monotonic() + SCAN_INTERVAL_S
             else:
                 copies |= {name: copy for name, copy in reported.copies.items() if name not in names}
-            directories = {path: is_local for path, is_local in examined.items() if is_local is not None}
-            if (current := VolumeReport(copies, frozenset(volumes.removals.keys), directories=directories)) != reported:
+            if (current := _to_report(copies, volumes.removals.keys, examined)) != reported:
                 report(reported := current)
             await race(has_changes.wait(), clock.sleep(max(0.0, scan_at_s - clock.monotonic())))
+
+
+def _to_report(
+    copies: dict[str, VolumeCopy], removed: Iterable[str], paths: Mapping[str, PathKind | None]
+) -> VolumeReport:
+    directories = {path: kind is PathKind.LOCAL_DIRECTORY for path, kind in paths.items() if kind is not None}
+    files = frozenset(path for path, kind in paths.items() if kind is PathKind.LOCAL_FILE)
+    return VolumeReport(copies, frozenset(removed), directories=directories, files=files)
 
 
 async def record_running_uses(volumes: VolumeStore, clock: Clock, in_use: Callable[[], Collection[str]]) -> None:

@@ -823,6 +823,7 @@ class LocalVolumeNames(_message.Message):
     COPIES_FIELD_NUMBER: _builtins.int
     REMOVED_FIELD_NUMBER: _builtins.int
     DIRECTORIES_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
     too_many: _builtins.bool
     """there are too many names, so `names` is empty"""
     has_identities: _builtins.bool
@@ -839,6 +840,10 @@ class LocalVolumeNames(_message.Message):
     def directories(self) -> _containers.ScalarMap[_builtins.str, _builtins.bool]:
         """for each path that a replica writes to, whether it is a local directory"""
 
+    @_builtins.property
+    def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """those of these paths that are regular files on the node's own disk"""
+
     def __init__(
         self,
         *,
@@ -848,10 +853,11 @@ class LocalVolumeNames(_message.Message):
         copies: _abc.Iterable[Global___VolumeCopy] | None = ...,
         removed: _abc.Iterable[_builtins.str] | None = ...,
         directories: _abc.Mapping[_builtins.str, _builtins.bool] | None = ...,
+        files: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "directories", b"directories", "has_identities", b"has_identities", "names", b"names", "removed", b"removed", "too_many", b"too_many"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "directories", b"directories", "files", b"files", "has_identities", b"has_identities", "names", b"names", "removed", b"removed", "too_many", b"too_many"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

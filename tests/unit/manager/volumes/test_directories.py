@@ -91,11 +91,11 @@ async def test_other_services_still_move(spec, settings):
 
 
 @pytest.mark.parametrize(
-    ("source", "node"), [(LOCAL, "c"), ("/srv/app.db", "c"), (REMOTE, "a"), ("/var/log/app.log", "a")]
+    ("source", "node"), [(LOCAL, "c"), ("/srv/database", "c"), (REMOTE, "a"), ("/mnt/example.com", "a")]
 )
 async def test_a_stalled_disk_moves_no_task_away_from_its_directory_or_file(source, node):
     async with reporting_swarm() as swarm:
-        await swarm.report_directories({source: source == LOCAL})
+        await swarm.report_directories({source: source == LOCAL}, files=["/srv/database"])
         await start_on_c(swarm, database(source))
         await stall_disk_of_c(swarm)
         assert swarm.nodes() == [node]

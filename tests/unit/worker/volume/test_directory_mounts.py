@@ -1,9 +1,11 @@
 """A node notices that the file system of a directory is no longer mounted."""
 
+import os
+
 import pytest
 
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog, has_no_files
-from swarmpy.worker.volume.host_paths import examine_directories
+from swarmpy.worker.volume.host_paths import PathKind, examine_directories
 from tests.support.projects import write_files
 
 ROOT = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
@@ -15,7 +17,7 @@ async def test_an_empty_mount_point_is_not_taken_for_the_directory(tmp_path):
     path = f"{disk}/db"
     mountinfo.write_text(f"{ROOT}2 1 8:2 / {disk} rw - ext4 /dev/sdb1 rw\n")
     log = DirectoryMountLog(tmp_path, mountinfo)
-    assert await examine_directories([path], log) == {path: True}
+    assert await examine_directories([path], log) == {path: PathKind.LOCAL_DIRECTORY}
     assert not log.absent_mount(path)
 
     mountinfo.write_text(ROOT)
@@ -24,7 +26,7 @@ async def test_an_empty_mount_point_is_not_taken_for_the_directory(tmp_path):
     assert log.absent_mount(path) == str(disk)
 
     (disk / "db/copied").touch()
-    assert await examine_directories([path], log) == {path: True}
+    assert await examine_directories([path], log) == {path: PathKind.LOCAL_DIRECTORY}
     (disk / "db/copied").unlink()
     assert not log.absent_mount(path)
 
@@ -36,3 +38,10 @@ async def test_an_empty_mount_point_is_not_taken_for_the_directory(tmp_path):
 def test_directories_and_placeholders_are_not_files(tmp_path, files, expected):
     write_files(tmp_path, dict.fromkeys(files, ""))
     assert has_no_files(f"{tmp_path}/d") is expected
+
+
+async def test_only_a_regular_file_counts_as_a_local_file(tmp_path):
+    (tmp_path / "database").touch()
+    os.mkfifo(tmp_path / "app.pipe")
+    kinds = {f"{tmp_path}/database": PathKind.LOCAL_FILE, f"{tmp_path}/app.pipe": PathKind.OTHER}
+    assert await examine_directories(kinds, DirectoryMountLog(tmp_path)) == kinds
