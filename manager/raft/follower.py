@@ -67,6 +67,8 @@ class Follower:
         member, log = self._member, self._member.log
         if not _are_in_order(message):
             member.ignore("entries out of order")
+        elif self._contradicts_commit(message):
+            member.vote = ABSTAINS  # a majority has lost entries; see "Lost entries" in DESIGN.md
         elif message.index < member.commit:
             # Committed entries are in every later leader's log, so the logs match at least this far.
             member.respond(message, MessageKind.APPEND_RESPONSE, index=member.commit)
@@ -74,6 +76,15 @@ class Follower:
             self._reject_append(message)
         else:
             self._accept_entries(message)
+
+    def _contradicts_commit(self, message: Message) -> bool:
+        """Return whether the leader has another entry in the place of a committed one."""
+        member, log = self._member, self._member.log
+        position = min(member.commit - message.index, len(message.entries))  # the last committed one in the message
+        if position < 0 or message.index + position < log.first_index - 1:
+            return False
+        term = message.entries[position - 1].term if position else message.log_term
+        return log.term(message.index + position) != term
 
     def _accept_entries(self, message: Message) -> None:
         member, log = self._member, self._member.log

@@ -137,9 +137,10 @@ def test_commit_index_is_capped_at_the_last_matching_entry() -> None:
 
 
 def test_committed_entries_are_never_replaced() -> None:
-    """An APPEND behind the commit index is answered with that index: so much agrees with every leader."""
+    """An APPEND behind the commit index is answered with that index, unless it contradicts a committed entry."""
     net = CoreNet(logs={1: [1, 1, 1]})
     net.core(1).step(append((1, 2), 1, commit=3))
+    net.core(1).step(append((1, 1), 1))
     net.core(1).step(append((1, 1), 5, 5))
     net.process_ready(1)
     assert net.terms_of_log(1) == [1, 1, 1]
@@ -384,3 +385,22 @@ def test_an_old_snapshot_is_answered_with_the_commit_index() -> None:
     net.core(2).step(Message(MessageKind.SNAPSHOT, 1, 2, 1, snapshot=mark))
     net.process_ready(2)
     assert (net.core(2).pending_snapshot, [m.index for m in net.in_flight(RESPONSE)]) == (None, [3])
+
+
+@pytest.mark.parametrize(("index", "log_term", "entries"), [(1, 1, (Entry(2, 2, EntryKind.NOOP, b""),)), (3, 2, ())])
+def test_member_abstains_if_a_restored_majority_has_replaced_its_committed_entries(
+    index: int, log_term: int, entries: tuple[Entry, ...]
+) -> None:
+    net = CoreNet()
+    net.elect(1)
+    net.propose(1, b"a", b"b")
+    net.advance(1)
+    core = net.core(3)
+    assert core.commit_index == 3
+    core.step(Message(APPEND, 2, 3, 2, index=index, log_term=log_term, entries=entries))
+    core.step(Message(MessageKind.HEARTBEAT, 2, 3, 2))
+    ready = core.ready()
+    assert [(sent.kind, sent.reject) for sent in (*ready.ahead, *ready.messages)] == [
+        (MessageKind.HEARTBEAT_RESPONSE, True)
+    ]
+    assert net.terms_of_log(3) == [1, 1, 1]
