@@ -43,6 +43,7 @@ from swarmpy.manager.store.tables import TABLES
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.spec_fields import defaults
+from swarmpy.model.state_history import NewerState, StateMark
 from swarmpy.security import identity, node_key
 from tests.support import needs
 from tests.support.installations import InstalledCluster, make_release
@@ -55,6 +56,9 @@ CERT_LIFETIME_S: Final = 20 * 365 * 86400.0
 """The node certificate lasts as long as the root CA, so that the archived node can still start years later."""
 TRANSIENT_FILES: Final = ("run", "lock", "reserve")
 """Entries of the state directory that are meaningless after a stop."""
+
+_ONLY_WHILE_HALTED: Final = frozenset({NewerState, StateMark})
+"""The stored types that no running swarm has, and so no archive."""
 
 NEEDED: Final = ("containers", "mesh", "haproxy", "named", "pebble", "restic", "rsync")
 
@@ -177,7 +181,7 @@ def _check_coverage(state: StoreState) -> None:
         ]
         if unset:
             print(f"{kind.__name__} has only defaults in: {' '.join(unset)}")
-    if missing := sorted(kind.__name__ for kind in stored - set(map(type, found))):
+    if missing := sorted(kind.__name__ for kind in stored - set(map(type, found)) - _ONLY_WHILE_HALTED):
         sys.exit(f"the state has no {', '.join(missing)}: create one in scripts/sample_state/")
 
 
