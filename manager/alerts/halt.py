@@ -25,6 +25,8 @@ def halt_issue(view: StoreView) -> ClusterIssue | None:
         f"{claim.location} is older than its copy on node {state.name}" for claim, state in outdated_claims(view)
     }
     differences = [*sorted(outdated), *(text for state in states for text in _differences(view, state))]
+    unheard = sorted(node.name for node in view.all(NODES) if not node.is_unconfirmed)
+    uncompared = f". Not connected, so any newer data there is unknown: {_listed(unheard)}" if unheard else ""
     return ClusterIssue(
         key=issue_key(Condition.STATE_OUTDATED, SWARM),
         severity=Severity.CRITICAL.value,
@@ -33,7 +35,8 @@ def halt_issue(view: StoreView) -> ClusterIssue | None:
         name=SWARM,
         summary="the swarm is halted, because its managers have older state than its nodes",
         cause=f"{nodes} seen changes that the managers lack, as after a restore of their disks: "
-        + (_listed(differences, "; ") or "the same tasks run there, but their routes or endpoints may differ"),
+        + (_listed(differences, "; ") or "the same tasks run there, but their routes or endpoints may differ")
+        + uncompared,
         fix=(
             "to keep the changes, run `swarmpy swarm leave --force` on each manager, and restore a newer snapshot with "
             "`swarmpy swarm restore URL` or `swarmpy swarm snapshot restore FILE`; to give them up, run "
@@ -48,6 +51,8 @@ def halt_issue(view: StoreView) -> ClusterIssue | None:
 def _differences(view: StoreView, state: NewerState) -> Iterator[str]:
     if view.get(NODES, state.id) is None:
         yield f"node {state.name} has joined since, and would have to join again"
+    elif state.has_newer_root:
+        yield f"node {state.name} trusts a newer root CA, so it would keep its tasks until it leaves and joins again"
     if state.tasks:
         yield f"node {state.name} runs unexpected tasks ({_listed(state.tasks)})"
     if state.volumes:

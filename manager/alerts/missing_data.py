@@ -70,6 +70,9 @@ def _steps(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> Iterat
         use_copy = remedies.use_copies(view, held, holder, is_newer=True)
         yield f"node {holder.name} has a later copy: have an admin run {use_copy.quoted}", use_copy
         return
+    if claims[0].is_directory and claims[0].is_outdated:
+        yield f"have an admin choose a node's copy with `swarmpy volume adopt --node NODE {claims[0].source}`", None
+        return
     if claims[0].state is DataState.MISSING:
         yield f"if a disk of node {claims[0].node_name} is not mounted, mount it, and the replica starts", None
     if (node := view.get(NODES, claims[0].node_id)) is not None and node.spec.availability is not Availability.ACTIVE:

@@ -19,7 +19,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_users
 from swarmpy.manager.transfers.destinations import Destinations
-from swarmpy.manager.transfers.existing_copies import use_copy
+from swarmpy.manager.transfers.existing_copies import use_copy, use_directory
 from swarmpy.manager.volumes.users import (
     active_transfer,
     current_claims,
@@ -112,9 +112,12 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
         def change(tx: Transaction) -> list[str]:
             node, replicas = find_node(tx, request.node), set[str]()
             for name in dict.fromkeys(request.names):
-                check_volume_name(name)
                 if is_away(tx, node.id):
                     raise precondition(f"node {node.name} is down: bring it back, or choose another node")
+                if name.startswith("/"):
+                    replicas.update(use_directory(tx, name, node))
+                    continue
+                check_volume_name(name)
                 if (copy := self._reported_copy(node.id, name)) is None:
                     raise not_found(f"node {node.name} has no local volume {name}: see `swarmpy volume ls --node`")
                 replicas.update(use_copy(tx, name, node, copy))

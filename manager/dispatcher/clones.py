@@ -77,15 +77,20 @@ class CloneGuard:
             await handshake.probe(pb.Probe())
             await self._change(node.id, partial(_suspect_later_boot, hello.boot_id, self._clock.now()))
             _log.warning("earlier_boot_returned", node=node.id, kept=hello.addr, displaced=node.addr)
-        elif await self._is_other_boot_alive(node.id, hello.boot_id):
+        elif self.is_clone_of_leader(handshake) or await self._is_other_boot_alive(node, hello.boot_id):
             await handshake.probe(pb.Probe())
             await self._refuse(handshake, node, hello.boot_id)
 
-    async def _is_other_boot_alive(self, node_id: str, boot_id: str) -> bool:
-        if self._leader is not None and self._leader.node_id == node_id:
-            return self._leader.boot_id != boot_id  # this process proves it, even before its own worker has connected
-        session, node = self._get_session(node_id), self._store.view().get(NODES, node_id)
-        if session is None or node is None or session.boot_id == boot_id or is_refused(node, session.boot_id):
+    def is_clone_of_leader(self, handshake: Handshake) -> bool:
+        """Return whether a hello has this manager's node and another boot. Its own worker need not have connected."""
+        leader, node = self._leader, self._store.view().get(NODES, handshake.node_id)
+        if leader is None or node is None or leader.node_id != node.id or is_refused(node, leader.boot_id):
+            return False
+        return leader.boot_id != handshake.hello.boot_id and not handshake.hello.has_newer_root
+
+    async def _is_other_boot_alive(self, node: Node, boot_id: str) -> bool:
+        session = self._get_session(node.id)
+        if session is None or session.boot_id == boot_id or is_refused(node, session.boot_id):
             return False
         wait_s = min(MAX_PROBE_WAIT_S, session.alive_until_s - self._clock.monotonic())
         if wait_s <= 0:

@@ -64,7 +64,7 @@ PUBLISH_DELAY_PER_SESSION_S: Final = 0.0003  # a round of endpoint updates costs
 WAKE_BATCH_SIZE: Final = 100
 HEARTBEAT_CHECK_INTERVAL_S: Final = 0.25
 STALL_THRESHOLD_S: Final = 1.0  # a check this late means that the process stalled, which also delayed the heartbeats
-_MARKED_KINDS: Final = ("assignments", "endpoints", "edge")
+_MARKED_KINDS: Final = ("assignments", "endpoints", "edge", "security")
 """The messages whose effect older state would undo. A restore that loses no such message halts nothing."""
 
 
@@ -176,7 +176,7 @@ class Dispatcher:
         node = self._store.view().get(NODES, session.node_id)
         if node is None:
             raise node_removed()
-        if is_halted(self.view):
+        if is_halted(self.view) != session.is_halted:
             raise halted_error(Code.UNAVAILABLE)
         if is_refused(node, session.boot_id):
             raise refused_error(node)
@@ -184,6 +184,9 @@ class Dispatcher:
         if older is not None:
             older.supersede(session, node, self._clock.monotonic())
         self._sessions[session.node_id] = session
+        if session.is_halted:
+            self.record_heartbeat(session)
+            return older
         self.reconnects.record_connect(session.node_id)
         if node.boot_id == session.boot_id:
             self._returns.record_return(node, self.view.all(NODES), self._clock.monotonic())
@@ -273,6 +276,8 @@ class Dispatcher:
         """
         if not self._catch_up() or session.ended is not None:
             return []
+        if session.is_halted:
+            return list(session.take_requests())
         view = self.view
         messages = list(session.take_messages(view, self.endpoints, self.watermark, self.managers()))
         if (update := session.edge.take_update(view, self._edge, view.get(NODES, session.node_id))) is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, NoReturn, Protocol, TypeAlias
 
 import grpc.aio
 import msgspec
@@ -25,6 +25,7 @@ from swarmpy.manager.dispatcher.logs import LogBroker
 from swarmpy.manager.dispatcher.mesh import checked_address, checked_report, source_address, with_mesh_session
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport
+from swarmpy.manager.policy.halt import halted_error
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
@@ -52,6 +53,8 @@ MAX_CONCURRENT_LARGE_UPDATES: Final = 16
 
 This bounds memory: each session holds its own copy of the update, and a new leader sends the full set to every node.
 """
+_REPLIES: Final = ("logs", "log_reply", "name_answer", "tunnel_result")
+"""The messages that a halted swarm handles."""
 
 Context: TypeAlias = "grpc.aio.ServicerContext[pb.WorkerMessage, pb.ManagerMessage]"
 
@@ -107,17 +110,17 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         await self._dispatcher.election.wait()
         self._dispatcher.require_leader()
         handshake = Handshake(name.node_id, hello, request_iterator, context.write)
-        await self._halt.admit(handshake)
+        # The only manager's clone may have written state of its own, which must not halt the original.
+        refusal = None if self._clones.is_clone_of_leader(handshake) else await self._halt.admit(handshake)
+        if refusal is not None:
+            await self._serve_halted(handshake, refusal, context)
         await self._clones.admit(handshake)
         session = await self._open_session(name, hello, context)
         try:
             await context.write(self._welcome(session, name))
             if self._stats is not None:
                 session.request_stats(self._stats.period_s)
-            async with asyncio.TaskGroup() as group:
-                reader = group.create_task(self._read(session, request_iterator))
-                await self._write(session, context)
-                reader.cancel()
+            await self._exchange(session, request_iterator, context)
         finally:
             self._close_session(session)
         if session.ended is not None:
@@ -131,6 +134,44 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
     async def AnnounceRestart(self, request: pb.AnnounceRestartRequest, context: Any) -> pb.AnnounceRestartResponse:  # noqa: N802  # gRPC's name
         await self._dispatcher.handle_restart(self._peer(context).node_id)
         return pb.AnnounceRestartResponse()
+
+    async def _serve_halted(self, handshake: Handshake, refusal: pb.Refusal, context: Any) -> NoReturn:
+        """Send a refusal, and then serve only the node's logs and tunnels."""
+        session = WorkerSession(
+            new_id(self._random_bytes),
+            handshake.node_id,
+            heartbeat_period_s=self._dispatcher.heartbeat_period_s,
+            endpoints_revision=0,
+            wants_endpoints=False,
+            boot_id=handshake.hello.boot_id,
+            supports_tunnels=handshake.hello.supports_tunnels,
+            is_halted=True,
+        )
+        try:
+            older = self._dispatcher.register(session)
+        except SwarmError:  # another machine may be connected as this node, but both must stop their tasks
+            await handshake.refuse(refusal, halted_error(Code.UNAVAILABLE))
+        if older is not None:
+            self._broker.session_ended(older)
+        try:
+            refusal.heartbeat_period_s = session.heartbeat_period_s
+            refusal.managers.extend(self._dispatcher.managers())
+            await context.write(pb.ManagerMessage(refusal=refusal))
+            async with asyncio.TaskGroup() as group:
+                monitor = group.create_task(self._halt.end_when_outdated(session, refusal))
+                await self._exchange(session, handshake.requests, context)
+                monitor.cancel()
+        finally:
+            self._close_session(session)
+            self._dispatcher.expect_reconnect(session.node_id)
+        assert session.ended is not None, "messages are exchanged until the session ends"
+        raise session.ended
+
+    async def _exchange(self, session: WorkerSession, requests: AsyncIterator[pb.WorkerMessage], context: Any) -> None:
+        async with asyncio.TaskGroup() as group:
+            reader = group.create_task(self._read(session, requests))
+            await self._write(session, context)
+            reader.cancel()
 
     async def _open_session(self, name: CertificateSubject, hello: pb.Hello, context: Any) -> WorkerSession:
         if not hello.protocol_min <= PROTOCOL <= hello.protocol_max:
@@ -226,7 +267,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
                 if session.ended is not None:
                     return  # this session's messages are stale; a newer session may have replaced it
                 self._dispatcher.record_heartbeat(session)
-                await self._handle_message(session, message)
+                if not session.is_halted or message.WhichOneof("message") in _REPLIES:
+                    await self._handle_message(session, message)
                 if session.unstored_addresses:
                     await self._store_addresses(session)
             session.end(SwarmError(Code.UNAVAILABLE, "the worker closed its session"))

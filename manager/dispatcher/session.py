@@ -60,6 +60,7 @@ class WorkerSession:
         templates: TaskTemplateCache | None = None,
         supports_tunnels: bool = False,
         is_relayed: bool = False,
+        is_halted: bool = False,
     ) -> None:
         """
         Args:
@@ -68,6 +69,7 @@ class WorkerSession:
             boot_id: the boot id of the worker's machine.
             templates: the template cache shared with other sessions.
             is_relayed: the stream comes through a follower.
+            is_halted: the swarm is halted, so the session carries only logs and tunnel requests.
         """
         self.session_id = session_id
         self.node_id = node_id
@@ -76,6 +78,7 @@ class WorkerSession:
         self.boot_id = boot_id
         self.supports_tunnels = supports_tunnels
         self.is_relayed = is_relayed
+        self.is_halted = is_halted
         self.last_heartbeat_s = 0.0
         self.ended: SwarmError | None = None
         self.edge = EdgeSubscription()
@@ -323,6 +326,10 @@ class WorkerSession:
         if self._stats_period_s != self._stats_period_sent_s:
             self._stats_period_sent_s = self._stats_period_s
             yield pb.ManagerMessage(stats_period=pb.StatsPeriod(period_s=self._stats_period_s))
+        yield from self.take_requests()
+
+    def take_requests(self) -> Iterator[pb.ManagerMessage]:
+        """Yield users' requests for logs, DNS lookups and tunnels. They carry none of the managers' state."""
         while self._subscriptions:
             yield pb.ManagerMessage(log_subscription=self._subscriptions.popleft())
         yield from self.log_requests.take_messages()

@@ -39,10 +39,16 @@ def current_mark(view: StoreView, node_id: str) -> bytes:
 
 def newer_mark(view: StoreView, node_id: str, signed: bytes) -> StateMark | None:
     """Return a node's mark if it proves state that the managers lack, and that no admin has given up since."""
+    mark = lost_mark(view, node_id, signed)
+    return None if mark is None or _is_given_up(view, mark) else mark
+
+
+def lost_mark(view: StoreView, node_id: str, signed: bytes) -> StateMark | None:
+    """Return a node's mark if it proves state that the managers lack, even if an admin has given that up."""
     history = view.get(STATE_HISTORY, HISTORY_ID)
     if history is None or (mark := history.verify(signed, node_id)) is None:
         return None
-    return None if _is_given_up(view, mark) or history.contains(mark, view.revision) else mark
+    return None if history.contains(mark, view.revision) else mark
 
 
 def is_halted(view: StoreView) -> bool:

@@ -23,7 +23,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.upgrades.plan import after_recovery
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.newer_copies import outdated_claims
-from swarmpy.manager.volumes.users import volume_users
+from swarmpy.manager.volumes.users import claim_users
 from swarmpy.model import features
 from swarmpy.model.state_history import HISTORY_ID, Epoch, StateHistory
 from swarmpy.model.states import TaskState
@@ -102,7 +102,7 @@ class HistoryMonitor:
         outdated = list(outdated_claims(store.view()))
         await store.update_each(outdated, lambda tx, pair: transitions.mark_outdated(tx, pair[0], pair[1].id))
         for claim, state in outdated:
-            users = (user.task for user in volume_users(store.view(), (claim.source,)))
+            users = (user.task for user in claim_users(store.view(), claim))
             task_ids = [task.id for task in users if task.node_id == claim.node_id]
             await store.update_each(task_ids, partial(_stop_task, f"node {state.name} has newer data"))
         await store.update_each(list(restored_rows(store.view())), _write)

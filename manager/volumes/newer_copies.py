@@ -1,19 +1,23 @@
-"""Volumes that were written in a history which the managers have lost, and the claims that they outdate. Pure.
+"""Data that was written in a history which the managers have lost, and the claims that they outdate. Pure.
 
 The times of two copies cannot decide this. A restored manager may already have started a replica on its old copy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import math
+from collections import defaultdict
+from collections.abc import Collection, Iterator
 from typing import Final
 
-from swarmpy.manager.store.tables import NEWER_STATES
+from swarmpy.manager.store.tables import NEWER_STATES, SERVICES, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.location import claims_by
-from swarmpy.manager.volumes.users import current_claims
+from swarmpy.manager.volumes.affinity import affinity_of
+from swarmpy.manager.volumes.location import claims_by, has_one_slot
+from swarmpy.manager.volumes.reports import is_found_outdated
+from swarmpy.manager.volumes.users import current_claims, next_task
 from swarmpy.model.state_history import NewerState
-from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim
+from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 
 _SAME_USE_S: Final = 0.001
@@ -32,20 +36,75 @@ def unknown_writes(view: StoreView, node_id: str, report: VolumeReport) -> dict[
     }
 
 
+def moved_directories(
+    view: StoreView, node_id: str, report: VolumeReport, replicas: Collection[str]
+) -> dict[str, tuple[str, ...]]:
+    """Return, by local directory, those of a node's replicas that keep their data at that path on another node.
+
+    A directory records no writes, so the evidence is that the node was told to run the replica.
+    """
+    names, moved = {name.casefold() for name in replicas}, defaultdict[str, list[str]](list)
+    for claim in current_claims(view, {path for path, is_local in report.directories.items() if is_local}):
+        if claim.node_id != node_id and claim.replica in names and _is_data_of_its_replica(view, claim):
+            moved[claim.source].append(claim.replica)
+    return {path: tuple(sorted(writers)) for path, writers in sorted(moved.items())}
+
+
 def outdated_claims(view: StoreView) -> Iterator[tuple[VolumeClaim, NewerState]]:
     """Yield each claim whose data has a newer copy on another node, with that node's report.
 
-    A claim on a node that has seen the newer state too is left out. No task has started there since the restore, so
+    A volume on a node that has seen the newer state too is left out. No task has started there since the restore, so
     the usual comparison of the copies is right.
     """
     for state in view.all(NEWER_STATES):
-        for volume, slot in state.volumes.items():
-            claims = [claim for claim in current_claims(view, (volume,)) if claim.has_data]
-            if any(claim.node_id == state.id and slot in (ANY_SLOT, claim.slot) for claim in claims):
-                continue  # the node has continued with its own data
-            nodes = {claim.node_id for claim in claims if slot in (ANY_SLOT, claim.slot) or claim.slot == ANY_SLOT}
-            outdated = (claim for claim in claims if claim.node_id in nodes)
-            yield from ((claim, state) for claim in outdated if view.get(NEWER_STATES, claim.node_id) is None)
+        for claim in _rival_claims(view, state):
+            if claim.is_directory or view.get(NEWER_STATES, claim.node_id) is None:
+                yield claim, state
+
+
+def left_behind_claims(view: StoreView, state: NewerState, report: VolumeReport, now: float) -> Iterator[VolumeClaim]:
+    """Yield a claim for each piece of a node's newer data that an admin has given up without knowing of it.
+
+    The replica may have written to its older copy for days since then. So it keeps that, and the other is reported.
+    """
+    for claim in _rival_claims(view, state):
+        copy, key = report.copies.get(claim.source), claim_id(claim.service, claim.slot, state.id, claim.source)
+        stored = view.get(VOLUME_CLAIMS, key)
+        is_reported = claim.is_missing or (stored is not None and stored.is_left_behind)
+        if is_reported or (copy is not None and is_found_outdated(view, claim, copy)):
+            continue
+        yield VolumeClaim(
+            key,
+            *claim.owner,
+            claim.source,
+            state.id,
+            state.name,
+            used_at=math.nextafter(claim.used_at, -math.inf),
+            left_at=now,
+            copy=copy,
+            is_local=claim.is_local,
+        )
+
+
+def _rival_claims(view: StoreView, state: NewerState) -> Iterator[VolumeClaim]:
+    """Yield the current claims on other nodes' copies of the data that a node has written."""
+    for volume, slot in state.volumes.items():
+        claims = [claim for claim in current_claims(view, (volume,)) if claim.has_data]
+        if any(claim.node_id == state.id and slot in (ANY_SLOT, claim.slot) for claim in claims):
+            continue  # the node has continued with its own data
+        nodes = {claim.node_id for claim in claims if slot in (ANY_SLOT, claim.slot) or claim.slot == ANY_SLOT}
+        yield from (claim for claim in claims if claim.node_id in nodes and claim.node_id != state.id)
+    for path, replicas in state.directories.items():
+        yield from (claim for claim in current_claims(view, (path,)) if claim.replica in replicas)
+
+
+def _is_data_of_its_replica(view: StoreView, claim: VolumeClaim) -> bool:
+    """Return False for a directory that its replica may leave without a warning, or that is one of several alike."""
+    for service in view.find(SERVICES, "name", claim.service):
+        affinity = affinity_of(view, next_task(service, claim.slot))
+        kept = (*affinity.binding, *(affinity.reported if has_one_slot(service) else ()))
+        return bool(claim.is_local) and any(other.id == claim.id for other in kept)
+    return False
 
 
 def _slot(copy: VolumeCopy) -> int:

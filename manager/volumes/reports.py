@@ -102,13 +102,22 @@ def depends_on_other_nodes(view: StoreView, claim: VolumeClaim) -> bool:
     return claim.is_missing or claim.is_unchecked or is_away(view, claim.node_id) or _is_from_snapshot(view, claim)
 
 
-def _with_newer_holder(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> VolumeClaim:
-    """Return an outdated claim, with the best other copy if the node with the newer one is not in the swarm.
+def is_found_outdated(view: StoreView, claim: VolumeClaim, other: VolumeCopy) -> bool:
+    """Return whether a report of this copy on another node makes a claim of a restored swarm count as missing."""
+    return claim.copy is not None and _is_from_snapshot(view, claim) and _is_newer(view, claim, claim.copy, other)
 
-    A node that had joined after the accepted state has to join again, and then has another id.
+
+def _with_newer_holder(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> VolumeClaim:
+    """Return an outdated claim, with another node for the newer copy if its machine may have joined again.
+
+    A machine has to do that if the accepted state lacks its node or its root CA, and it then has another id.
     """
     other = claim.other_copy
-    if claim.copy is None or (other is not None and other.is_newer and view.get(NODES, other.node_id) is not None):
+    if other is not None and other.is_newer and (holder := view.get(NODES, other.node_id)) is not None:
+        namesakes = view.find(NODES, "name", holder.name) if holder.is_down else ()
+        rejoined = (node.id for node in namesakes if node.created_at > holder.created_at and not node.is_down)
+        return replace(claim, other_copy=replace(other, node_id=next(rejoined, holder.id)))
+    if claim.copy is None:
         return claim
     others = {node_id: report for node_id, report in reports.items() if node_id != claim.node_id}
     return replace(claim, other_copy=_other_copy(view, claim, claim.copy, others) or other)
@@ -140,19 +149,19 @@ def _is_uncommitted(view: StoreView, transfer_id: str) -> bool:
     return not transfer.is_committed and transfer.created_at > cluster.recovered_at
 
 
+def _is_newer(view: StoreView, claim: VolumeClaim, known: VolumeCopy, copy: VolumeCopy) -> bool:
+    known_at = max(known.created_at, known.used_at)
+    is_transferred = bool(copy.transfer_id) and copy.created_at > known_at
+    is_transferred &= not _is_uncommitted(view, copy.transfer_id)
+    return is_transferred or (copy.used_by == slot_key(claim.service, claim.slot) and copy.used_at > known_at)
+
+
 def _other_copy(
     view: StoreView, claim: VolumeClaim, known: VolumeCopy, reports: Mapping[str, VolumeReport]
 ) -> OtherCopy | None:
     """Return the best substitute for a claim's missing data: a non-empty volume of the same name on any node."""
-
-    def is_newer(copy: VolumeCopy) -> bool:
-        known_at = max(known.created_at, known.used_at)
-        is_transferred = bool(copy.transfer_id) and copy.created_at > known_at
-        is_transferred &= not _is_uncommitted(view, copy.transfer_id)
-        return is_transferred or (copy.used_by == slot_key(claim.service, claim.slot) and copy.used_at > known_at)
-
     ranked = [
-        (is_newer(copy), max(copy.used_at, copy.created_at), node_id)
+        (_is_newer(view, claim, known, copy), max(copy.used_at, copy.created_at), node_id)
         for node_id, report in reports.items()
         if (copy := report.copies.get(claim.source)) is not None and report.has_identities and not copy.is_empty
     ]

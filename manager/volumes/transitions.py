@@ -17,7 +17,7 @@ from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.hostnames import can_store_hostnames, claimed_hostname
 from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned, locate
 from swarmpy.manager.volumes.reports import with_reports
-from swarmpy.manager.volumes.users import VolumeUser, claims_on, current_claims, volume_users
+from swarmpy.manager.volumes.users import VolumeUser, claim_users, claims_on, current_claims, volume_users
 from swarmpy.model import features
 from swarmpy.model.adoption import Adoption
 from swarmpy.model.node import Node
@@ -101,7 +101,17 @@ def after_recovery(claim: VolumeClaim, *, has_backups: bool) -> VolumeClaim:
 
 def mark_outdated(tx: Transaction, claim: VolumeClaim, node_id: str) -> None:
     """Make a replica wait for a user's choice, because the node `node_id` has newer data than its claim's node."""
-    pin(tx, [replace(claim, is_missing=True, is_outdated=True, other_copy=OtherCopy(node_id, is_newer=True))])
+    used_at = _after_assigned_tasks(claim, list(claim_users(tx, claim)))
+    outdated = replace(claim, is_missing=True, is_outdated=True, other_copy=OtherCopy(node_id, is_newer=True))
+    _put(tx, replace(outdated, is_pinned=True, is_released=False, used_at=used_at))
+
+
+def replace_directory(tx: Transaction, claim: VolumeClaim, node: Node) -> None:
+    """Point a replica whose directory is outdated at the same path on `node`, which may be the claim's own node."""
+    _put(tx, replace(claim, is_superseded=True, is_pinned=False, is_missing=False, is_outdated=False, other_copy=None))
+    used_at = _after_assigned_tasks(claim, list(claim_users(tx, claim)))
+    new = _pinned(claim.owner, claim.source, node.id, node.name)
+    _put(tx, replace(new, used_at=used_at, is_local=True, hostname=claim.hostname, image=claim.image))
 
 
 def give_up_missing_data(tx: Transaction, service: Service) -> None:

@@ -73,6 +73,17 @@ def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUs
                     yield VolumeUser(task, version)
 
 
+def claim_users(view: StoreView, claim: VolumeClaim) -> Iterator[VolumeUser]:
+    """Yield the stored tasks that mount a claim's volume or, for a directory, those of the claim's replica."""
+    if not claim.is_directory:
+        yield from volume_users(view, (claim.source,))
+        return
+    for service in view.find(SERVICES, "name", claim.service):
+        for task in view.find(TASKS, "slot", f"{service.id}/{claim.slot}"):
+            if (version := view.get(SERVICE_VERSIONS, task.service_version_id)) is not None:
+                yield VolumeUser(task, version)
+
+
 def is_away(view: StoreView, node_id: str) -> bool:
     return not is_reachable(view.get(NODES, node_id))
 

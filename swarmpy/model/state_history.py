@@ -83,6 +83,8 @@ class NewerState(Model, frozen=True):
         tasks: the node's running tasks that the managers do not expect there, such as `db.1`.
         volumes: the node's volumes with writes that the managers do not know about. Each has the slot of the replica
             that has written it, or `ANY_SLOT` if only a transfer has.
+        directories: by path, the replicas that write to a local directory there, but have their claim on another node.
+        has_newer_root: the node trusts a later root CA, so these managers can never give it a session.
     """
 
     id: str
@@ -91,4 +93,6 @@ class NewerState(Model, frozen=True):
     since: float = 0.0
     tasks: tuple[str, ...] = ()
     volumes: dict[str, int] = {}
+    directories: dict[str, tuple[str, ...]] = {}
+    has_newer_root: bool = False
     version: int = 0

@@ -100,6 +100,11 @@ class VolumeClaim(Model, frozen=True):
         return self.service, self.slot
 
     @property
+    def replica(self) -> str:
+        """Such as `db.1`."""
+        return f"{self.service}.{self.slot}"
+
+    @property
     def state(self) -> DataState:
         flags = (not self.has_data, self.is_released, self.is_missing, self.is_unchecked, True)
         return next(state for state, applies in zip(DataState, flags, strict=True) if applies)

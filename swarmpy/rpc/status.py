@@ -67,13 +67,14 @@ _CODES: Final[Mapping[grpc.StatusCode, Code]] = {
 _TOO_LARGE: Final = "larger than max"
 _WRITE_FAILED: Final = "Internal error from Core"
 """The text that grpc.aio can report in place of a server's status that arrives during a write (grpc/grpc#36066)."""
+_UNTRUSTED: Final = "CERTIFICATE_VERIFY_FAILED"
 _CONNECT_FAILURES: Final = {
     "Connection refused": "connection refused",
     "Connection timed out": "connection timed out",
     "No route to host": "no route to host",
     "Network is unreachable": "network is unreachable",
     "No such file or directory": "nothing is listening there",
-    "CERTIFICATE_VERIFY_FAILED": "its certificate does not belong to this swarm, or a clock is wrong",
+    _UNTRUSTED: "its certificate does not belong to this swarm, or a clock is wrong",
     "connect": "no connection",
 }
 """Substrings of gRPC's error details and the messages to show for them; the first match wins."""
@@ -103,6 +104,11 @@ def connect_failure_reason(failure: grpc.RpcError) -> str | None:
     if not isinstance(failure, grpc.Call | grpc.aio.AioRpcError) or CODE_KEY in _trailing_metadata(failure):
         return None
     return _connect_failure_reason(failure.code(), failure.details() or "")
+
+
+def is_untrusted_peer(failure: grpc.RpcError) -> bool:
+    """Return whether connecting failed because the server's certificate was not accepted."""
+    return isinstance(failure, grpc.Call | grpc.aio.AioRpcError) and _UNTRUSTED in (failure.details() or "")
 
 
 def status_to_error(status: grpc.StatusCode, details: str, metadata: Mapping[str, str]) -> SwarmError:

@@ -40,6 +40,7 @@ class Identity(Model, frozen=True):
         issuer: the digest of the root that issued the certificate; empty for the trusted root.
         sealed_key: on a locked node, the private key encrypted with the node key; it replaces `key_pem` on disk.
         clone_id: set while the managers refuse this machine as a clone. It then runs no task and no manager.
+        former_root_pem: the root CA before the last rotation. It only identifies managers that have older state.
     """
 
     cluster_id: str
@@ -60,6 +61,7 @@ class Identity(Model, frozen=True):
     contact_addr: str = ""
     valid_from: float | None = None
     clone_id: str = ""
+    former_root_pem: bytes = b""
 
     @property
     def name(self) -> CertificateSubject:

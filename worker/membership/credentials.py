@@ -62,6 +62,12 @@ class NodeCredentials:
         """Return a channel to the manager at `address`, using the current certificate."""
         return manager_channel(self.identity, address, ping_s)
 
+    def dial_outdated(self, address: str) -> grpc.aio.Channel | None:
+        """Return a channel that accepts a manager with the root CA from before the last rotation, if there was one."""
+        if not (root_pem := self.identity.former_root_pem):
+            return None
+        return manager_channel(msgspec.structs.replace(self.identity, root_pem=root_pem), address)
+
     def dial_blocking(self, address: str) -> grpc.Channel:
         return blocking_manager_channel(self.identity, address)
 

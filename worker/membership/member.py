@@ -188,6 +188,7 @@ class ClusterComponents:
                 clone_id=self.credentials.save_clone_id,
                 state_mark=self._state_mark.set,
             ),
+            dial_outdated=self.credentials.dial_outdated,
             dial_blocking=self.credentials.dial_blocking,
             sampler=StatsSampler(
                 reader.read,

@@ -149,6 +149,7 @@ async def request_renewal(identity: Identity, clock: Clock, own_manager: Path | 
             key_pem=key_pem,
             cert_pem=response.certificate_pem,
             root_pem=response.root_pem,
+            former_root_pem=identity.former_root_pem if response.root_pem == identity.root_pem else identity.root_pem,
             valid_from=valid_from(response.certificate_pem),
             issued_at=issued_at,
             expires_at=expires_at,

@@ -127,14 +127,32 @@ def hello(
     )
 
 
+def newer_root_hello(hostname: str, *, clone_id: str, state_mark: bytes) -> pb.WorkerMessage:
+    """Return the hello for a manager that this node does not trust. No release can open a session with it."""
+    return pb.WorkerMessage(
+        hello=pb.Hello(
+            description=types_pb2.NodeDescription(hostname=hostname),
+            answers_probes=True,
+            clone_id=clone_id,
+            state_mark=state_mark,
+            has_newer_root=True,
+        )
+    )
+
+
 def probe_reply(probe: pb.Probe) -> pb.WorkerMessage:
     return pb.WorkerMessage(probe_reply=pb.ProbeReply(id=probe.id))
 
 
-def inventory(tasks: Mapping[str, str], volumes: VolumeReport | None) -> pb.WorkerMessage:
-    """Return the reply to a probe that asks for the names of the node's tasks, by id, and for its volumes."""
+def inventory(tasks: Mapping[str, str], replicas: Iterable[str], volumes: VolumeReport | None) -> pb.WorkerMessage:
+    """Return the reply to a probe that asks what the node has.
+
+    Args:
+        tasks: the names of the tasks that have not stopped, by id.
+        replicas: the names of all tasks that should run.
+    """
     names = None if volumes is None else local_volumes(volumes).local_volumes
-    return pb.WorkerMessage(probe_reply=pb.ProbeReply(tasks=tasks, volumes=names))
+    return pb.WorkerMessage(probe_reply=pb.ProbeReply(tasks=tasks, replicas=replicas, volumes=names))
 
 
 def status_batch(sequence: int, statuses: Mapping[str, TaskStatus]) -> pb.WorkerMessage:

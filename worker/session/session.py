@@ -24,17 +24,17 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
 from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock
+from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, NotLeaderError, SwarmError
 from swarmpy.model.firewall import FirewallSettings
 from swarmpy.model.logs.settings import LogSettings
-from swarmpy.model.node import NodeDescription, NodeSecurity
+from swarmpy.model.node import Capability, NodeDescription, NodeSecurity
 from swarmpy.model.ping import MoveNotice
 from swarmpy.model.volume_copy import VolumeReport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.dial import PING_S
-from swarmpy.rpc.status import RELAY_KEY, connect_failure_reason, to_error
+from swarmpy.rpc.status import RELAY_KEY, connect_failure_reason, is_untrusted_peer, to_error
 from swarmpy.worker.assignments import AssignmentChanges, AssignmentReferences, diff, resolve
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.logs.catalog import LogCatalog
@@ -64,13 +64,19 @@ A thousand simultaneous handshakes would make the leader miss its Raft heartbeat
 # thousand workers reconnect, and giving up early only adds to its load.
 OPEN_TIMEOUT_S: Final = 15.0
 SETTLED_AFTER_S: Final = 1.0
+MAX_LISTING_WAIT_S: Final = 4.0
+"""How long the reply to a probe waits for a new worker's first list of volumes. The leader waits for 5 s."""
 DIRECT_PROBE_INTERVAL_S: Final = 10.0
 """The mean time between attempts to reach the leader directly, while a follower relays this node's session."""
+ORIGINAL_WAIT_S: Final = 300.0
+"""How long the former address of a swarm's only manager is tried. If a manager appears there, the other is a clone."""
+ORIGINAL_PROBE_INTERVAL_S: Final = 2.0
 MAX_PING_INTERVAL_S: Final = 20.0
 """The longest keepalive ping interval.
 
 A new leader may use a shorter heartbeat period, and the node must find that leader before it is marked down.
 """
+_HALTED: Final = "the swarm is halted, because its managers have older state: see `swarmpy alert issues` on a manager"
 _log = structlog.get_logger()
 
 SessionCall = grpc.aio.StreamStreamCall[pb.WorkerMessage, pb.ManagerMessage]
@@ -117,23 +123,22 @@ class ManagerSelector:
     The known addresses may all be stale, so addresses returned by a follower are added to the candidates.
 
     Attributes:
+        first: an address to try once, before any other.
         unreachable_leader: the leader that a follower has named and that this node could not connect to. Its followers
             are asked to relay the session. An election clears it, so that nodes try each new leader directly.
     """
 
     def __init__(self, first: str = "") -> None:
-        """
-        Args:
-            first: an address to try once, before any other.
-        """
         self._index = self._failures = 0
-        self._redirect = first
+        self._redirect, self.first = "", first
         self._current = self._leader = self.unreachable_leader = ""
         self._discovered: tuple[str, ...] = ()
 
     def next(self, managers: Sequence[str]) -> str:
         """Return the next address to try. `managers` is the current list and must not be empty."""
-        if self._redirect:
+        if self.first:
+            self._current, self.first = self.first, ""
+        elif self._redirect:
             self._current, self._redirect = self._redirect, ""
         else:
             candidates = self._candidates(managers)
@@ -191,6 +196,7 @@ class Session:
         managers: Sequence[str],
         callbacks: SessionCallbacks,
         dial_blocking: Callable[[str], grpc.Channel] | None = None,
+        dial_outdated: Callable[[str], grpc.aio.Channel | None] = lambda _: None,
         sampler: StatsSampler | None = None,
         take_version_counts: TakeVersionCounts | None = None,
         first_address: str = "",
@@ -200,21 +206,23 @@ class Session:
             managers: `host:port` of the known managers, at least one.
             dial_blocking: returns a channel for the thread that sends heartbeats while the event loop is blocked; None
                 disables that thread.
+            dial_outdated: returns a channel that trusts the previous root CA, or None if there is none.
             sampler: produces stats reports for the leader; None sends none.
             take_version_counts: returns request counts per service version since its last call; None sends none.
-            first_address: an address to try once, before those in `managers`.
+            first_address: the former address of this node, if it is the only manager and has just moved.
         """
         self._runner, self._endpoints = runner, endpoints
         self._logs, self._timers = logs, timers
         self._clock, self._rng = clock, rng
         self._hello_info = introduction
         self._callbacks = callbacks
-        self._dial_blocking = dial_blocking
+        self._dial_blocking, self._dial_outdated = dial_blocking, dial_outdated
         self._sampler, self._take_version_counts = sampler, take_version_counts
         self._known = AssignmentReferences(node_id=introduction.node_id)
         self._reported_applied: tuple[int, tuple[str, ...]] = (0, ())
         self._outbox: Outbox | None = None
         self._volumes: VolumeReport | None = None
+        self._has_listed_volumes = asyncio.Event()
         self._edge: EdgeStatus | None = None
         self._description: NodeDescription | None = None
         self._left = self._is_outdated = False
@@ -225,6 +233,8 @@ class Session:
         self._stats: SessionStatsReporter | None = None
         self._versions: VersionCountsReporter | None = None
         self._moved_to: tuple[str, ...] = ()
+        self._moved_from: tuple[str, ...] = ()
+        self._moved_at_s, self._former_address = 0.0, first_address
         self._selector = ManagerSelector(first_address)
         self._dialed = self._relayed_leader = ""
         self._backup = BackupHeartbeats(self._other_managers, introduction.boot_id, clock)
@@ -242,7 +252,10 @@ class Session:
         When a session ends, every manager is tried without delay, following leader redirects first. After a failed
         round, back off for up to 100 ms, growing to at most 4 s.
         """
-        await race(self._reconnect(dialer), self._backup.run(lambda address: dialer.dial(address, self._ping_s)))
+        async with asyncio.TaskGroup() as group:
+            search = group.create_task(self._find_original(dialer))
+            await race(self._reconnect(dialer), self._backup.run(lambda address: dialer.dial(address, self._ping_s)))
+            search.cancel()
 
     def relay_to(self, address: str) -> str:
         """Return the follower that relays the session to the manager at `address`, or else an empty string."""
@@ -254,7 +267,7 @@ class Session:
     async def _reconnect(self, dialer: Dialer) -> None:
         selector = self._selector
         while not self._left:
-            address = selector.next((*self.managers, *self._moved_to))
+            address = selector.next(self._known_addresses())
             started_s, before = self._clock.monotonic(), self.sessions
             self.last_error = await self._run_once(dialer, address)
             self._runner.set_connected(is_connected=False)
@@ -265,7 +278,7 @@ class Session:
             if self.last_error.reason is Reason.NODE_CLONED:
                 self._callbacks.cloned()
             settled = was_open and now_s - started_s >= SETTLED_AFTER_S
-            rounds = selector.record_end(self.last_error, (*self.managers, *self._moved_to), settled=settled)
+            rounds = selector.record_end(self.last_error, self._known_addresses(), settled=settled)
             returning_period_s = self._backup.period_s if self._backup.has_given_up else 0.0
             if delay_s := retry_delay_s(rounds, returning_period_s, self._rng, was_open=was_open):
                 self._description = None
@@ -275,11 +288,37 @@ class Session:
         """Handle a known manager's notice that its address has changed: try the new address until a session is open."""
         if not self.connected_to and not set(notice.former_addrs).isdisjoint(self.managers):
             self._moved_to = (notice.addr,)
+            self._moved_from, self._moved_at_s = self.managers, self._clock.monotonic()
+
+    def _known_addresses(self) -> tuple[str, ...]:
+        """Return the addresses to try. A manager that has moved may still turn out to be a clone, and then stops."""
+        is_recent = self._clock.monotonic() - self._moved_at_s < 2 * ORIGINAL_WAIT_S
+        return tuple(dict.fromkeys((*self.managers, *self._moved_to, *(self._moved_from if is_recent else ()))))
+
+    async def _find_original(self, dialer: Dialer) -> None:
+        """Connect to this manager's former address once a manager responds there, which may boot later than this."""
+        address, deadline_s = self._former_address, self._clock.monotonic() + ORIGINAL_WAIT_S
+        while address and self._clock.monotonic() < deadline_s:
+            await self._clock.sleep(ORIGINAL_PROBE_INTERVAL_S)
+            if self.connected_to == address or self._hello_info.clone_id() or len(self.managers) > 1:
+                return
+            if await self._responds(dialer, address):
+                self._selector.first = address
+                self.restart("a manager responds at this node's former address")
+
+    async def _responds(self, dialer: Dialer, address: str) -> bool:
+        async with dialer.dial(address, self._ping_s) as channel:
+            try:
+                await node_pb2_grpc.HealthStub(channel).Check(node_pb2.HealthRequest(), timeout=PING_S)
+            except grpc.RpcError:
+                return False
+        return True
 
     def _stop_serving(self) -> None:
         """Drop the routes, their keys and the tasks, because this node was removed from the cluster."""
         self._callbacks.edge(EdgeUpdate(complete=True))
         self._callbacks.removed()
+        self._callbacks.state_mark(b"")  # otherwise each attempt would report newer data again
         if self._runner.assignments:
             _log.warning("node_removed_stopping_tasks")
             self._runner.apply(AssignmentChanges(removed=tuple(self._runner.assignments)))
@@ -309,6 +348,7 @@ class Session:
     def report_volumes(self, report: VolumeReport) -> None:
         """Send the node's local volumes to the manager, now and at the start of each later session."""
         self._volumes = report
+        self._has_listed_volumes.set()
         if self._outbox is not None:
             self._outbox.local_volumes(report)
 
@@ -341,6 +381,8 @@ class Session:
             call: SessionCall = dispatcher_pb2_grpc.DispatcherStub(channel).Session(metadata=metadata)
             try:
                 welcome = await self._open(call, description)
+                if isinstance(welcome, pb.Refusal):
+                    return await self._serve_halted(call, welcome, dialer)
                 self.connected_to, self.channel, self._moved_to = address, channel, ()
                 self._relayed_leader = self._selector.unreachable_leader = leader if welcome.is_relayed else ""
                 self._backup.on_session_start(welcome.heartbeat_period_s, acks_heartbeats=welcome.acks_heartbeats)
@@ -348,14 +390,15 @@ class Session:
                 self._runner.set_connected(is_connected=True, heartbeat_period_s=welcome.heartbeat_period_s)
                 self._callbacks.opened()
                 _log.info("session_opened", manager=address, session=welcome.session_id, is_relayed=welcome.is_relayed)
-                return await self._serve(call, welcome, dialer)
+                return await self._serve(call, welcome.heartbeat_period_s, dialer)
             finally:
                 self.connected_to, self.channel = "", None
                 self._backup.on_session_end()
                 call.cancel()
         except grpc.RpcError as error:
             if (reason := connect_failure_reason(error)) is not None:
-                return ManagerUnreachableError(address, reason)
+                is_outdated = is_untrusted_peer(error) and await self._report_newer_root(address, description)
+                return _outdated_root_error(address) if is_outdated else ManagerUnreachableError(address, reason)
             return to_error(error)
         except TimeoutError:
             return SwarmError(Code.UNAVAILABLE, f"the manager at {address} did not respond within {OPEN_TIMEOUT_S:g} s")
@@ -367,19 +410,37 @@ class Session:
             self._dialed = ""
             await channel.close()
 
+    async def _report_newer_root(self, address: str, description: NodeDescription) -> bool:
+        """Let a leader that was restored to before a rotation of the root CA halt. Return whether it is one.
+
+        The previous root may have been replaced because its key had leaked, so nothing that the peer sends is obeyed.
+        """
+        if (channel := self._dial_outdated(address)) is None:
+            return False
+        info = self._hello_info
+        hello = messages.newer_root_hello(description.hostname, clone_id=info.clone_id(), state_mark=info.state_mark())
+        try:
+            async with channel, asyncio.timeout(OPEN_TIMEOUT_S):
+                call: SessionCall = dispatcher_pb2_grpc.DispatcherStub(channel).Session()
+                message = await _exchange(call, hello)
+                if message.HasField("probe"):
+                    await _exchange(call, await self._reply_to(message.probe, description))
+        except grpc.RpcError as error:
+            return to_error(error).reason is Reason.STATE_OUTDATED
+        except (SwarmError, TimeoutError):
+            return False
+        return True
+
     async def _leave_relay(self, dialer: Dialer) -> None:
         """Restart a relayed session once the leader can be reached. Return at once if the session is direct."""
-        while self._selector.unreachable_leader:
+        while self.connected_to and self._selector.unreachable_leader:
             await self._clock.sleep(self._rng.uniform(0.5, 1.5) * DIRECT_PROBE_INTERVAL_S)
-            async with dialer.dial(self._relayed_leader, self._ping_s) as channel:
-                try:
-                    await node_pb2_grpc.HealthStub(channel).Check(node_pb2.HealthRequest(), timeout=PING_S)
-                except grpc.RpcError:
-                    continue
-            self._selector.unreachable_leader = ""
-            self.restart("the leader can be reached directly")
+            if await self._responds(dialer, self._relayed_leader):
+                self._selector.unreachable_leader = ""
+                self.restart("the leader can be reached directly")
 
-    async def _open(self, call: SessionCall, description: NodeDescription) -> pb.Welcome:
+    async def _open(self, call: SessionCall, description: NodeDescription) -> pb.Welcome | pb.Refusal:
+        """Return the welcome, or the refusal of a halted swarm, whose stream stays open for logs and tunnels."""
         self._endpoints.on_session_start()
         self._reported_applied = self._endpoints.applied
         info = self._hello_info
@@ -398,9 +459,11 @@ class Session:
         async with asyncio.timeout(OPEN_TIMEOUT_S):
             message = await _exchange(call, first)
             while message.WhichOneof("message") == "probe":
-                message = await _exchange(call, self._reply_to(message.probe))
+                message = await _exchange(call, await self._reply_to(message.probe, description))
             if message.WhichOneof("message") == "refusal":
                 self._obey(message.refusal)
+                if message.refusal.heartbeat_period_s:
+                    return message.refusal
                 message = await _read(call)  # raises the manager's explanation
         if message.WhichOneof("message") != "welcome":
             raise SwarmError(Code.CORRUPT, "the manager started a session without a welcome message")
@@ -418,11 +481,14 @@ class Session:
         self._callbacks.data_path_port(welcome.data_path_port)
         return welcome
 
-    def _reply_to(self, probe: pb.Probe) -> pb.WorkerMessage:
+    async def _reply_to(self, probe: pb.Probe, description: NodeDescription) -> pb.WorkerMessage:
         if not probe.wants_inventory:
             return messages.probe_reply(probe)
-        wanted = (task for task in self._runner.assignments.values() if not task.must_stop)
-        return messages.inventory({t.id: t.short_name for t in wanted if self._runner.is_live(t.id)}, self._volumes)
+        if Capability.CONTAINER in description.capabilities:
+            await wait_with_timeout(self._clock, MAX_LISTING_WAIT_S, self._has_listed_volumes.wait())
+        wanted = {task.id: task.short_name for task in self._runner.assignments.values() if not task.must_stop}
+        live = {task_id: name for task_id, name in wanted.items() if self._runner.is_live(task_id)}
+        return messages.inventory(live, wanted.values(), self._volumes)
 
     def _obey(self, refusal: pb.Refusal) -> None:
         """Do what the leader requires of a node that gets no session. Stopped tasks keep their files and volumes."""
@@ -434,8 +500,16 @@ class Session:
             # The clone of a swarm's only manager knows only its own address, but must hear of an admin's choice.
             self._update_managers(tuple(dict.fromkeys((*self.managers, self._dialed))))
 
-    async def _serve(self, call: SessionCall, welcome: pb.Welcome, dialer: Dialer) -> SwarmError:
-        outbox = Outbox(self._runner.reports, self._timers, heartbeat_s=welcome.heartbeat_period_s)
+    async def _serve_halted(self, call: SessionCall, refusal: pb.Refusal, dialer: Dialer) -> SwarmError:
+        """Serve logs and tunnels, unless this node knows other managers, which may have the newer state."""
+        self.last_error = error = SwarmError(Code.UNAVAILABLE, _HALTED, reason=Reason.STATE_OUTDATED)
+        if not set(self.managers).issubset(refusal.managers):
+            return error
+        self._runner.set_connected(is_connected=False)
+        return await self._serve(call, refusal.heartbeat_period_s, dialer)
+
+    async def _serve(self, call: SessionCall, heartbeat_s: float, dialer: Dialer) -> SwarmError:
+        outbox = Outbox(self._runner.reports, self._timers, heartbeat_s=heartbeat_s)
         outbox.open()
         self._outbox = outbox
         if self._is_outdated:
@@ -448,7 +522,7 @@ class Session:
         if self._edge is not None:
             outbox.edge(self._edge)
         try:
-            async with self._heartbeat_thread(welcome.heartbeat_period_s), asyncio.TaskGroup() as group:
+            async with self._heartbeat_thread(heartbeat_s), asyncio.TaskGroup() as group:
                 subscriptions = LogSubscriptions(self._logs, self._runner.is_live, outbox.put_chunk, group)
                 self._subscriptions = subscriptions
                 catalog, node_id = LogCatalog(self._logs, self._runner.service_tasks), self._hello_info.node_id
@@ -460,7 +534,7 @@ class Session:
                 writer = group.create_task(_write(call, outbox))
                 prober = group.create_task(self._leave_relay(dialer))
                 ended = await self._read_all(call)
-                if not outbox.is_closing:
+                if self.connected_to and not outbox.is_closing:
                     self._backup.on_leader_lost()
                 writer.cancel()
                 prober.cancel()
@@ -477,7 +551,7 @@ class Session:
 
     def _heartbeat_thread(self, period_s: float) -> contextlib.AbstractAsyncContextManager[object]:
         """Return a context manager that runs the backup heartbeat thread, if one is configured."""
-        if self._dial_blocking is None:
+        if self._dial_blocking is None or not self.connected_to:
             return contextlib.nullcontext()
         return HeartbeatThread(partial(self._dial_blocking, self.connected_to), self._timers, period_s)
 
@@ -574,6 +648,14 @@ class Session:
     def on_unserved_ports_change(self) -> None:
         if self._outbox is not None:
             self._outbox.unserved_ports(self._endpoints.unserved_ports())
+
+
+def _outdated_root_error(address: str) -> SwarmError:
+    message = (
+        f"the manager at {address} has the root CA from before the last rotation, as after a restore: restore a newer "
+        "snapshot there, or run `swarmpy swarm leave` here and join again"
+    )
+    return SwarmError(Code.UNAVAILABLE, message, reason=Reason.STATE_OUTDATED)
 
 
 async def _read(call: SessionCall) -> pb.ManagerMessage:

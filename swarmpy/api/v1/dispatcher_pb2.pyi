@@ -263,7 +263,7 @@ class ManagerMessage(_message.Message):
 
     @_builtins.property
     def refusal(self) -> Global___Refusal:
-        """in place of the welcome; the stream then ends with an error"""
+        """in place of the welcome"""
 
     def __init__(
         self,
@@ -319,6 +319,7 @@ class Hello(_message.Message):
     ANSWERS_PROBES_FIELD_NUMBER: _builtins.int
     CLONE_ID_FIELD_NUMBER: _builtins.int
     STATE_MARK_FIELD_NUMBER: _builtins.int
+    HAS_NEWER_ROOT_FIELD_NUMBER: _builtins.int
     protocol_min: _builtins.int
     protocol_max: _builtins.int
     addr: _builtins.str
@@ -335,6 +336,10 @@ class Hello(_message.Message):
     """from the last `Refusal`, until the worker is welcomed again"""
     state_mark: _builtins.bytes
     """the latest that the worker was sent"""
+    has_newer_root: _builtins.bool
+    """The manager's certificate is from the root CA that the worker has stopped trusting. The worker only proves that it
+    has newer state: it offers no protocol version, and obeys nothing.
+    """
     @_builtins.property
     def description(self) -> _types_pb2.NodeDescription: ...
     @_builtins.property
@@ -360,10 +365,11 @@ class Hello(_message.Message):
         answers_probes: _builtins.bool = ...,
         clone_id: _builtins.str = ...,
         state_mark: _builtins.bytes = ...,
+        has_newer_root: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["description", b"description", "endpoints_applied", b"endpoints_applied"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "answers_probes", b"answers_probes", "boot_id", b"boot_id", "clone_id", b"clone_id", "data_addr", b"data_addr", "description", b"description", "endpoints_applied", b"endpoints_applied", "feature_level", b"feature_level", "manager_addr", b"manager_addr", "protocol_max", b"protocol_max", "protocol_min", b"protocol_min", "reports", b"reports", "state_mark", b"state_mark", "supports_tunnels", b"supports_tunnels"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["addr", b"addr", "answers_probes", b"answers_probes", "boot_id", b"boot_id", "clone_id", b"clone_id", "data_addr", b"data_addr", "description", b"description", "endpoints_applied", b"endpoints_applied", "feature_level", b"feature_level", "has_newer_root", b"has_newer_root", "manager_addr", b"manager_addr", "protocol_max", b"protocol_max", "protocol_min", b"protocol_min", "reports", b"reports", "state_mark", b"state_mark", "supports_tunnels", b"supports_tunnels"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -465,6 +471,7 @@ class ProbeReply(_message.Message):
     ID_FIELD_NUMBER: _builtins.int
     TASKS_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
+    REPLICAS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     @_builtins.property
     def tasks(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -472,16 +479,21 @@ class ProbeReply(_message.Message):
 
     @_builtins.property
     def volumes(self) -> Global___LocalVolumeNames: ...
+    @_builtins.property
+    def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the names of all tasks that should run there, also if a reboot has ended them"""
+
     def __init__(
         self,
         *,
         id: _builtins.int = ...,
         tasks: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         volumes: Global___LocalVolumeNames | None = ...,
+        replicas: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "tasks", b"tasks", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "replicas", b"replicas", "tasks", b"tasks", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -495,21 +507,31 @@ class Refusal(_message.Message):
 
     CLONE_ID_FIELD_NUMBER: _builtins.int
     STOP_TASKS_FIELD_NUMBER: _builtins.int
+    HEARTBEAT_PERIOD_S_FIELD_NUMBER: _builtins.int
+    MANAGERS_FIELD_NUMBER: _builtins.int
     clone_id: _builtins.str
     """the machine is a clone: it stores this id, and stops its tasks and its manager"""
+    heartbeat_period_s: _builtins.float
+    """If it is set, the stream stays open for heartbeats, logs and tunnels only. Otherwise it ends with an error."""
     @_builtins.property
     def stop_tasks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the managers have older state than another node, which supersedes these tasks"""
+
+    @_builtins.property
+    def managers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """host:port; a worker that knows others does not stay, since those may not be halted"""
 
     def __init__(
         self,
         *,
         clone_id: _builtins.str = ...,
         stop_tasks: _abc.Iterable[_builtins.str] | None = ...,
+        heartbeat_period_s: _builtins.float = ...,
+        managers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["clone_id", b"clone_id", "stop_tasks", b"stop_tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["clone_id", b"clone_id", "heartbeat_period_s", b"heartbeat_period_s", "managers", b"managers", "stop_tasks", b"stop_tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

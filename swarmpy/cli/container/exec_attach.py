@@ -10,6 +10,7 @@ import click
 
 from swarmpy.cli.container.lifecycle import report_exit
 from swarmpy.cli.flags.flag import Flag, add_flags
+from swarmpy.cli.flags.node import node_option, on_node
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.session import Session
 from swarmpy.parsing.detach_keys import DEFAULT_DETACH_KEYS, parse_detach_keys
@@ -35,10 +36,11 @@ _SETTINGS: Final = {"allow_interspersed_args": False}
 
 @click.command("exec", context_settings=_SETTINGS)
 @add_flags(EXEC_FLAGS)
+@node_option
 @click.argument("ref", metavar="CONTAINER")
 @click.argument("command", metavar="COMMAND [ARG]...", nargs=-1, required=True, type=click.UNPROCESSED)
 @click.pass_obj
-def exec_(session: Session, /, ref: str, command: tuple[str, ...], **values: Any) -> int:
+def exec_(session: Session, /, ref: str, command: tuple[str, ...], node: str | None, **values: Any) -> int:
     """Execute a command in a running container, and exit with its exit code."""
     from swarmpy.cli.container.terminal import relay_streams, require_terminal, window_size
 
@@ -52,7 +54,7 @@ def exec_(session: Session, /, ref: str, command: tuple[str, ...], **values: Any
     env = parse_env((*files, *flags.items("env")), session.environ)
 
     async def work(client: Client) -> Ended:
-        opening = await client.containers.exec(
+        opening = await on_node(client, node).containers.exec(
             ref,
             command,
             env=env,

@@ -17,7 +17,8 @@ def adopt(session: Session, names: Sequence[str], node: str) -> None:
     """Use a node's volumes, such as copies made by hand, as their replicas' data.
 
     The replicas that use volumes of these names then start on that node. Nothing is copied or deleted. Stop a replica
-    first if it is running on other data.
+    first if it is running on other data. A name can also be the path of a directory that `alert issues` reports as
+    outdated.
     """
     replicas = session.run(lambda client: client.transfers.adopt(names, node=node))
     users = ", ".join(replicas) or "The next replica to mount it"

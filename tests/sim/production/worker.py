@@ -342,15 +342,14 @@ class Worker:
         return self.reboot_refusal
 
     def report_volumes(self) -> None:
+        self._send(local_volumes=local_volumes(self._volume_report()).local_volumes)
+
+    def _volume_report(self) -> VolumeReport:
         mounts = (mount for process in self.processes.values() for mount in local_mounts(process.version.task))
         directories = {
             mount.source: mount.source.startswith(LOCAL_DISK) for mount in mounts if mount.type is MountType.BIND
         }
-        self._send(
-            local_volumes=local_volumes(
-                VolumeReport(self.volumes, frozenset(self.removals), directories=directories)
-            ).local_volumes
-        )
+        return VolumeReport(self.volumes, frozenset(self.removals), directories=directories)
 
     def ensure_volume(self, name: str, **changes) -> None:
         """Create a volume if there is none, and change its record."""
@@ -471,7 +470,9 @@ class Worker:
             self._send(probe_reply=pb.ProbeReply(id=message.probe.id))
         elif kind == "probe":
             names = {key: f"{one.version.name}.{one.slot}" for key, one in self.processes.items() if one.is_running}
-            self._probe_reply = inventory_reply(names, VolumeReport(self.volumes))
+            wanted = (task for task in self.processes.values() if task.desired is TaskState.RUNNING)
+            replicas = [f"{task.version.name}.{task.slot}" for task in wanted]
+            self._probe_reply = inventory_reply(names, replicas, self._volume_report())
         elif kind == "refusal":
             self._obey(message.refusal)
         elif kind == "assignments":

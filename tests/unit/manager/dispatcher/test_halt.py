@@ -13,9 +13,11 @@ from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.halt import halt_issue
+from swarmpy.manager.dispatcher.clones import LeaderMachine
+from swarmpy.manager.dispatcher.halt import CHECK_INTERVAL_S
 from swarmpy.manager.policy.halt import accept_older_state, is_halted, newer_mark
 from swarmpy.manager.recovery.history import POLL_INTERVAL_S, HistoryMonitor
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES, STATE_HISTORY
+from swarmpy.manager.store.tables import CLUSTERS, NEWER_STATES, SERVICES, STATE_HISTORY
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.state_history import HISTORY_ID, MAX_EPOCHS, Epoch, StateHistory, StateMark
@@ -44,11 +46,15 @@ async def connect(harness: DispatcherHarness, node_id: str, **hello: object) -> 
     return worker
 
 
-async def report_newer_state(harness: DispatcherHarness, node_id: str, mark: StateMark = LOST) -> SwarmError:
-    worker = await connect(harness, node_id, answers_probes=True, state_mark=HISTORY.sign(mark, node_id))
+async def report_newer_state(
+    harness: DispatcherHarness, node_id: str, mark: StateMark = LOST, **hello: object
+) -> ScriptedWorker:
+    """Return a worker that has halted the swarm, and has been refused."""
+    worker = await connect(harness, node_id, answers_probes=True, state_mark=HISTORY.sign(mark, node_id), **hello)
     assert (await worker.next("probe")).wants_inventory
     await worker.send(probe_reply=pb.ProbeReply(tasks={"new": "web.2"}))
-    return await worker.wait_for_end()
+    await worker.next("refusal")
+    return worker
 
 
 @pytest.mark.parametrize(
@@ -86,7 +92,7 @@ async def test_assignments_carry_a_mark_that_the_history_contains(harness: Dispa
 
 
 async def test_halt_refuses_nodes_of_earlier_releases_too(harness: DispatcherHarness) -> None:
-    assert (await report_newer_state(harness, "n2")).reason is Reason.STATE_OUTDATED
+    await report_newer_state(harness, "n2")
     older = await connect(harness, "n1")
     assert (await older.wait_for_end()).reason is Reason.STATE_OUTDATED
     assert harness.node("n1").is_unconfirmed and harness.node("n2").is_unconfirmed
@@ -94,7 +100,7 @@ async def test_halt_refuses_nodes_of_earlier_releases_too(harness: DispatcherHar
 
 async def test_node_that_joined_later_is_not_told_that_it_was_removed(harness: DispatcherHarness) -> None:
     assert (await (await connect(harness, "n9")).wait_for_end()).code is Code.NODE_REMOVED
-    assert (await report_newer_state(harness, "n9")).reason is Reason.STATE_OUTDATED
+    assert (await (await report_newer_state(harness, "n9")).wait_for_end()).reason is Reason.STATE_OUTDATED
     issue = halt_issue(harness.store.view())
     assert issue is not None and "has joined since" in issue.cause and "web.2" in issue.cause
 
@@ -137,3 +143,43 @@ async def test_acceptance_waits_until_the_only_copy_has_stopped(harness: Dispatc
             await harness.clock.advance(POLL_INTERVAL_S)
         await until(restarted.is_set)
     assert not is_halted(harness.store.view())
+
+
+async def test_halted_node_serves_tunnels_but_gets_no_state_and_changes_none(harness: DispatcherHarness) -> None:
+    worker = await report_newer_state(harness, "n1", supports_tunnels=True)
+    session, revision = harness.dispatcher.get_session("n1"), harness.store.revision
+    assert session is not None
+    async with asyncio.TaskGroup() as group:
+        result = group.create_task(session.request_tunnel(pb.TunnelRequest(id="exec")))
+        assert (await worker.read()).tunnel_request.id == "exec"
+        await worker.report(1, report("t1", TaskState.FAILED))
+        await worker.send(tunnel_result=pb.TunnelResult(id="exec"))
+    await settle()
+    assert (result.result(), harness.store.revision) == (pb.TunnelResult(id="exec"), revision)
+
+    await harness.store.update(lambda tx: accept_older_state(tx, 1.0))
+    await harness.clock.advance(CHECK_INTERVAL_S)
+    assert (await worker.wait_for_end()).reason is Reason.STATE_OUTDATED
+
+
+async def test_node_with_a_newer_root_halts_the_swarm_and_never_gets_a_session(harness: DispatcherHarness) -> None:
+    await (await report_newer_state(harness, "n2", has_newer_root=True)).wait_for_end()
+    issue = halt_issue(harness.store.view())
+    assert issue is not None and "trusts a newer root CA" in issue.cause
+
+    await harness.store.update(lambda tx: accept_older_state(tx, 1.0))
+    await harness.store.update(lambda tx: tx.delete(NEWER_STATES, "n2"))
+    worker = await connect(harness, "n2", has_newer_root=True, state_mark=HISTORY.sign(LOST, "n2"))
+    assert (await worker.wait_for_end()).reason is Reason.STATE_OUTDATED
+    assert not harness.node("n2").is_ready
+
+
+async def test_state_that_the_leaders_clone_has_written_halts_nothing(tmp_path: Path) -> None:
+    async with run_dispatcher(tmp_path, leader=LeaderMachine("n1", "a")) as harness:
+        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.STATE_HISTORY))
+        await put(harness.store, STATE_HISTORY, HISTORY)
+        clone = await connect(harness, "n1", boot_id="b", answers_probes=True, state_mark=HISTORY.sign(LOST, "n1"))
+        await clone.next("probe")
+        await clone.send(probe_reply=pb.ProbeReply())
+        assert (await clone.wait_for_end()).reason is Reason.NODE_CLONED
+        assert not is_halted(harness.store.view())

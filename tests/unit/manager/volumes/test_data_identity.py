@@ -259,6 +259,18 @@ async def test_newer_copy_is_offered_once_a_node_that_the_accepted_state_lacks_h
         assert (remedy.command, remedy.gives_up_data) == (("volume", "adopt", "--node", "c", "db"), False)
 
 
+async def test_newer_copy_follows_a_machine_that_has_left_and_joined_again():
+    async with stopped_database() as swarm:
+        await swarm.store.update(lambda tx: transitions.mark_outdated(tx, only_claim(swarm), "b"))
+        await swarm.set_node("b", state=NodeState.DOWN)
+        await swarm.report_copies("c", db=VolumeCopy(created_at=5.0, used_at=6.0, used_by="db/1"))
+        assert only_claim(swarm).other_copy == OtherCopy("b", is_newer=True)
+        node = swarm.store.view().get(NODES, "c")
+        await put(swarm.store, NODES, replace(node, spec=replace(node.spec, name="b"), created_at=node.created_at + 1))
+        await swarm.report_copies("c", db=VolumeCopy(created_at=30.0, used_at=40.0, used_by="db/1"))
+        assert only_claim(swarm).other_copy == OtherCopy("c", is_newer=True)
+
+
 async def test_earlier_copy_is_not_newer_than_a_restored_one_that_was_lost_before_its_first_use():
     async with stopped_database() as swarm:
         restored = VolumeCopy(created_at=40.0, transfer_id="restore")
