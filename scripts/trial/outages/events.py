@@ -18,7 +18,13 @@ from typing import Final
 from scripts.cluster import Node, until
 from scripts.trial.deployment import TrialError
 from scripts.trial.outages import figures
-from scripts.trial.outages.copies import cloned_manager, cloned_worker, restored_manager
+from scripts.trial.outages.copies import (
+    cloned_manager,
+    cloned_worker,
+    restored_follower,
+    restored_manager,
+    restored_worker,
+)
 from scripts.trial.outages.crashes import no_managers
 from scripts.trial.outages.failing_disks import read_only_disk, stalled_disks
 from scripts.trial.outages.figures import Figure
@@ -215,5 +221,7 @@ OUTAGES: Final = (
     Outage("cloned-worker", cloned_worker, managers=1, workers=1),
     Outage("cloned-leader", cloned_manager, managers=3, workers=0),
     Outage("cloned-only-manager", cloned_manager, managers=1, workers=1),
+    Outage("restored-worker", restored_worker, managers=1, workers=1),
+    Outage("restored-follower", restored_follower, managers=3, workers=0),
     Outage("restored-manager", restored_manager, managers=1, workers=1),
 )
