@@ -262,6 +262,7 @@ async def test_newer_copy_is_offered_once_a_node_that_the_accepted_state_lacks_h
 async def test_newer_copy_follows_a_machine_that_has_left_and_joined_again():
     async with stopped_database() as swarm:
         await swarm.store.update(lambda tx: transitions.mark_outdated(tx, only_claim(swarm), "b"))
+        await swarm.report_copies("a", db=DATA)
         await swarm.set_node("b", state=NodeState.DOWN)
         await swarm.report_copies("c", db=VolumeCopy(created_at=5.0, used_at=6.0, used_by="db/1"))
         assert only_claim(swarm).other_copy == OtherCopy("b", is_newer=True)
