@@ -71,14 +71,12 @@ class WorkerSession:
             is_relayed: the stream comes through a follower.
             is_halted: the swarm is halted, so the session carries only logs and tunnel requests.
         """
-        self.session_id = session_id
-        self.node_id = node_id
+        self.session_id, self.node_id = session_id, node_id
         self.heartbeat_period_s = heartbeat_period_s
         self.wants_endpoints = wants_endpoints
         self.boot_id = boot_id
         self.supports_tunnels = supports_tunnels
-        self.is_relayed = is_relayed
-        self.is_halted = is_halted
+        self.is_relayed, self.is_halted = is_relayed, is_halted
         self.last_heartbeat_s = 0.0
         self.ended: SwarmError | None = None
         self.edge = EdgeSubscription()
@@ -93,8 +91,7 @@ class WorkerSession:
         self._keys_sent: KeyRing = ()
         self._security_sent: tuple[str, str, str] | None = None
         self._drain_sent: tuple[int, tuple[str, ...]] | None = None
-        self._acknowledged = 0
-        self._ack_sent = 0
+        self._acknowledged = self._ack_sent = 0
         self._heartbeat_ack: pb.Heartbeat | None = None
         self._stats_period_s = self._stats_period_sent_s = 0.0
         self._sampling_sent = False

@@ -211,11 +211,9 @@ class Session:
             take_version_counts: returns request counts per service version since its last call; None sends none.
             first_address: the former address of this node, if it is the only manager and has just moved.
         """
-        self._runner, self._endpoints = runner, endpoints
-        self._logs, self._timers = logs, timers
+        self._runner, self._endpoints, self._logs, self._timers = runner, endpoints, logs, timers
         self._clock, self._rng = clock, rng
-        self._hello_info = introduction
-        self._callbacks = callbacks
+        self._hello_info, self._callbacks = introduction, callbacks
         self._dial_blocking, self._dial_outdated = dial_blocking, dial_outdated
         self._sampler, self._take_version_counts = sampler, take_version_counts
         self._known = AssignmentReferences(node_id=introduction.node_id)
