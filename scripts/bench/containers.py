@@ -31,7 +31,7 @@ from swarmpy.model.states import Runtime
 from swarmpy.worker.containerd.instance import containerd_namespace
 from tests.support.images import busybox_entries, busybox_image, tar_bytes, write_layout_tar
 
-IMAGE: Final = "docker.io/library/bench:1"
+IMAGE: Final = "127.0.0.1:1/bench:1"  # a closed local port, so that no registry is asked
 NETWORK: Final = "bench"
 SUBNET: Final = "10.77.0.0/16"  # addresses are reused only after 30 s, so a small subnet would run out
 SCRIPT: Final = "trap 'exit 0' TERM; sleep 3600 & wait"

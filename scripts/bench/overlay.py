@@ -35,7 +35,7 @@ from tests.support.overlay_swarm import OverlaySwarm, address, service
 PACKAGES: Final = {"curl": "curl", "wrk": "wrk", "nginx": "nginx-light", "nsenter": "util-linux"}
 LOADS: Final = {"keepalive": (), "new_connections": ("-H", "Connection: close")}
 UNITS: Final = {"keepalive": "requests/s", "new_connections": "connections/s"}
-IMAGE: Final = "docker.io/library/bench:1"
+IMAGE: Final = "127.0.0.1:1/bench:1"  # a closed local port, so that no registry is asked
 SLEEP: Final = ("/bin/sh", "-c", "trap 'exit 0' TERM; sleep 3600 & wait")
 TIMEOUT_S: Final = 60.0
 

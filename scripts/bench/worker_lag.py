@@ -29,7 +29,7 @@ from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.layouts import encode_json
 from tests.support.images import busybox_image, write_layout_tar
 
-IMAGE: Final = "docker.io/library/bench:1"
+IMAGE: Final = "127.0.0.1:1/bench:1"  # a closed local port, so that no registry is asked
 TARGET_MS: Final = 25.0
 LINE: Final = b"a usual access log line of a hundred characters or so, GET /index.html HTTP/1.1 200 1234 from bench\n"
 LINES_PER_SECOND: Final = 5000
