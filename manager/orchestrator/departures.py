@@ -74,11 +74,6 @@ def _can_hand_over(context: ServiceContext, task: Task) -> bool:
     return task.state is TaskState.RUNNING and not context.is_job and not must_not_rerun(context, task)
 
 
-def _moves_only_for_fault(context: ServiceContext, task: Task) -> bool:
-    node = context.node(task.node_id)
-    return node is not None and not node.is_drained and context.moves_for_fault(task)
-
-
 def _drain_deadline(context: ServiceContext, _task: Task, successor: Task) -> float:
     is_stuck = (successor.pending_reason and not successor.node_id) or successor.restarts >= MAX_SUCCESSOR_RESTARTS
     return 0.0 if is_stuck else context.deadline(successor.created_at, HANDOVER_TIMEOUT_S)
@@ -92,9 +87,11 @@ def _is_replaced_as_unhealthy(context: ServiceContext, task: Task) -> bool:
 def _unhealthy_deadline(context: ServiceContext, task: Task, successor: Task) -> float:
     """Stop an unhealthy task if that makes capacity for its successor, or lets a healthy standby become ready."""
     if successor.node_id:
-        return 0.0 if has_healthy_status(successor) and not task.is_last_resort else math.inf
-    frees_capacity = context.is_on_available_node(task) and not context.needs_repair(task.node_id)
-    return 0.0 if frees_capacity and is_blocked_by_predecessor(successor, was_offered=False) else math.inf
+        must_stop = has_healthy_status(successor) and not task.is_last_resort
+    else:
+        frees_capacity = context.is_on_available_node(task) and not context.needs_repair(task.node_id)
+        must_stop = frees_capacity and is_blocked_by_predecessor(successor, was_offered=False)
+    return 0.0 if must_stop else math.inf
 
 
 def _keeps_failing_smoke_test(context: ServiceContext, task: Task) -> bool:
@@ -110,6 +107,9 @@ def _is_in_turn(context: ServiceContext, task: Task, successor: Task) -> bool:
 
     All tasks on that node got their successors at the same time. Now that the node is back, an update must replace
     them one by one, or it would stop them all together.
+
+    The time of a node's return is not stored, so its last change stands in for it. After any other change of the node,
+    the update only creates the successor again.
     """
     node = context.node(task.node_id)
     if not is_reachable(node) or successor.state >= TaskState.READY or successor.restarts:
@@ -137,8 +137,10 @@ _NODE_CORDONED: Final = Departure(  # it has no deadline, because a reboot can w
     reason=ServiceContext.eviction_reason,
     keeps_serving=_can_hand_over,
 )
-_NODE_FAULTY: Final = replace(_NODE_CORDONED, applies=_moves_only_for_fault)  # a task that serves is better than none
-_NODE_DRAINED: Final = replace(_NODE_CORDONED, applies=ServiceContext.is_leaving, deadline=_drain_deadline)
+_NODE_DRAINED: Final = replace(_NODE_CORDONED, applies=ServiceContext.is_on_drained_node, deadline=_drain_deadline)
+_NODE_FAULTY: Final = replace(  # it has no deadline either, because a task that serves is better than none
+    _NODE_CORDONED, applies=ServiceContext.moves_for_fault
+)
 _UNHEALTHY: Final = Departure(
     Urgency.NOW,
     applies=_is_replaced_as_unhealthy,
@@ -167,8 +169,8 @@ _STAYS: Final = Departure(
 DEPARTURES: Final = (
     _NODE_LOST,
     _NODE_CORDONED,
-    _NODE_FAULTY,
     _NODE_DRAINED,
+    _NODE_FAULTY,
     _UNHEALTHY,
     _SMOKE_TEST_FAILED,
     _REBALANCED,

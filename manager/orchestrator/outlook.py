@@ -73,6 +73,10 @@ class SlotOutlook(NamedTuple):
     now: float
 
     @property
+    def newest(self) -> Task:
+        return self.records[-1].task
+
+    @property
     def is_occupied(self) -> bool:
         return any(record.is_in_the_way for record in self.records)
 
@@ -83,24 +87,34 @@ def read_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotOutlook:
     records = []
     for task in tasks:
         departure = find_departure(context, task)
-        stops_first, is_lost = departure.stops_first(context, task), departure.urgency is Urgency.LOST
-        reason = departure.reason(context, task)
+        stops_first, reason = departure.stops_first(context, task), departure.reason(context, task)
         if task in older:
             stops_first = stops_first or _was_made_to_wait(context, task, departure, head)
             wait = _wait_for_head(context, task, departure, head, older, stops_first=stops_first)
-        elif not departure.keeps_serving(context, task) or (
-            is_lost and any(_takes_over_from_lost(context, other, task, stops_first=stops_first) for other in tasks)
-        ):
-            wait = Wait(Awaited.NOTHING, 0.0, reason)
-        else:
+        elif _waits_for_successor(context, task, departure, tasks):
             wait = Wait(Awaited.SUCCESSOR)
-        # A task without a node counts too, since the scheduler may place it before this plan is stored.
-        may_start = stops_first if task.node_id else context.is_exclusive(task)
-        is_in_the_way = (task.occupies_node and not is_lost) or (task.is_wanted and may_start)
+        else:
+            wait = Wait(Awaited.NOTHING, 0.0, reason)
         holds_until = _holds_head_until(context, task, head)
+        is_in_the_way = _is_in_the_way(context, task, stops_first=stops_first)
         records.append(TaskOutlook(task, departure.urgency, reason, stops_first, wait, holds_until, is_in_the_way))
     find = find_healing_succession if head.awaits_healthy_successor else find_succession
     return SlotOutlook(records, find(context, tasks[-1]), context.now)
+
+
+def _waits_for_successor(context: ServiceContext, task: Task, departure: Departure, tasks: Sequence[Task]) -> bool:
+    """Return whether the head or a lost task is still meant to run, because no other task has taken over."""
+    is_replaced = context.is_lost(task) and any(_takes_over(context, other, task, departure) for other in tasks)
+    return departure.keeps_serving(context, task) and not is_replaced
+
+
+def _is_in_the_way(context: ServiceContext, task: Task, *, stops_first: bool) -> bool:
+    """Return whether a successor that must not overlap the task has to wait for it.
+
+    A task without a node counts too, since the scheduler may place it before this plan is stored.
+    """
+    must_not_overlap = stops_first if task.node_id else context.is_exclusive(task)
+    return (task.occupies_node and not context.is_lost(task)) or (task.is_wanted and must_not_overlap)
 
 
 def _wait_for_head(
@@ -177,11 +191,11 @@ def needs_space(context: ServiceContext, head: Task) -> bool:
     return head.status_reason == Reason.DISK_HELD_BY_SERVICE and is_rollback(context.service)
 
 
-def _takes_over_from_lost(context: ServiceContext, task: Task, lost: Task, *, stops_first: bool) -> bool:
+def _takes_over(context: ServiceContext, task: Task, lost: Task, departure: Departure) -> bool:
     """Return whether `task` works or has completed or, if the `lost` task stops first, is about to start."""
     if not is_reachable(context.node(task.node_id)):
         return False
-    if task.is_wanted and stops_first:
+    if task.is_wanted and departure.stops_first(context, lost):
         return task.state >= TaskState.READY or task.desired_state is TaskState.RUNNING
     return context.proof.is_working(task) or (task.state is TaskState.COMPLETE and task.created_at > lost.created_at)
 

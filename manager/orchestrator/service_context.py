@@ -244,9 +244,11 @@ class ServiceContext:
 
     def is_leaving(self, task: Task) -> bool:
         """Return whether a task that is not lost must leave its node, which is drained, cordoned or faulty."""
-        if (node := self.node(task.node_id)) is None:
-            return False
-        return (node.is_drained or self.moves_for_reboot(task) or self.moves_for_fault(task)) and not self.is_lost(task)
+        must_move = self.is_on_drained_node(task) or self.moves_for_reboot(task) or self.moves_for_fault(task)
+        return must_move and not self.is_lost(task)
+
+    def is_on_drained_node(self, task: Task) -> bool:
+        return (node := self.node(task.node_id)) is not None and node.is_drained
 
     def moves_for_fault(self, task: Task) -> bool:
         """Return whether a task leaves a node whose disk or containerd does not work.

@@ -49,7 +49,9 @@ class SlotPlan:
     def starts_task(self) -> bool:
         return any(isinstance(action, StartTask) for action in self.actions)
 
-    def start(self, successor: StartTask, *, is_held: bool) -> None:
+    def start(self, successor: StartTask, *, awaits_predecessor: bool) -> None:
+        """Add a task. It is *held* at READY if it must wait for a predecessor to stop, or for its restart delay."""
+        is_held = awaits_predecessor or successor.hold_until
         self.actions.append(replace(successor, desired=TaskState.READY) if is_held else successor)
         self.waits = True
 
@@ -62,8 +64,6 @@ class SlotPlan:
     def preview(self, tasks: Sequence[Task]) -> Sequence[Task]:
         """Return the tasks as they will be once this plan's stop actions are stored."""
         stops = {action.task_id: action for action in self.actions if isinstance(action, StopTask)}
-        if not stops:
-            return tasks
         return [
             msgspec.structs.replace(task, desired_state=stop.desired, desired_reason=stop.reason)
             if (stop := stops.get(task.id)) is not None
@@ -91,7 +91,7 @@ def plan_slot(slot: SlotOutlook) -> SlotPlan:
     awaiting = {record.wait.awaited: record for record in older}
     if awaiting.keys() == {Awaited.CAPACITY} and slot.succession.successor:
         plan.stop(live[-1].task, "no node has capacity for it next to its predecessor")
-        plan.start(slot.succession.successor, is_held=True)
+        plan.start(slot.succession.successor, awaits_predecessor=True)
         return plan
     if kept := awaiting.get(Awaited.WITHDRAWAL):
         _cancel_handover(slot, live, kept, plan)
@@ -103,8 +103,11 @@ def plan_slot(slot: SlotOutlook) -> SlotPlan:
         plan.stop(evicted.task, evicted.reason)
     plan.waits = bool(lost + live[:-1])
     head = next(reversed(live), None)
-    if successor := _plan_succession(slot, head, plan):
-        plan.start(successor, is_held=head.stops_first if head else slot.is_occupied)
+    successor = _find_due_successor(slot, head)
+    if exited_on_its_own(slot.newest):
+        _handle_exit(slot, head, successor, plan)
+    if successor:
+        plan.start(successor, awaits_predecessor=head.stops_first if head else slot.is_occupied)
     elif head and plan.preview([head.task])[0].desired_state is TaskState.READY:
         _plan_release(slot, head, plan)
     return plan
@@ -136,33 +139,37 @@ def _cancel_handover(slot: SlotOutlook, live: Sequence[TaskOutlook], kept: TaskO
 
 def _cannot_wait(slot: SlotOutlook, live: Sequence[TaskOutlook]) -> bool:
     """Return whether the head must leave, and has either not taken over yet or no successor to wait for."""
-    head, has_given_up = live[-1], slot.records[-1].task.is_settled and not slot.succession.is_retry
+    head, has_given_up = live[-1], slot.newest.is_settled and not slot.succession.is_retry
     return head.urgency is Urgency.NOW and (len(live) > 1 or head.wait.awaited is Awaited.NOTHING or has_given_up)
 
 
-def _plan_succession(slot: SlotOutlook, head: TaskOutlook | None, plan: SlotPlan) -> StartTask | None:
-    """Return the slot's next task if it needs one, and mark the newest task's exit as handled."""
-    newest, succession = slot.records[-1].task, slot.succession
-    urgency = head.urgency if head else Urgency.NOW
-    if succession.is_retry and urgency is Urgency.NOW:
-        return succession.successor
-    if not exited_on_its_own(newest):
-        return succession.successor if urgency is Urgency.NOW else None
-    is_needed = urgency is not Urgency.NEVER
-    if head and not is_needed and not succession.has_completed:
+def _find_due_successor(slot: SlotOutlook, head: TaskOutlook | None) -> StartTask | None:
+    """Return the task to add now: the restart of a task that has just exited, or a successor for the head.
+
+    An outdated head gets its first successor from the update (`updater.py`), and only the restarts from here.
+    """
+    succession, urgency = slot.succession, head.urgency if head else Urgency.NOW
+    if succession.is_retry or not exited_on_its_own(slot.newest):
+        is_due = urgency is Urgency.NOW
+    else:
+        is_due = urgency is not Urgency.NEVER and not slot.newest.is_settled and not succession.not_before
+    return succession.successor if is_due else None
+
+
+def _handle_exit(slot: SlotOutlook, head: TaskOutlook | None, successor: StartTask | None, plan: SlotPlan) -> None:
+    """Mark the newest task's exit as handled. If that task gets no `successor`, decide whether the head stops too."""
+    newest, succession = slot.newest, slot.succession
+    if head and head.urgency is Urgency.NEVER and not succession.has_completed:
         # Without a reason, the slot would look as if its restart policy had given up, and `head` would not be replaced.
         plan.stop(newest, f"task {head.task.id} keeps the slot")
     elif newest.is_settled:
-        return None
-    elif is_needed and succession.not_before:
+        return
+    elif succession.not_before:
         plan.wake(succession.not_before)
     else:
         plan.stop(newest, "")
-        if is_needed and succession.successor:
-            return succession.successor
-        if head and (urgency is Urgency.NOW or succession.has_completed):
+        if head and not successor and (head.urgency is Urgency.NOW or succession.has_completed):
             plan.stop(head.task, head.reason or f"replaced by task {newest.id}, which completed")
-    return None
 
 
 def _plan_release(slot: SlotOutlook, head: TaskOutlook, plan: SlotPlan) -> None:

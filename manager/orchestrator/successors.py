@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import NamedTuple
 
 import msgspec
@@ -72,12 +73,13 @@ def plan_replacement(context: ServiceContext, newest: Task) -> StartTask:
 
 
 def _follow(context: ServiceContext, newest: Task, restart: RestartDecision) -> StartTask:
-    number = context.replacement_version(newest)
-    desired = TaskState.READY if restart.hold_until else TaskState.RUNNING
-    counters = (
-        (restart.restarts, restart.attempts, restart.attempts_since) if number == newest.spec_version else (0, 0, 0.0)
+    """Return the task after `newest`. A task of another version starts with fresh restart counters."""
+    first = StartTask(
+        newest.slot_id, context.replacement_version(newest), hold_until=restart.hold_until, after=newest.created_at
     )
-    return StartTask(newest.slot_id, number, desired, restart.hold_until, *counters, after=newest.created_at)
+    if first.spec_version != newest.spec_version:
+        return first
+    return replace(first, restarts=restart.restarts, attempts=restart.attempts, attempts_since=restart.attempts_since)
 
 
 def has_result(task: Task) -> bool:

@@ -232,8 +232,8 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     for task in reversed(holders):
         if task is not kept:
             plan.stop(task, context.replacement_reason(task, context.service.spec_version))
-    is_held = read_slot(context, tasks).is_occupied if kept is None else context.is_stop_first(kept)
-    plan.start(plan_replacement(context, tasks[-1]), is_held=is_held)
+    must_wait = read_slot(context, tasks).is_occupied if kept is None else context.is_stop_first(kept)
+    plan.start(plan_replacement(context, tasks[-1]), awaits_predecessor=must_wait)
     return plan
 
 
