@@ -9,7 +9,8 @@ same path. Connections are reset only after two consecutive probes have failed. 
 back is reachable at once.
 
 A task that stops during a network cut, or soon after one, is suspect too. Its FIN may still be waiting for a
-retransmission when its network namespace is removed, and is then never sent.
+retransmission when its network namespace is removed, and is then never sent. A restarted worker does not know
+of earlier cuts, so it acts as if one had just ended.
 
 HAProxy would retry a reset request on the same task, so it is told about a host port as soon as one probe has failed.
 Such a port is probed until it responds, with or without connections.
@@ -88,8 +89,14 @@ class LostTaskMonitor:
         """Check for suspect tasks. Call this when the endpoints or the unreachable nodes change."""
         self._wake.set()
 
-    async def run(self) -> None:
-        """Run until cancelled. While there are no tasks to probe, the loop waits for `wake` without a timer."""
+    async def run(self, *, is_restarted: bool) -> None:
+        """Run until cancelled. While there are no tasks to probe, the loop waits for `wake` without a timer.
+
+        Args:
+            is_restarted: the node may have connections that are older than this process.
+        """
+        if is_restarted:
+            await self._assume_recent_cut()
         while True:
             self._wake.clear()
             started_s = self._clock.monotonic()
@@ -105,6 +112,13 @@ class LostTaskMonitor:
                     _log.warning("lost_task_connection_reset_failed", error=error.message)
                 self._problem = error.message
             await self._clock.sleep(max(0.0, started_s + ROUND_S - self._clock.monotonic()))
+
+    async def _assume_recent_cut(self) -> None:
+        until_s = self._clock.monotonic() + MAX_RETRANSMIT_WAIT_S
+        while not self._view().is_known:
+            await self._wake.wait()
+            self._wake.clear()
+        self._stalled_until_s = dict.fromkeys(self._view().remote_addresses(), until_s)
 
     def _pop_stopped_while_stalled(self, now_s: float) -> set[TaskAddress]:
         """Track the tasks whose connections a network cut may have stalled, and return those that have stopped."""

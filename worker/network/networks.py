@@ -190,7 +190,8 @@ class NodeNetworks:
 
     async def run(self) -> None:
         """Maintain links and tables until cancelled. They stay in the kernel afterwards."""
-        if self._has_attached_tasks() or self._dnat_record_path.exists() or any(self._gateways()):
+        is_restarted = self._has_attached_tasks() or self._dnat_record_path.exists()
+        if is_restarted or any(self._gateways()):
             self._thread.request_open()
         self._names.replace(row for row in map(self._dns_registration, self._records.rows.values()) if row is not None)
         async with asyncio.TaskGroup() as group:
@@ -201,7 +202,7 @@ class NodeNetworks:
             group.create_task(self.keys.run())
             group.create_task(self._guards.run())
             group.create_task(self._relay_checks())
-            group.create_task(self.lost_tasks.run())
+            group.create_task(self.lost_tasks.run(is_restarted=is_restarted))
             group.create_task(self._pending_connects.run())
             if self.publishing is not None:
                 group.create_task(self.publishing.run(self))

@@ -116,6 +116,10 @@ class NetworkView:
         """Yield the addresses of all tasks on the nodes that this node cannot reach."""
         return self._addresses_on(self._table.unreachable_nodes)
 
+    def remote_addresses(self) -> Iterator[TaskAddress]:
+        """Yield the addresses of all tasks on other nodes."""
+        return self._addresses_on({row.node_id for row in self._nodes.values() if row.address != self._data_address})
+
     def has_address(self, address: TaskAddress) -> bool:
         """Return whether the managers still list the task that this address belongs to."""
         return address.task_id in (self._host_ports if address.port else self._table.neighbours.rows)

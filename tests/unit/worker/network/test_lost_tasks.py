@@ -61,10 +61,11 @@ class World:
             await self.clock.advance(ROUND_S)
 
 
-@pytest.fixture
-async def world():
+@contextlib.asynccontextmanager
+async def running_world(*, is_restarted):
     made = World()
-    running = asyncio.create_task(made.monitor.run())
+    running = asyncio.create_task(made.monitor.run(is_restarted=is_restarted))
+    await settle()
     await made.update(
         complete=True,
         nodes=(NodeAddress("n2", THERE, boot_id="first"),),
@@ -75,6 +76,12 @@ async def world():
     running.cancel()
     with contextlib.suppress(asyncio.CancelledError):
         await running
+
+
+@pytest.fixture
+async def world():
+    async with running_world(is_restarted=False) as made:
+        yield made
 
 
 @pytest.mark.parametrize(
@@ -164,3 +171,13 @@ async def test_failed_reset_is_retried(world):
     world.error = None
     await world.rounds(1)
     assert world.connected == set()
+
+
+@pytest.mark.parametrize(("age_s", "connected"), [(1, set()), (MAX_RETRANSMIT_WAIT_S + 1, BOTH)])
+async def test_restarted_worker_allows_for_a_network_cut_just_before_its_start(age_s, connected):
+    async with running_world(is_restarted=True) as world:
+        await world.clock.advance(age_s)
+        assert world.probes == 0
+        await world.update(**STOPPED)
+        await world.rounds(2)
+        assert world.connected == connected
