@@ -39,7 +39,7 @@ class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than 
 
     def to_actions(self, slot_id: SlotId, plan: SlotPlan) -> SlotActions:
         """Convert a plan for some of the slot's tasks into one atomic group of actions on the whole slot."""
-        if self.main is self.all:
+        if not self.all:
             return plan.to_actions(slot_id, self.all)
         after = self.all[-1].created_at
         actions = [replace(action, after=after) if isinstance(action, StartTask) else action for action in plan.actions]
@@ -48,7 +48,7 @@ class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than 
 
 def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
     """Divide a slot's tasks, given oldest first, into regular tasks, canaries and retired tasks."""
-    rollout_status, current = service.release, _without_withdrawn(tasks)
+    rollout_status, current = service.release, without_withdrawn(tasks)
     if not rollout_status.spec_version or not tasks:
         return SlotLanes(tasks, current)
     main: list[Task] = []
@@ -64,7 +64,7 @@ def split_slot(service: Service, tasks: Sequence[Task]) -> SlotLanes:
     return SlotLanes(tasks, main, canaries, retired)
 
 
-def _without_withdrawn(tasks: Sequence[Task]) -> Sequence[Task]:
+def without_withdrawn(tasks: Sequence[Task]) -> Sequence[Task]:
     """Leave out replacements that were removed in favor of an older task, and that the reaper has yet to delete."""
     if len(tasks) < 2 or all(task.desired_state is not TaskState.REMOVE for task in tasks):
         return tasks

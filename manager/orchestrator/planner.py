@@ -98,7 +98,32 @@ def _plan_used_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     is_alone = newest.desired_state is TaskState.RUNNING and [task for task in tasks if task.is_wanted] == [newest]
     if is_alone and find_departure(context, newest).urgency <= Urgency.IN_TURN:
         return SlotPlan()  # most slots are at rest, and need no records
+    if kept := _find_exited_kept_task(tasks):
+        return _plan_exit_of_kept_task(context, tasks, kept)
     return plan_slot(read_slot(context, tasks))
+
+
+def _find_exited_kept_task(tasks: Sequence[Task]) -> Task | None:
+    """Return the task that had kept the slot when its replacements were stopped, if it has just exited on its own.
+
+    The store's revisions tell the order of these events, since the clocks of the tasks' nodes may differ.
+    """
+    if not tasks[-1].desired_reason or any(task.is_wanted for task in tasks):
+        return None
+    last_changed = max(tasks, key=lambda task: task.version)
+    return last_changed if last_changed.desired_state <= TaskState.RUNNING else None
+
+
+def _plan_exit_of_kept_task(context: ServiceContext, tasks: Sequence[Task], kept: Task) -> SlotPlan:
+    """Apply the restart policy to `kept`, as if it were the slot's newest task.
+
+    If it gets no restart, the newer tasks are removed. The slot would otherwise still seem to need a replacement.
+    """
+    plan = plan_slot(read_slot(context, sorted(tasks, key=lambda task: task is kept)))
+    if not plan.starts_task:
+        reason = f"task {kept.id} kept the slot"
+        plan.actions += [StopTask(task.id, reason, TaskState.REMOVE) for task in tasks[tasks.index(kept) + 1 :]]
+    return plan
 
 
 def _plan_first_task(context: ServiceContext, slot: SlotId, tasks: Sequence[Task]) -> SlotPlan:

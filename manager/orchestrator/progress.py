@@ -9,7 +9,7 @@ from typing import Final, Protocol
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.canaries import CanarySlots
-from swarmpy.manager.orchestrator.lanes import split_slot
+from swarmpy.manager.orchestrator.lanes import split_slot, without_withdrawn
 from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import is_replaced, open_runs
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase, SlotUpdateStatus, slot_update_status
@@ -94,7 +94,7 @@ class UpdateProgressTracker:
         if context.stage.is_gated:
             plan.wake(self._canaries.put(context, slot_id, plan.preview(lanes.canaries)))
             return
-        status = slot_update_status(context, plan.preview(lanes.main))
+        status = slot_update_status(context, without_withdrawn(plan.preview(lanes.main)))
         if status is not None:
             context.symptoms.record(status.symptoms)
             plan.wake(status.due_at)
