@@ -8,10 +8,12 @@ message of each template is built once, and shared by all sessions (`TaskTemplat
 from __future__ import annotations
 
 from collections.abc import Container, Iterable, Iterator, Mapping
+from functools import lru_cache
 from itertools import islice
 from types import MappingProxyType
 from typing import Final, NamedTuple, cast
 
+from google.protobuf.message import Message
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
@@ -30,10 +32,12 @@ from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.image_volumes import gets_image_volumes
 from swarmpy.model import features
+from swarmpy.model.check_context import CheckContext
 from swarmpy.model.endpoints import PortHistory
+from swarmpy.model.health_policy import HealthPolicy
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.image_volumes import for_worker, is_image_volume
-from swarmpy.model.local_restart import local_restart_policy
+from swarmpy.model.local_restart import LocalRestartPolicy, local_restart_policy
 from swarmpy.model.network import to_network_row
 from swarmpy.model.run_once import may_run_once
 from swarmpy.model.service import ServiceVersion
@@ -253,11 +257,11 @@ class AssignmentTracker:
             assigned.first_start_s = _first_start_s(view, task)
         service = view.get(SERVICES, task.service_id)
         if service is not None and (restart := local_restart_policy(service, task)) is not None:
-            assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, to_proto(restart)))
+            assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, _shared_proto(restart)))
         if service is not None and task.occupies_node and (health := health_policy(view, service, task)) is not None:
-            assigned.health.CopyFrom(cast(pb.HealthPolicy, to_proto(health)))
+            assigned.health.CopyFrom(cast(pb.HealthPolicy, _shared_proto(health)))
         if service is not None and task.is_wanted and cluster_level(view) >= features.HEALTH_POLICIES:
-            assigned.check_context.CopyFrom(cast(pb.CheckContext, to_proto(check_context(service, task))))
+            assigned.check_context.CopyFrom(cast(pb.CheckContext, _shared_proto(check_context(service, task))))
         if version is not None and version.ports:
             slot_tasks = view.find(TASKS, "slot", task.slot_key)
             aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}
@@ -304,6 +308,12 @@ def port_history(
         return PortHistory()
     served = served_by_task(predecessor, aliases.get(predecessor.spec_version, {}))
     return PortHistory(served=tuple(served), unused=predecessor.closed_ports)
+
+
+@lru_cache(maxsize=256)
+def _shared_proto(policy: LocalRestartPolicy | HealthPolicy | CheckContext) -> Message:
+    """Return the message for a policy, which most tasks of a service share. The message must not be modified."""
+    return to_proto(policy)
 
 
 def _for_worker(view: StoreView, version: ServiceVersion) -> ServiceVersion:

@@ -159,7 +159,9 @@ class HeartbeatTracker:
         self._just_down = {node_id: until_s for node_id, until_s in self._just_down.items() if now_s <= until_s}
         if self.partitioned.isdisjoint(self._expected):
             self.partitioned.clear()
-        waiting = {node_id: row for node_id, row in self._expected.items() if now_s >= min(row.due_s, row.deadline_s)}
+        waiting = {
+            node_id: row for node_id, row in self._expected.items() if now_s >= row.due_s or now_s >= row.deadline_s
+        }
         if not waiting:
             return {}
         silent = {node_id for node_id, row in waiting.items() if row.has_missed(1, now_s)}

@@ -303,17 +303,18 @@ class WorkerSession:
         if self._acknowledged > self._ack_sent:
             self._ack_sent = self._acknowledged
             yield pb.ManagerMessage(status_ack=pb.StatusAck(sequence=self._ack_sent))
-        yield from self._log_settings_messages(view)  # first, since new tasks need the default log driver
+        cluster, node = find_cluster(view), view.get(NODES, self.node_id)
+        yield from self._log_settings_messages(cluster, node)  # first, since new tasks need the default log driver
         if not self._holds_tasks:
             for assignments in self._assignments.take_messages(view, endpoints.revision):
                 yield pb.ManagerMessage(assignments=assignments)
             self._wake_if_pending()  # any remaining assignments are built after these have been sent
-        yield from self._cluster_messages(view, managers)
-        yield from self._firewall_messages(view)
-        yield from self._key_messages(view)
-        yield from self._security_messages(view)
+        yield from self._cluster_messages(cluster, node, managers)
+        yield from self._firewall_messages(cluster, node)
+        yield from self._key_messages(view, cluster)
+        yield from self._security_messages(view, cluster, node)
         if self.wants_endpoints:
-            yield from self._endpoint_messages(view, endpoints)
+            yield from self._endpoint_messages(node, endpoints)
         if self._assignments.stopping:
             busy = tuple(sorted(t for t in self._assignments.stopping if watermark.is_busy(t)))
             state = (watermark.min_revision(endpoints.revision), busy)
@@ -336,13 +337,12 @@ class WorkerSession:
         for tunnel_id in tuple(self._unsent_tunnels):
             yield pb.ManagerMessage(tunnel_request=self._unsent_tunnels.pop(tunnel_id))
 
-    def _endpoint_messages(self, view: StoreView, endpoints: EndpointSet) -> Iterator[pb.ManagerMessage]:
+    def _endpoint_messages(self, node: Node | None, endpoints: EndpointSet) -> Iterator[pb.ManagerMessage]:
         """Yield changed endpoints.
 
         A node that has not joined the encrypted mesh gets only the list of its peers. If it had the endpoints, it would
         forward traffic in plaintext.
         """
-        node = view.get(NODES, self.node_id)
         if endpoints.has_mesh and (node is None or node.is_off_mesh):
             if (peers := endpoints.peers_only()) is not self._peers_sent:
                 self._peers_sent, self._endpoints_sent = peers, 0
@@ -356,37 +356,36 @@ class WorkerSession:
                 self._sampling_sent = endpoints.has_analysis
                 yield pb.ManagerMessage(version_sampling=pb.VersionSampling(enabled=self._sampling_sent))
 
-    def _cluster_messages(self, view: StoreView, managers: tuple[str, ...]) -> Iterator[pb.ManagerMessage]:
+    def _cluster_messages(
+        self, cluster: Cluster | None, node: Node | None, managers: tuple[str, ...]
+    ) -> Iterator[pb.ManagerMessage]:
         """Yield changes to the node's role and to the list of managers."""
-        node = view.get(NODES, self.node_id)
         if node is not None and role_and_member_id(node) != self._role_sent:
             self._role_sent = role_and_member_id(node)
             role, member_id = self._role_sent
             update = pb.NodeUpdate(role=cast(types_pb2.NodeRole.ValueType, int(role)), member_id=member_id)
-            update.next_member_id = cluster.next_raft_id if (cluster := find_cluster(view)) else 0
+            update.next_member_id = cluster.next_raft_id if cluster else 0
             yield pb.ManagerMessage(node=update)
         if managers != self._managers_sent:
             self._managers_sent = managers
             yield pb.ManagerMessage(managers=pb.ManagerList(managers=managers))
 
-    def _log_settings_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
+    def _log_settings_messages(self, cluster: Cluster | None, node: Node | None) -> Iterator[pb.ManagerMessage]:
         """Yield changed log settings, if the node supports them.
 
         Older nodes are not sent the log driver's credentials.
         """
-        cluster, node = find_cluster(view), view.get(NODES, self.node_id)
         if cluster is None or node is None or Capability.KEPT_LOGS not in node.description.capabilities:
             return
         if cluster.spec.logs != self._log_settings_sent:
             self._log_settings_sent = cluster.spec.logs
             yield pb.ManagerMessage(log_settings=cast(types_pb2.LogSettings, to_proto(cluster.spec.logs)))
 
-    def _firewall_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
+    def _firewall_messages(self, cluster: Cluster | None, node: Node | None) -> Iterator[pb.ManagerMessage]:
         """Yield the node's firewall settings if they have changed.
 
         The manager ports stay open from the moment a node is promoted until it has left the Raft group.
         """
-        cluster, node = find_cluster(view), view.get(NODES, self.node_id)
         if cluster is None or node is None or (spec := cluster.spec).firewall is None:
             return
         is_manager = node.spec.role is NodeRole.MANAGER or node.manager is not None
@@ -395,9 +394,9 @@ class WorkerSession:
             self._firewall_sent = settings
             yield pb.ManagerMessage(firewall=cast(types_pb2.FirewallSettings, to_proto(settings)))
 
-    def _key_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
+    def _key_messages(self, view: StoreView, cluster: Cluster | None) -> Iterator[pb.ManagerMessage]:
         """Yield changed network encryption keys, if the node is on an encrypted network."""
-        ring = cluster.network_keys if (cluster := find_cluster(view)) else ()
+        ring = cluster.network_keys if cluster else ()
         if ring == self._keys_sent:
             return
         if self._assignments.uses_encrypted_network(view) or has_container_on_encrypted_network(view, self.node_id):
@@ -405,9 +404,10 @@ class WorkerSession:
             keys = [cast(types_pb2.NetworkKey, to_proto(key)) for key in ring]
             yield pb.ManagerMessage(network_keys=pb.NetworkKeys(keys=keys))
 
-    def _security_messages(self, view: StoreView) -> Iterator[pb.ManagerMessage]:
+    def _security_messages(
+        self, view: StoreView, cluster: Cluster | None, node: Node | None
+    ) -> Iterator[pb.ManagerMessage]:
         """Yield changes to the issuing and trusted root certificates and, for a manager, to the unlock key."""
-        cluster, node = find_cluster(view), view.get(NODES, self.node_id)
         if cluster is None or node is None or cluster.feature_level < features.ROOT_ROTATION:
             return
         unlock_key = cluster.unlock_key if node.role is NodeRole.MANAGER else ""

@@ -228,13 +228,13 @@ class Orchestrator:
 
     def _schedule_judgment(self, context: ServiceContext) -> float:
         """Return when a service's slots may be judged again. Only a large service has to wait."""
-        verdict, tasks = context.service.current_verdict, context.tasks()
-        if len(tasks) <= _YIELD_EVERY or verdict is None or verdict.is_proven:
+        verdict, task_count = context.service.current_verdict, context.count_tasks()
+        if task_count <= _YIELD_EVERY or verdict is None or verdict.is_proven:
             return 0.0
-        service_id, pause_s = context.service.id, len(tasks) / _JUDGED_TASKS_PER_S
+        service_id, pause_s = context.service.id, task_count / _JUDGED_TASKS_PER_S
         if context.now >= self._judged_at.get(service_id, 0.0) + pause_s:
             # While tasks keep starting and none has stopped, a verdict is unlikely, and judging would slow them down.
-            states = Counter(task.state for task in tasks)
+            states = Counter(task.state for task in context.tasks())
             is_starting = min(states) < TaskState.RUNNING and not max(states).is_stopped
             if is_starting and states != self._task_states.get(service_id):
                 self._task_states[service_id], self._judged_at[service_id] = states, context.now

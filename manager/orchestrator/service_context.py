@@ -100,6 +100,10 @@ class ServiceContext:
     def tasks(self) -> Collection[Task]:
         return self._view().find(TASKS, "service_id", self.service.id)
 
+    def count_tasks(self) -> int:
+        """Return the number of the service's tasks. Unlike `tasks`, this takes constant time."""
+        return self._view().count(TASKS, "service_id", self.service.id)
+
     def _slot_tasks(self, slot_id: SlotId) -> Sequence[Task]:
         return tasks_in_slot(self._view(), self.service.id, slot_id)
 
@@ -334,7 +338,7 @@ class ServiceContext:
 
     @cached_property
     def _need_poll_interval_s(self) -> float:
-        return max(_NEED_POLL_INTERVAL_S, len(self.tasks()) / _POLLED_TASKS_PER_S)
+        return max(_NEED_POLL_INTERVAL_S, self.count_tasks() / _POLLED_TASKS_PER_S)
 
     def is_held_by_directory(self, task: Task) -> bool:
         """Return whether the successor of a task would wait for the node that has its local directory."""

@@ -104,15 +104,14 @@ class WorkQueue:
         awaited = service_id in self.updating or (
             service_id in self.waiting and task.slot_id in self.waiting[service_id]
         )
-        is_late_result = after is not None and after.state is TaskState.COMPLETE and bool(after.desired_reason)
-        needs_task = _vacates_slot(before, after) or task.may_need_successor
+        is_late_result = after is not None and bool(after.desired_reason) and after.state is TaskState.COMPLETE
+        has_left = _vacates_slot(before, after)
+        needs_task = has_left or task.may_need_successor
         if awaited or service_id in self.awaiting_members or needs_task or is_late_result:
             self.slots[service_id].add(task.slot_id)
         elif service_id in self.judging:
             self.slots.setdefault(service_id, set())
-        if after is not None and (
-            after.half_initialized or (_vacates_slot(before, after) and not after.desired_reason)
-        ):
+        if after is not None and (after.half_initialized or (has_left and not after.desired_reason)):
             self.suspects.add(service_id)
             self.slots.setdefault(service_id, set())
 
@@ -156,8 +155,8 @@ def _vacates_slot(before: Task | None, after: Task | None) -> bool:
     return (
         before is not None
         and after is not None
-        and before.is_wanted
         and not after.is_wanted
+        and before.is_wanted
         and after.desired_state is not TaskState.REMOVE
     )
 

@@ -78,13 +78,16 @@ MAX_CONSECUTIVE_BATCHES: Final = 10
 """How many batches of one service version's tasks are placed before other versions get their turn."""
 RANKING_TTL_S: Final = 5.0
 """How long a cached node ranking may be reused. It must expire, because a node's penalty for failed tasks does."""
+# Python 3.11 is slow to read a member from its enum class.
+_PENDING: Final = TaskState.PENDING
+_RUNNING: Final = TaskState.RUNNING
 
 Item = TypeVar("Item")
 
 
 def is_waiting(task: Task) -> bool:
     """Return whether the task is waiting to be assigned a node."""
-    return task.state is TaskState.PENDING and task.desired_state <= TaskState.RUNNING
+    return task.state is _PENDING and task.desired_state <= _RUNNING
 
 
 class _CachedNodeRanking(NamedTuple):

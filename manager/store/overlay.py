@@ -59,7 +59,7 @@ class PendingWritesView:
         layer = self._layers.get(table)
         if layer is not None and row_id in layer.shadow:
             return layer.rows.get(row_id)
-        return self._state.rows(table).get(row_id)
+        return self._state.tables[table].get(row_id)
 
     def all(self, table: Table[T]) -> Collection[T]:
         base = self._state.rows(table).all()

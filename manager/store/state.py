@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import sys
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import repeat
 from operator import attrgetter
 from typing import Any, Final
@@ -110,7 +110,7 @@ class StoreState:
         digest: the parent digest that the next entry must carry.
     """
 
-    __slots__ = ("_sharing", "_tables", "digest", "index", "requests", "revision")
+    __slots__ = ("_sharing", "digest", "index", "requests", "revision", "tables")
 
     def __init__(self) -> None:
         self.revision = 0
@@ -118,10 +118,10 @@ class StoreState:
         self.digest = GENESIS
         self.requests = RequestResultCache()
         self._sharing = {table: FieldInterner(table) for table in TABLES}
-        self._tables: dict[Table[Any], TableRows[Any]] = {table: TableRows(table) for table in TABLES}
+        self.tables: Mapping[Table[Any], TableRows[Any]] = {table: TableRows(table) for table in TABLES}
 
     def rows(self, table: Table[T]) -> TableRows[T]:
-        return self._tables[table]
+        return self.tables[table]
 
     def interner(self, table: Table[Any]) -> FieldInterner:
         return self._sharing[table]
@@ -162,7 +162,7 @@ class StoreState:
         return commits
 
     def _apply_run(self, run: codec.TableChangeBatch) -> Iterable[RowChange[Any]]:
-        table, rows = run.table, self._tables[run.table]
+        table, rows = run.table, self.tables[run.table]
         if run.deleted:
             return [RowChange(table, rows.remove(row_id), None) for row_id in run.deleted]
         self._sharing[table].intern(run.rows)

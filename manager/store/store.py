@@ -82,6 +82,7 @@ class Store:
         """
         self._proposer = proposer
         self._state = StoreState()
+        self._view = AppliedStateView(self._state)
         self._overlay = PendingWritesView(self._state)
         self._limits = limits or StoreLimits()
         self._queue = TransactionQueue(self._limits)
@@ -102,7 +103,7 @@ class Store:
 
     def view(self) -> StoreView:
         """Return a read-only view of the applied state, valid until the next await."""
-        return AppliedStateView(self._state)
+        return self._view
 
     def watch(self, *tables: Table[Any], since: int | None = None, select: CommitSelector | None = None) -> Watch:
         """Watch the commits that touch `tables` (none given: all) after revision `since` (None: from now on).
@@ -235,7 +236,7 @@ class Store:
                 await asyncio.sleep(0)
         state = reader.finish()
         self._discard(SwarmError(Code.UNAVAILABLE, "this manager was behind and restored a snapshot: try again"))
-        self._state = state
+        self._state, self._view = state, AppliedStateView(state)
         self._overlay.reset(state)
         self._history.restart(state.revision)
 

@@ -36,29 +36,29 @@ class StoreView(Protocol):
 class AppliedStateView:
     """A View of the applied state."""
 
-    __slots__ = ("_state",)
+    __slots__ = ("_state", "_tables")
 
     def __init__(self, state: StoreState) -> None:
-        self._state = state
+        self._state, self._tables = state, state.tables
 
     @property
     def revision(self) -> int:
         return self._state.revision
 
     def get(self, table: Table[T], row_id: str) -> T | None:
-        return self._state.rows(table).get(row_id)
+        return self._tables[table].get(row_id)
 
     def all(self, table: Table[T]) -> Collection[T]:
-        return self._state.rows(table).all()
+        return self._tables[table].all()
 
     def find(self, table: Table[T], index: str, key: str) -> Collection[T]:
-        return self._state.rows(table).find(index, key)
+        return self._tables[table].find(index, key)
 
     def count(self, table: Table[T], index: str, key: str) -> int:
-        return self._state.rows(table).count(index, key)
+        return self._tables[table].count(index, key)
 
     def after(self, table: Table[T], row_id: str, limit: int) -> list[T]:
-        return self._state.rows(table).after(row_id, limit)
+        return self._tables[table].after(row_id, limit)
 
 
 def find_cluster(view: StoreView) -> Cluster | None:

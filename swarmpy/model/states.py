@@ -28,7 +28,10 @@ class TaskState(enum.IntEnum):
     @property
     def is_stopped(self) -> bool:
         """Whether the task has stopped for good."""
-        return self > TaskState.RUNNING
+        return self > _RUNNING
+
+
+_RUNNING: Final = TaskState.RUNNING  # Python 3.11 is slow to read a member from its enum class
 
 
 class NodeState(enum.IntEnum):
@@ -72,12 +75,15 @@ class ModeKind(enum.IntEnum):
     @property
     def is_job(self) -> bool:
         """Whether tasks run to completion and are not restarted after they succeed."""
-        return self in (ModeKind.REPLICATED_JOB, ModeKind.GLOBAL_JOB)
+        return self in _JOB_MODES
 
     @property
     def is_global(self) -> bool:
         """Whether the mode runs one task on each eligible node."""
         return self in (ModeKind.GLOBAL, ModeKind.GLOBAL_JOB)
+
+
+_JOB_MODES: Final = (ModeKind.REPLICATED_JOB, ModeKind.GLOBAL_JOB)
 
 
 class RunState(enum.IntEnum):

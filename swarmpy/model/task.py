@@ -17,6 +17,11 @@ from swarmpy.reasons import Reason
 MAX_STATUS_TEXT_LENGTH: Final = 2000
 """The maximum length of each status text, in characters."""
 
+# The leader reads a task's properties dozens of times during its start. Python 3.11 takes longer to read a member from
+# its enum class than to run the rest of such a property.
+_ASSIGNED: Final = TaskState.ASSIGNED
+_RUNNING: Final = TaskState.RUNNING
+
 _ROW_BYTES: Final = 500
 _MAX_PORTS_SHOWN: Final = 5
 _OTHER_LISTENERS: Final = (Reason.LISTENS_ELSEWHERE, Reason.AWAITS_EXPOSED_PORT)
@@ -336,12 +341,12 @@ class Task(Model, frozen=True):
     @property
     def is_wanted(self) -> bool:
         """Whether the task is desired to run (or to wait for its start) and has not stopped."""
-        return self.desired_state <= TaskState.RUNNING and self.state <= TaskState.RUNNING
+        return self.desired_state <= _RUNNING and self.state <= _RUNNING
 
     @property
     def is_settled(self) -> bool:
         """Whether the task exited by itself and the orchestrator has already decided whether to replace it."""
-        return self.desired_state > TaskState.RUNNING and not self.desired_reason
+        return self.desired_state > _RUNNING and not self.desired_reason
 
     @property
     def was_rejected_transiently(self) -> bool:
@@ -363,12 +368,12 @@ class Task(Model, frozen=True):
     @property
     def awaits_program(self) -> bool:
         """Whether a missing or broken program on a node blocks the task, and the task has not been replaced yet."""
-        return self.has_program_fault and self.desired_state <= TaskState.RUNNING
+        return self.has_program_fault and self.desired_state <= _RUNNING
 
     @property
     def is_endpoint(self) -> bool:
         """Whether the task may receive connections."""
-        return self.ready and self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
+        return self.ready and self.desired_state == _RUNNING and self.state == _RUNNING
 
     @property
     def is_unhealthy(self) -> bool:
@@ -399,7 +404,7 @@ class Task(Model, frozen=True):
     @property
     def is_discoverable(self) -> bool:
         """Whether DNS names resolve to the task: it is ready, waits only for its ports, or is a last resort."""
-        running = self.desired_state == TaskState.RUNNING and self.state == TaskState.RUNNING
+        running = self.desired_state == _RUNNING and self.state == _RUNNING
         return running and (self.ready or bool(self.closed_ports) or self.is_last_resort)
 
     @property
@@ -473,4 +478,4 @@ class Task(Model, frozen=True):
     @property
     def occupies_node(self) -> bool:
         """Whether the task holds its node's resources: assigned and not yet known to have stopped."""
-        return bool(self.node_id) and TaskState.ASSIGNED <= self.state <= TaskState.RUNNING
+        return bool(self.node_id) and _ASSIGNED <= self.state <= _RUNNING

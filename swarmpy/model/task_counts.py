@@ -35,11 +35,12 @@ def count_tasks(
     running = ready = 0
     pinned: set[str] = set()
     completed: set[SlotId] = set()
+    iteration, running_state = service.iteration, TaskState.RUNNING
     for task in tasks:
-        if task.iteration != service.iteration:
+        if task.iteration != iteration:
             continue
         # Enum members are singletons, and comparing by identity is twice as fast as by value.
-        if task.desired_state is TaskState.RUNNING and task.state is TaskState.RUNNING:
+        if task.desired_state is running_state and task.state is running_state:
             node = get_node(task.node_id)
             if node is None or not node.is_down:  # tasks on a down node keep a stale RUNNING state
                 running += 1
