@@ -245,5 +245,5 @@ def retry_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
         reason = f"not ready within {format_deadline(context.service)}"
         plan.stop(head, ": ".join(filter(None, (reason, head.readiness_problem))))
         successor = replace(plan_replacement(context, head), restarts=head.restarts + 1)
-        plan.start(successor, is_held=any(map(context.is_stop_first, older)))
+        plan.start(successor, awaits_predecessor=any(map(context.is_stop_first, older)))
     return plan
