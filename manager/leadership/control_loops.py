@@ -18,6 +18,7 @@ from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
+from swarmpy.manager.raft.log.errors import LogFailedError
 from swarmpy.manager.raft.types import LeadershipStatus
 
 log = structlog.get_logger()
@@ -213,12 +214,13 @@ def _log_failure(name: str, error: Exception) -> None:
 
 
 def _is_write_failure(error: BaseException) -> bool:
-    """Return whether the error is a write that failed because leadership was lost or the disk is full."""
+    """Return whether the error is a write that failed because leadership was lost, or the disk is full or faulty."""
     if not isinstance(error, SwarmError):
         return False
     # An oversized transaction has the same code but is not retryable: that is a bug in the loop.
     is_full = error.code is Code.RESOURCE_EXHAUSTED and error.retryable
-    return is_full or _is_leadership_error(error)
+    has_disk_failed = isinstance(error, LogFailedError) or isinstance(error.__cause__, LogFailedError)
+    return is_full or has_disk_failed or _is_leadership_error(error)
 
 
 def _is_leadership_error(error: BaseException) -> bool:

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import pytest
 from structlog.testing import capture_logs
@@ -11,6 +13,7 @@ from structlog.testing import capture_logs
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.leadership.control_loops import ControlLoopSupervisor
 from swarmpy.manager.leadership.loop_failure import RETRY_DELAY_S, LoopFailureHandler
+from swarmpy.manager.raft.log.errors import LogFailedError
 from swarmpy.manager.raft.types import (
     ConfState,
     LeadershipStatus,
@@ -233,3 +236,15 @@ async def test_writes_lost_with_leadership_are_not_logged_as_errors(told_first: 
             assert not running.done()
             running.cancel()
     assert [entry for entry in said if "exc_info" in entry or entry["log_level"] == "error"] == []
+
+
+async def test_a_write_to_a_failed_disk_is_logged_without_a_traceback() -> None:
+    async def write() -> None:
+        failure = LogFailedError(Path("wal"), "writing", OSError(errno.EROFS, "Read-only file system"))
+        raise SwarmError(failure.code, failure.message) from failure  # as the store passes it to each caller
+
+    leading = leader([], write)
+    leading.set_leadership(leads(True, 1))
+    with capture_logs() as entries, pytest.raises(ExceptionGroup):
+        await leading.run()
+    assert not [entry for entry in entries if "exc_info" in entry]
