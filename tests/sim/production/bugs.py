@@ -335,7 +335,7 @@ BUGS = {
         seed=10_007,
     ),
     "a silent node's task is stopped without a replacement": Bug(
-        (Patch(outlook, "_takes_over_from_lost", always(True)),),
+        (Patch(outlook, "_takes_over", always(True)),),
         needed={"cut_worker"},
         symptom="rule 22: .* was stopped without a replacement",
         seed=10_000,
