@@ -7,7 +7,7 @@ import hashlib
 import os
 import signal
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -81,8 +81,8 @@ class ExecProber:
     The number of concurrent starts is limited, because starting a command is the expensive step. The number of running
     commands is not limited, so a hung check does not delay the checks of other containers.
 
-    Checks are most of a busy node's work. Only a check's first run reads the container's spec and creates FIFOs, which
-    stay until the task's directory is removed. Later runs need neither the disk nor a thread.
+    Checks are most of a busy node's work. Only a check's first run reads the container's spec and creates FIFOs. As
+    long as the command exits by itself, later runs need neither the disk nor a thread.
     """
 
     def __init__(
@@ -135,7 +135,8 @@ class ExecProber:
         stdout, stderr = files.fifo_paths(exec_id)
         if not (stdout.is_fifo() and stderr.is_fifo()):
             await self._writer.run(stdout, partial(files.create_fifos, exec_id))
-        with closing(_OutputCollector(stdout, stderr)) as output:
+        output, has_exited = _OutputCollector(stdout, stderr), False
+        try:
             output.listen()
             try:
                 result = await self._execute(task_id, exec_id, process, check, output)
@@ -144,13 +145,18 @@ class ExecProber:
                 await self._wait_for_containerd()
                 await self._clean_up(task_id, exec_id)
                 raise
+            has_exited = result.code not in (None, TIMED_OUT)
             text_before_kill = output.text()  # a script that is being killed prints errors of its own
             # Deleting the exec process makes the shim flush the remaining output. If this probe is cancelled first, the
             # exec process is deleted when the container exits, or by the next probe with this ID.
-            await self._clean_up(task_id, exec_id, has_exited=result.code not in (None, TIMED_OUT))
+            await self._clean_up(task_id, exec_id, has_exited=has_exited)
             if result.code == TIMED_OUT:
                 return timeout_result(check, text_before_kill)
             return replace(result, output=output.text() or result.output)
+        finally:
+            output.close()
+            if not has_exited:  # a shim that is still starting the command would wait for a reader
+                await self._writer.write_async(stdout, partial(files.remove_fifos, exec_id))
 
     async def _execute(
         self, task_id: str, exec_id: str, process: dict[str, Any], check: HealthCheckConfig, output: _OutputCollector

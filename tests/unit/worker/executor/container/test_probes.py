@@ -259,6 +259,22 @@ async def test_later_runs_of_a_check_leave_the_disk_alone_and_have_only_their_ow
     assert tasks.environments == [[], [], ["A=1"]]
 
 
+async def test_a_check_that_is_cancelled_while_it_starts_leaves_no_fifo_without_a_reader(tmp_path: Path) -> None:
+    """The shim would wait for a reader, and so never stop the container."""
+    is_starting = asyncio.Event()
+
+    class SlowStart(BusyTasks):
+        async def start(self, _task: str, exec_id: str) -> int:
+            is_starting.set()
+            return await asyncio.Future()
+
+    check = asyncio.create_task(probed(tmp_path, SlowStart(0)))
+    await is_starting.wait()
+    check.cancel()
+    await asyncio.wait([check])
+    assert ContainerFiles(tmp_path).exec_ids() == []
+
+
 class FrozenContainerd(BusyTasks):
     """containerd responds to nothing until the third ping."""
 
