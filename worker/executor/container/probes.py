@@ -7,7 +7,7 @@ import hashlib
 import os
 import signal
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -154,9 +154,9 @@ class ExecProber:
                 return timeout_result(check, text_before_kill)
             return replace(result, output=output.text() or result.output)
         finally:
-            output.close()
-            if not has_exited:  # a shim that is still starting the command would wait for a reader
-                await self._writer.write_async(stdout, partial(files.remove_fifos, exec_id))
+            with closing(output):
+                if not has_exited:  # a shim that is still starting the command would wait for a reader
+                    await self._writer.write_async(stdout, partial(files.remove_fifos, exec_id))
 
     async def _execute(
         self, task_id: str, exec_id: str, process: dict[str, Any], check: HealthCheckConfig, output: _OutputCollector
