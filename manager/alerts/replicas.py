@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
+from swarmpy.model.restart import time_since_start_allowed_s
 from swarmpy.model.rollout_progress import is_withheld
 from swarmpy.model.service import Service
 from swarmpy.model.states import RestartCondition, TaskState
@@ -141,5 +142,4 @@ def _was_evicted(service: Service, task: Task) -> bool:
 
 
 def _is_in_crash_loop(task: Task, now: float) -> bool:
-    # Use only timestamps set by the managers, since the worker's clock may differ.
-    return task.restarts >= CRASH_LOOP_RESTARTS and now - max(task.created_at, task.hold_until) < STABLE_AFTER_S
+    return task.restarts >= CRASH_LOOP_RESTARTS and time_since_start_allowed_s(task, now) < STABLE_AFTER_S

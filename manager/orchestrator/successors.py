@@ -10,7 +10,14 @@ import msgspec
 from swarmpy.manager.orchestrator.actions import StartTask
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.model.hook import is_hook_job
-from swarmpy.model.restart import BACKOFF_RESET_S, RestartDecision, exited_on_its_own, plan_restart, restart_delay_end
+from swarmpy.model.restart import (
+    BACKOFF_RESET_S,
+    RestartDecision,
+    exited_on_its_own,
+    plan_restart,
+    restart_delay_end,
+    time_since_start_allowed_s,
+)
 from swarmpy.model.retries import is_retried
 from swarmpy.model.second_tries import has_failed_smoke_test
 from swarmpy.model.states import HealthAction, RestartCondition, TaskState
@@ -67,7 +74,7 @@ def plan_replacement(context: ServiceContext, newest: Task) -> StartTask:
     is_same = context.replacement_version(newest) == newest.spec_version
     hold_until = restart_delay_end(newest, context.service.spec.restart, context.now) if is_same else 0.0
     has_failed = has_failed_smoke_test(newest)
-    is_stable = newest.ready and context.now - max(newest.created_at, newest.hold_until) >= BACKOFF_RESET_S
+    is_stable = newest.ready and time_since_start_allowed_s(newest, context.now) >= BACKOFF_RESET_S
     restarts = 0 if is_stable and not has_failed else newest.restarts + has_failed
     return _follow(context, newest, RestartDecision(hold_until, restarts, newest.attempts, newest.attempts_since))
 

@@ -57,13 +57,18 @@ def ready_duration_s(task: Task) -> float:
     return max(0.0, task.status_at - task.ready_since) if task.ready_since else 0.0
 
 
+def time_since_start_allowed_s(task: Task, now: float) -> float:
+    """Return how long ago a task was allowed to start. This uses only the managers' clock, not the worker's."""
+    return now - max(task.created_at, task.hold_until)
+
+
 def uptime_s(task: Task, now: float) -> float:
     """Return how long a just-stopped task was ready or, if unknown, how long since it was allowed to start, in seconds.
 
     The fallback may include scheduling and preparation: a task that takes a minute to fail needs no backoff. Each value
     uses a single clock, the worker's or the managers', because the two may be hours apart.
     """
-    return ready_duration_s(task) or now - max(task.created_at, task.hold_until)
+    return ready_duration_s(task) or time_since_start_allowed_s(task, now)
 
 
 def should_restart(state: TaskState, condition: RestartCondition) -> bool:
