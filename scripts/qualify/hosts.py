@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 
 from scripts.cluster import Node
@@ -26,6 +27,8 @@ class InstalledHosts(Hosts):
 
     def new_node(self, *, name: str = "") -> Node:
         node = super().new_node(name=name)
+        if self._top(node).exists():  # an extra host takes the name of one that was destroyed
+            shutil.rmtree(self._top(node))
         install_release(self.archive, self._top(node))
         node.wrap += ("env", "--unset=PYTHONPATH", *run_instead(self.programs(node) / "swarmpyd"))
         node.environ["NOTIFY_SOCKET"] = str(self.root / "notify")  # a node upgrades itself only under a service manager
