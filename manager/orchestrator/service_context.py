@@ -404,7 +404,8 @@ class ServiceContext:
         """The only slot whose unhealthy task may get a successor now; None if any may."""
         replicas = (task for task in self.tasks() if self._holds_slot(task) and self._is_replica(task))
         can_try = (task for task in replicas if not task.pinned_to or self._takes_tasks(task.pinned_to))
-        return find_trial_slot((task for task in can_try if not self.is_on_down_node(task)), self.now)
+        reachable = (task for task in can_try if not self.is_on_down_node(task))
+        return find_trial_slot(reachable, self._slot_tasks, self.now)
 
     def _takes_tasks(self, node_id: str) -> bool:
         return (node := self.node(node_id)) is not None and node.takes_tasks

@@ -20,7 +20,7 @@ does PLACE.VERSION WHAT               script: serve fail complete reject never-r
 end PLACE[.VERSION] STATE             the running task of a slot, or of a node, ends by itself
 report NODE STATE                     the running task on a node has ended by itself, even if it was asked to stop since
 restarted SLOT VERSION TIMES          its node reports that it has restarted the task in place after early crashes
-health SLOT failing|ok                the health check of the slot's oldest running task fails, or passes again
+health PLACE failing|ok               the health check of the slot's oldest running task fails, or passes again
 wait SECONDS                          time passes
 lead                                  another leader takes over
 tasks                                 what there is
@@ -251,7 +251,8 @@ class Story:
         self.planning.tables.update(TASKS, record_status(task, status, now))
 
     def do_health(self, slot: str, result: str) -> None:
-        task = next(task for task in self.planning.slots()[SlotId(int(slot))] if task.is_wanted)
+        slot_id = SlotId(int(slot)) if slot.isdecimal() else SlotId(node_id=slot)
+        task = next(task for task in self.planning.slots()[slot_id] if task.is_wanted)
         status = TaskStatus(TaskState.RUNNING, task.status_at)
         if result == "failing":
             failure = {"health_action": HealthAction.REPLACE, "not_ready_reason": "unhealthy: timed out"}
