@@ -94,11 +94,12 @@ class UpdateProgressTracker:
         if context.stage.is_gated:
             plan.wake(self._canaries.put(context, slot_id, plan.preview(lanes.canaries)))
             return
-        status = slot_update_status(context, without_withdrawn(plan.preview(lanes.main)))
+        remaining = plan.preview(lanes.main)
+        status = slot_update_status(context, without_withdrawn(remaining))
         if status is not None:
             context.symptoms.record(status.symptoms)
             plan.wake(status.due_at)
-        if plan.starts_task and (context.monitors_new_slots if status is None else _is_unproven(status, lanes.main)):
+        if plan.starts_task and (context.monitors_new_slots if status is None else _is_unproven(status, remaining)):
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(slot_id, status, context.now)
 
@@ -161,7 +162,10 @@ class UpdateProgressTracker:
 
 
 def _is_unproven(status: SlotUpdateStatus, tasks: Sequence[Task]) -> bool:
-    """Return whether the slot's next task will count as a test of the update's new version."""
+    """Return whether the slot's next task will count as a test of the update's new version.
+
+    `tasks` must reflect the plan's stops, or a slot whose only task makes way for a second try would count as done.
+    """
     if status.phase is SlotUpdatePhase.DONE:
         return not any(task.is_wanted for task in tasks)
     return status.phase in (SlotUpdatePhase.IDLE, SlotUpdatePhase.OUTDATED)
