@@ -389,6 +389,9 @@ def for_failed_update(service: Service, failed: Task | None, replaced: HistoryEn
         fix = f"{fix}, or run `swarmpy service rollback {name}`"
     elif status.state is UpdateState.ROLLBACK_COMPLETED:
         fix = f"{fix}, or accept the current one with `swarmpy service restart {name}`"
+    elif status.state is UpdateState.ROLLBACK_PAUSED:  # the version has worked before
+        resume = remedies.control_update(name, RolloutAction.RESUME)
+        return IssueAdvice(cause, f"{fix}, or if the cause was outside the service, run {resume.quoted}", (resume,))
     return IssueAdvice(cause, fix)
 
 

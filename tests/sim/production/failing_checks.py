@@ -13,7 +13,7 @@ from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model.issues import Severity
 from swarmpy.model.rollout_progress import is_rolling_out
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import Availability, Defaults
+from swarmpy.model.states import Availability, Defaults, UpdateState
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import health_services as services
 from tests.sim.production.actor import Actor, operation
@@ -52,6 +52,11 @@ class FailingChecks(Actor):
         for name in self.cluster.workers:
             await self._set_availability(name, Availability.ACTIVE)
         await self._wait_until(lambda: not self._unconverged(), RECOVERY_S)
+        for name in self._unconverged():
+            # A rollback fails too while the checks do. Its replicas must return by themselves, but its pause stays.
+            if self.cluster.service(name).update_status.state is UpdateState.ROLLBACK_PAUSED and self._is_ready(name):
+                await self._apply_remedy(name)
+                await self._wait_until(lambda name=name: self._has_converged(name), RECOVERY_S)
         assert not self._unconverged(), f"rule 74: {self._unconverged()} did not return: {await self.cluster.issues()}"
         await self._pass(self.rng.choice([0, 0, 70]))
         self._observer.changed.clear()
@@ -217,11 +222,14 @@ class FailingChecks(Actor):
         return [name for name in self._specs_by_name if not self._has_converged(name)]
 
     def _has_converged(self, name: str) -> bool:
+        service = self.cluster.service(name)
+        is_judged = service.current_verdict is not None and service.current_verdict.is_proven
+        return self._is_ready(name) and is_judged and not is_rolling_out(service)
+
+    def _is_ready(self, name: str) -> bool:
         service, live = self.cluster.service(name), self._observer.live(name)
         replicas = len(self.cluster.workers) if service.spec.mode.kind.is_global else service.desired_replicas
-        is_judged = service.current_verdict is not None and service.current_verdict.is_proven
-        is_ready = len(live) == len(self._traffic(name)) == replicas and all(task.status.ready for task in live)
-        return is_ready and is_judged and not is_rolling_out(service)
+        return len(live) == len(self._traffic(name)) == replicas and all(task.status.ready for task in live)
 
     async def _pass(self, seconds: float) -> None:
         await self._wait_until(lambda: False, seconds)
