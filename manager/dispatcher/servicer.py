@@ -35,7 +35,7 @@ from swarmpy.model import features
 from swarmpy.model.clones import former_boots
 from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
-from swarmpy.model.states import NodeState
+from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import TaskStatus, sanitize_text
 from swarmpy.rpc.convert import from_proto
 from swarmpy.security.names import CertificateSubject
@@ -210,6 +210,8 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         try:
             self._record_applied(session, hello)
             reports = _parse_reports(hello.reports)
+            running = {report.task_id for report in reports if report.status.state is TaskState.RUNNING}
+            self._dispatcher.claims.set_running_tasks(name.node_id, running)
             if row is not None and row.is_down:
                 # Store the reports first. As soon as the node is up, the stored statuses decide which tasks are
                 # replaced.

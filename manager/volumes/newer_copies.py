@@ -5,7 +5,6 @@ The times of two copies cannot decide this. A restored manager may already have 
 
 from __future__ import annotations
 
-import math
 from collections import defaultdict
 from collections.abc import Collection, Iterator
 from typing import Final
@@ -17,7 +16,7 @@ from swarmpy.manager.volumes.location import claims_by, has_one_slot
 from swarmpy.manager.volumes.reports import is_found_outdated
 from swarmpy.manager.volumes.users import current_claims, next_task
 from swarmpy.model.state_history import NewerState
-from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id
+from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 
 _SAME_USE_S: Final = 0.001
@@ -68,22 +67,11 @@ def left_behind_claims(view: StoreView, state: NewerState, report: VolumeReport,
     The replica may have written to its older copy for days since then. So it keeps that, and the other is reported.
     """
     for claim in _rival_claims(view, state):
-        copy, key = report.copies.get(claim.source), claim_id(claim.service, claim.slot, state.id, claim.source)
-        stored = view.get(VOLUME_CLAIMS, key)
+        left = claim.left_on(state.id, state.name, report.copies.get(claim.source), now)
+        stored = view.get(VOLUME_CLAIMS, left.id)
         is_reported = claim.is_missing or (stored is not None and stored.is_left_behind)
-        if is_reported or (copy is not None and is_found_outdated(view, claim, copy)):
-            continue
-        yield VolumeClaim(
-            key,
-            *claim.owner,
-            claim.source,
-            state.id,
-            state.name,
-            used_at=math.nextafter(claim.used_at, -math.inf),
-            left_at=now,
-            copy=copy,
-            is_local=claim.is_local,
-        )
+        if not is_reported and (left.copy is None or not is_found_outdated(view, claim, left.copy)):
+            yield left
 
 
 def _rival_claims(view: StoreView, state: NewerState) -> Iterator[VolumeClaim]:

@@ -6,7 +6,7 @@ A claim is deleted when a user has removed its volume.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 from functools import partial
 from typing import Final
 
@@ -55,6 +55,7 @@ class VolumeClaimRecorder:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._volumes: dict[str, VolumeReport] = {}
+        self._running_tasks: dict[str, Set[str]] = {}
         self._dependent_nodes: set[str] = set()  # the nodes whose claims depend on other nodes' reports
         self._tasks: set[str] = set()
         self._nodes: set[str] = set()
@@ -64,6 +65,7 @@ class VolumeClaimRecorder:
         """Set the local volumes of a node; None if they are unknown."""
         if report is None:
             self._volumes.pop(node_id, None)
+            self._running_tasks.pop(node_id, None)
             return
         before, self._volumes[node_id] = self._volumes.get(node_id), report
         if report.copies.keys() - (before.copies.keys() if before else ()):
@@ -74,6 +76,10 @@ class VolumeClaimRecorder:
             self._tasks.update(task.id for task in running if task.is_wanted and _has_local_mounts(view, task))
         self._nodes.update((node_id, *self._dependent_nodes))
         self._has_work.set()
+
+    def set_running_tasks(self, node_id: str, task_ids: Set[str]) -> None:
+        """Set the tasks that a node runs as it connects. In a restored swarm, the stored statuses may be outdated."""
+        self._running_tasks[node_id] = task_ids
 
     def reported_copy(self, node_id: str, name: str, transfer_id: str = "") -> VolumeCopy | None:
         """Return a volume from its node's latest report. With `transfer_id`, only if that transfer has filled it."""
@@ -98,6 +104,7 @@ class VolumeClaimRecorder:
                 group.create_task(self._write())
         finally:
             self._volumes.clear()
+            self._running_tasks.clear()
 
     async def _watch_store(self) -> None:
         await keep_watching(
@@ -200,7 +207,10 @@ class VolumeClaimRecorder:
         view = self._store.view()
         claims = claims_by(view, "node_id", node_id)
         outdated = [claim for claim in claims if self._with_volume_state(claim) != claim]
-        await self._store.update_each(outdated, partial(transitions.apply_reports, self._volumes))
+        running = self._running_tasks.get(node_id, ())
+        await self._store.update_each(
+            outdated, partial(transitions.apply_reports, self._volumes, running_tasks=running)
+        )
         view = self._store.view()
         claims = claims_by(view, "node_id", node_id)
         await self._store.update_each(

@@ -70,15 +70,23 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
         is_intact = found is not None and found.continues(known)
         if not is_intact and known.removal_key(claim.source) not in report.removed:
             return replace(claim, is_missing=True, other_copy=_other_copy(view, claim, known, reports))
-        if found is not None and is_intact and _is_from_snapshot(view, claim):
-            other = _other_copy(view, claim, found, reports)
-            if other is not None and other.is_newer:
-                # Record that newer data exists, so that this copy stays outdated even if the newer copy is lost too.
-                later = replace(known, used_at=found.used_at + 1)  # later than a running task can make it
-                return replace(claim, copy=later, is_missing=True, other_copy=other)
+        if found is not None and (other := later_copy(view, claim, reports)) is not None:
+            # Record that newer data exists, so that this copy stays outdated even if the newer copy is lost too.
+            later = replace(known, used_at=found.used_at + 1)  # later than a running task can make it
+            return replace(claim, copy=later, is_missing=True, other_copy=other)
     can_store = report.has_identities and cluster_level(view) >= features.VOLUME_COPIES
     copy = replace(found, is_empty=False) if found and can_store else None  # emptiness changes too often to store
     return replace(claim, is_void=found is None, copy=copy, is_missing=False, other_copy=None)
+
+
+def later_copy(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> OtherCopy | None:
+    """Return the copy that has overtaken a claim's intact data since the snapshot that the swarm was restored from."""
+    report = reports.get(claim.node_id)
+    found = report.copies.get(claim.source) if report is not None and report.has_identities else None
+    if found is None or claim.copy is None or not found.continues(claim.copy) or not _is_from_snapshot(view, claim):
+        return None
+    other = _other_copy(view, claim, found, reports)
+    return other if other is not None and other.is_newer else None
 
 
 def rejoined_host(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> Node | None:

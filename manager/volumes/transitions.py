@@ -6,17 +6,17 @@ A claim that is passed in may only be implied by a task, and not be stored yet. 
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Mapping
 
 from msgspec.structs import replace
 
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.tables import BACKUPS, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster
 from swarmpy.manager.volumes.hostnames import can_store_hostnames, claimed_hostname
 from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned, locate
-from swarmpy.manager.volumes.reports import with_reports
+from swarmpy.manager.volumes.reports import later_copy, with_reports
 from swarmpy.manager.volumes.users import VolumeUser, claim_users, claims_on, current_claims, volume_users
 from swarmpy.model import features
 from swarmpy.model.adoption import Adoption
@@ -50,9 +50,29 @@ def record_image(tx: Transaction, claim: VolumeClaim) -> None:
         _put(tx, replace(stored, image=claim.image))
 
 
-def apply_reports(reports: Mapping[str, VolumeReport], tx: Transaction, claim: VolumeClaim) -> None:
+def apply_reports(
+    reports: Mapping[str, VolumeReport], tx: Transaction, claim: VolumeClaim, *, running_tasks: Container[str] = ()
+) -> None:
+    """Update a claim from the nodes' reports. `running_tasks` are the ids of those that ran when its node connected."""
     if (stored := tx.get(VOLUME_CLAIMS, claim.id)) is not None:
+        if stored.task_id in running_tasks and stored.has_data and cluster_level(tx) >= features.STATE_HISTORY:
+            stored = _keep_running_copy(tx, stored, reports)
         _put(tx, with_reports(tx, stored, reports))
+
+
+def _keep_running_copy(tx: Transaction, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> VolumeClaim:
+    """Return the claim of a task that has run through a restore of the swarm, and mark a later copy as left behind.
+
+    The replica was started later on that copy, for example by a manager whose disk had been restored. But this task is
+    still writing, so its own copy is not outdated.
+    """
+    other, task = later_copy(tx, claim, reports), tx.get(TASKS, claim.task_id)
+    holder = None if other is None else tx.get(NODES, other.node_id)
+    if holder is None or task is None or task.state is not TaskState.RUNNING or not task.is_wanted:
+        return claim
+    recovered_at, copy = get_cluster(tx).recovered_at, reports[holder.id].copies[claim.source]
+    leave_behind(tx, claim.left_on(holder.id, holder.name, copy, recovered_at))
+    return replace(claim, used_at=recovered_at)
 
 
 def leave_behind(tx: Transaction, claim: VolumeClaim) -> None:

@@ -127,6 +127,7 @@ class Copies(Actor):
             await cluster.restore_state(new_state)
             await cluster.wait(10)
             await self._call(ADMIN, "RemoveService", ref=spec.name)
+            await self._restart(cluster.workers[home])
         else:
             await self._run(*(await cluster.issues())[0].remedies[0].command)
         await self._disturb()
@@ -150,6 +151,8 @@ class Copies(Actor):
 
     async def _move_database(self, node: str) -> None:
         if self._database_node() != node:
+            if issue := await self._issue(Condition.DATA_LEFT_BEHIND):  # a restored manager has run on its old copy
+                await self._run(*issue.remedies[0].command)
             await self._run("volume", "move", "--detach", DATABASE, f"--to={node}")
             await self.cluster.wait_until(lambda: not self.cluster.transfers(), _LIMIT_S)
             await self._recover()

@@ -247,6 +247,23 @@ async def test_restored_swarm_waits_for_all_nodes_and_refuses_a_copy_that_one_ha
         assert bool(swarm.nodes()) == starts, "the loss of the later copy does not make the earlier one current"
 
 
+@pytest.mark.parametrize(
+    ("has_kept_running", "level", "keeps"), [(True, 12, True), (False, 12, False), (True, 11, False)]
+)
+async def test_replica_that_has_run_through_a_restore_keeps_its_copy(has_kept_running, level, keeps):
+    async with three_nodes(level, Defaults.SAFE) as swarm:
+        await swarm.report_copies("a", db=DATA)
+        await swarm.deploy(database())
+        cluster = get_cluster(swarm.store.view())
+        await put(swarm.store, CLUSTERS, replace(cluster, recovered_at=swarm.clock.now() + 0.5))
+        swarm.recorder.set_running_tasks("a", {swarm.newest().id} if has_kept_running else set())
+        await swarm.report_copies("a", db=DATA)
+        await swarm.report_copies("b", db=VolumeCopy(created_at=5.0, used_at=30.0, used_by="db/1"))
+        assert [issue.cause for issue in issues(swarm)] == keeps * ["db.1 was started without its volume db on node b"]
+        await swarm.deploy(database(image="db:2"))
+        assert [task.spec_version for task in swarm.running("db")] == [2 if keeps else 1]
+
+
 async def test_newer_copy_is_offered_once_a_node_that_the_accepted_state_lacks_has_joined_again():
     async with stopped_database() as swarm:
         await swarm.store.update(lambda tx: transitions.mark_outdated(tx, only_claim(swarm), "former id of c"))
