@@ -168,8 +168,10 @@ class FailingChecks(Actor):
         await self._change(services.with_container(spec, image=image(self.model.next_number()) + suffix))
 
     async def _scale(self) -> None:
-        spec = self.cluster.service(WEB).spec
-        await self._change(replace(spec, mode=replace(spec.mode, replicas=self.rng.randint(1, 3))))
+        spec, replicas = self.cluster.service(WEB).spec, self.rng.randint(1, 3)
+        if replicas > spec.mode.replicas:
+            self._observer.faults.exiting.discard(WEB)  # a new replica's crashes would use up its attempts
+        await self._change(replace(spec, mode=replace(spec.mode, replicas=replicas)))
 
     async def _change(self, spec: ServiceSpec) -> None:
         self._observer.changed.add(spec.name)
