@@ -13,7 +13,7 @@ from swarmpy.manager.store.tables import NEWER_STATES, SERVICES, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.location import claims_by, has_one_slot
-from swarmpy.manager.volumes.reports import is_found_outdated
+from swarmpy.manager.volumes.reports import is_found_outdated, left_behind_copy
 from swarmpy.manager.volumes.users import current_claims, next_task
 from swarmpy.model.state_history import NewerState
 from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim
@@ -67,7 +67,7 @@ def left_behind_claims(view: StoreView, state: NewerState, report: VolumeReport,
     The replica may have written to its older copy for days since then. So it keeps that, and the other is reported.
     """
     for claim in _rival_claims(view, state):
-        left = claim.left_on(state.id, state.name, report.copies.get(claim.source), now)
+        left = left_behind_copy(claim, state.id, state.name, report.copies.get(claim.source), now)
         stored = view.get(VOLUME_CLAIMS, left.id)
         is_reported = claim.is_missing or (stored is not None and stored.is_left_behind)
         if not is_reported and (left.copy is None or not is_found_outdated(view, claim, left.copy)):

@@ -15,6 +15,7 @@ A directory has no identity. Its claim records only whether it is local, and kee
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
 from msgspec.structs import replace
@@ -26,7 +27,7 @@ from swarmpy.manager.volumes.location import is_orphaned
 from swarmpy.manager.volumes.users import active_transfer, current_claims, is_away
 from swarmpy.model import features
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.volume_claim import OtherCopy, VolumeClaim, slot_key
+from swarmpy.model.volume_claim import OtherCopy, VolumeClaim, claim_id, slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.rpc.convert import from_proto
 
@@ -87,6 +88,23 @@ def later_copy(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volume
         return None
     other = _other_copy(view, claim, found, reports)
     return other if other is not None and other.is_newer else None
+
+
+def left_behind_copy(
+    claim: VolumeClaim, node_id: str, node_name: str, copy: VolumeCopy | None, left_at: float
+) -> VolumeClaim:
+    """Return a claim on another node's copy of a claim's data, which the replica has left behind."""
+    return VolumeClaim(
+        claim_id(claim.service, claim.slot, node_id, claim.source),
+        *claim.owner,
+        claim.source,
+        node_id,
+        node_name,
+        used_at=math.nextafter(claim.used_at, -math.inf),
+        left_at=left_at,
+        copy=copy,
+        is_local=claim.is_local,
+    )
 
 
 def rejoined_host(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> Node | None:

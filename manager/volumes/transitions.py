@@ -16,7 +16,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster
 from swarmpy.manager.volumes.hostnames import can_store_hostnames, claimed_hostname
 from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned, locate
-from swarmpy.manager.volumes.reports import later_copy, with_reports
+from swarmpy.manager.volumes.reports import later_copy, left_behind_copy, with_reports
 from swarmpy.manager.volumes.users import VolumeUser, claim_users, claims_on, current_claims, volume_users
 from swarmpy.model import features
 from swarmpy.model.adoption import Adoption
@@ -71,7 +71,7 @@ def _keep_running_copy(tx: Transaction, claim: VolumeClaim, reports: Mapping[str
     if holder is None or task is None or task.state is not TaskState.RUNNING or not task.is_wanted:
         return claim
     recovered_at, copy = get_cluster(tx).recovered_at, reports[holder.id].copies[claim.source]
-    leave_behind(tx, claim.left_on(holder.id, holder.name, copy, recovered_at))
+    leave_behind(tx, left_behind_copy(claim, holder.id, holder.name, copy, recovered_at))
     return replace(claim, used_at=recovered_at)
 
 

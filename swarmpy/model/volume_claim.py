@@ -1,6 +1,5 @@
 """Volume claims: the stored record of which node holds the data that a service's replica has written."""
 
-import math
 from enum import Enum, auto
 from typing import Final
 
@@ -138,20 +137,6 @@ class VolumeClaim(Model, frozen=True):
     def is_left_behind(self) -> bool:
         """Whether the replica now runs without this data, which still exists, and no user has acknowledged that."""
         return bool(self.left_at) and not self.is_void and not self.is_missing
-
-    def left_on(self, node_id: str, node_name: str, copy: VolumeCopy | None, left_at: float) -> "VolumeClaim":
-        """Return a claim on another node's copy of this data, which the replica has left behind for this one."""
-        return VolumeClaim(
-            claim_id(self.service, self.slot, node_id, self.source),
-            *self.owner,
-            self.source,
-            node_id,
-            node_name,
-            used_at=math.nextafter(self.used_at, -math.inf),
-            left_at=left_at,
-            copy=copy,
-            is_local=self.is_local,
-        )
 
 
 def source_label(source: str) -> str:
