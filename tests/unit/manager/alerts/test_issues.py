@@ -218,6 +218,13 @@ async def test_a_paused_update_suggests_a_rollback():
     assert "`swarmpy service rollback web`" in issue.fix
 
 
+async def test_a_paused_rollback_can_be_resumed():
+    status = UpdateStatus(state=UpdateState.ROLLBACK_PAUSED, message="rollback paused")
+    issue = await only_issue(NODE, service(update_status=status), task())
+    assert issue.condition == "update_failed"
+    assert "`swarmpy service resume web`" in issue.fix
+
+
 async def test_an_update_that_waits_for_the_user_is_an_issue_after_an_hour():
     recent, forgotten = (with_canary(service(updated_at=at), since=at) for at in (NOW - 60, NOW - 3600))
     for waiting in (recent, paused_by_hand(recent)):
