@@ -53,7 +53,7 @@ from swarmpy.manager.store.tables import (
 )
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.groups import placement_affinity
-from swarmpy.manager.volumes.location import claims_by, data_left_behind
+from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_awaited
 from swarmpy.model.absence import TaskFate, node_absence
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.failures import is_crash, recent_failures
@@ -492,7 +492,7 @@ def _check_data(view: StoreView, service: Service, now: float) -> _Checks:
     if (wait := service.member_wait) is not None:
         summary, found = "has an update or a drain that waits for a member", advice.for_awaited_member(service, wait)
         yield _IssueDetails(Condition.MEMBER_AWAITED, Severity.WARNING, summary, found, wait.since)
-    if claims := data_left_behind(view, service.name):
+    if claims := [claim for claim in data_left_behind(view, service.name) if not is_awaited(view, claim)]:
         summary, found = "has left data behind on another node", advice.for_data_left_behind(service, claims)
         yield _IssueDetails(Condition.DATA_LEFT_BEHIND, Severity.WARNING, summary, found, claims[0].left_at)
 

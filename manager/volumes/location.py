@@ -25,7 +25,7 @@ from swarmpy.model.shared_volumes import START_NODES_LABEL, listed_in
 from swarmpy.model.spec import Mount
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim, claim_id, slot_key
+from swarmpy.model.volume_claim import ANY_SLOT, OtherCopy, VolumeClaim, claim_id, slot_key
 from swarmpy.template import TemplateStepBudget
 
 _MAX_TEMPLATE_STEPS: Final = 1000
@@ -200,6 +200,15 @@ def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
     """Return the claims on data that a service's tasks have left behind, unless that was acknowledged; oldest first."""
     claims = claims_by(view, "service", service_name.casefold())
     return sorted((claim for claim in claims if claim.is_left_behind), key=lambda claim: (claim.left_at, claim.id))
+
+
+def is_awaited(view: StoreView, left: VolumeClaim) -> bool:
+    """Return whether a replica waits for data that is marked as left behind, because it is later than its own copy."""
+    later = OtherCopy(left.node_id, is_newer=True)
+    return any(
+        (claim.slot, claim.source, claim.other_copy) == (left.slot, left.source, later) and not claim.is_released
+        for claim in claims_by(view, "service", left.service)
+    )
 
 
 def _of_successors(claims: Sequence[VolumeClaim], others: Sequence[VolumeClaim]) -> list[VolumeClaim]:

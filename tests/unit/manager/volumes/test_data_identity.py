@@ -17,6 +17,7 @@ from swarmpy.manager.store.view import get_cluster
 from swarmpy.manager.transfers.existing_copies import use_copy
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.groups import required_copies
+from swarmpy.manager.volumes.reports import left_behind_copy
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.backup import BackupPoint, BackupStatus
 from swarmpy.model.states import Availability, Defaults, NodeState, TaskState, VolumeAffinity
@@ -262,6 +263,20 @@ async def test_replica_that_has_run_through_a_restore_keeps_its_copy(has_kept_ru
         assert [issue.cause for issue in issues(swarm)] == keeps * ["db.1 was started without its volume db on node b"]
         await swarm.deploy(database(image="db:2"))
         assert [task.spec_version for task in swarm.running("db")] == [2 if keeps else 1]
+
+
+async def test_copy_that_a_replica_waits_for_is_not_reported_as_left_behind():
+    async with stopped_database(level=12) as swarm:
+        later = VolumeCopy(created_at=25.0, used_at=30.0, used_by="db/1")
+        left = left_behind_copy(only_claim(swarm), "b", "b", later, swarm.clock.now())
+        await swarm.report_copies("b", db=later)
+        await swarm.store.update(lambda tx: transitions.leave_behind(tx, left))
+        await swarm.report_copies("a")
+        await swarm.deploy(database())
+        assert {issue.condition for issue in issues(swarm)} == {"data_missing"}
+        await swarm.store.update(partial(release_claims, "db", 0))
+        await swarm.settle()
+        assert "data_left_behind" in {issue.condition for issue in issues(swarm)}
 
 
 async def test_newer_copy_is_offered_once_a_node_that_the_accepted_state_lacks_has_joined_again():
