@@ -84,13 +84,13 @@ class IdentityStore:
         """Store the identity, with its key encrypted if autolock is on. Raise `SwarmError` on a disk error."""
         self._writer.flush()
         identities.save(self._state_dir, identity, self._key)
-        self._node_id = identity.node_id
-        self._key_changed.set()
+        self._share_key_of(identity)
 
     def update(self, identity: Identity) -> None:
         """Store a newer identity of the same node. Unlike `save`, this does not wait for a stalled disk."""
         write = partial(identities.save, self._state_dir, identity, self._key)
         self._update = self._writer.write(identities.FILE, write)
+        self._share_key_of(identity)
 
     async def wait_until_updated(self) -> None:
         """Wait until the latest `update` is on the disk. Raise `SwarmError` if it has failed."""
@@ -168,6 +168,11 @@ class IdentityStore:
         if self._key:
             await node_key.remove_from_supervisor(self._state_dir, self._node_id)
         self._stored, self._key, self._node_id = None, b"", ""
+
+    def _share_key_of(self, identity: Identity) -> None:
+        """Have `run` send the node key now, since other processes need it to read the identity that was just stored."""
+        self._node_id = identity.node_id
+        self._key_changed.set()
 
     def _decrypt(self, identity: Identity) -> Identity:
         opened = identities.decrypt_identity(identity, self._key)

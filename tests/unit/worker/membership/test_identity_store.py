@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 import random
 from pathlib import Path
 
 import pytest
 
+from scripts.cluster import until
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.security import identity as identities
@@ -57,6 +59,21 @@ async def test_restarted_node_opens_only_with_the_unlock_key(tmp_path: Path) -> 
         with pytest.raises(SwarmError, match="the unlock key is malformed"):
             await lock.unlock(found_locked, "secret")
         assert await lock.unlock(found_locked, right) == identity
+
+
+async def test_restarted_worker_shares_its_first_node_key_at_once(tmp_path: Path) -> None:
+    """Otherwise a node that is promoted under autolock starts a manager that stays locked."""
+    IdentityStore(tmp_path, SystemClock()).save(new_cluster_state().identity)
+    lock, identity = started(tmp_path)
+    async with run_fake_supervisor(tmp_path) as supervisor, asyncio.TaskGroup() as group:
+        sender = group.create_task(lock.run())
+        await asyncio.sleep(0)
+        assert lock.set_unlock_key(*keys(1))
+        lock.update(identity)
+        await lock.wait_until_updated()
+        await until(supervisor.asked.is_set, what="swarmpyd is sent the key", deadline_s=5)
+        sender.cancel()
+    assert started(tmp_path)[1].is_locked
 
 
 async def test_key_rotation_rewrites_one_file_and_empty_key_unlocks(tmp_path: Path) -> None:
