@@ -16,7 +16,7 @@ from typing import NamedTuple
 import click
 
 from scripts.cluster.command_line import without_keepalives
-from swarmpy.api.v1 import volumes_pb2
+from swarmpy.api.v1 import logs_pb2, volumes_pb2
 from swarmpy.cli import main
 from swarmpy.cli.session import Session
 from swarmpy.client import Client
@@ -137,6 +137,8 @@ class _Stub:
     async def _call(self, method: str, request, *, timeout: float, metadata=()):
         if method == "Volumes/Get":
             return self._get_volume(dict(metadata)[NODE_KEY].decode(), request.name)
+        if method == "Logs/QuoteLogs":
+            return logs_pb2.QuoteLogsResponse()  # simulated tasks print nothing
         if (caller := next(self._callers, None)) is None:
             raise ConnectionAbortedError
         try:
