@@ -222,6 +222,8 @@ class VersionProof:
 
     def has_old_version_failed(self) -> bool:
         """Return whether the service has had older tasks and none of them worked, as after a failed first deploy."""
+        if (baseline := self._service.baseline) is not None and baseline.was_running:
+            return False  # the task history may no longer show that
         old = [task for task in self._tasks() if task.node_id and self._is_old(task)]
         return bool(old) and not any(map(self._has_worked, old))
 
