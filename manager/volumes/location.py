@@ -204,11 +204,9 @@ def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
 
 def is_awaited(view: StoreView, left: VolumeClaim) -> bool:
     """Return whether a replica waits for data that is marked as left behind, because it is later than its own copy."""
-    later = OtherCopy(left.node_id, is_newer=True)
-    return any(
-        (claim.slot, claim.source, claim.other_copy) == (left.slot, left.source, later) and not claim.is_released
-        for claim in claims_by(view, "service", left.service)
-    )
+    claims = claims_by(view, "slot", slot_key(left.service, left.slot))
+    newest = max((claim for claim in claims if claim.source == left.source), key=lambda claim: claim.used_at)
+    return newest.other_copy == OtherCopy(left.node_id, is_newer=True) and not newest.is_released
 
 
 def _of_successors(claims: Sequence[VolumeClaim], others: Sequence[VolumeClaim]) -> list[VolumeClaim]:
