@@ -202,10 +202,15 @@ def data_left_behind(view: StoreView, service_name: str) -> list[VolumeClaim]:
     return sorted((claim for claim in claims if claim.is_left_behind), key=lambda claim: (claim.left_at, claim.id))
 
 
+def sibling_claims(view: StoreView, claim: VolumeClaim) -> list[VolumeClaim]:
+    """Return the claims, on all nodes, of the same service slot on the same volume or directory as `claim`."""
+    claims = claims_by(view, "slot", slot_key(claim.service, claim.slot))
+    return [other for other in claims if other.source == claim.source]
+
+
 def is_awaited(view: StoreView, left: VolumeClaim) -> bool:
     """Return whether a replica waits for data that is marked as left behind, because it is later than its own copy."""
-    claims = claims_by(view, "slot", slot_key(left.service, left.slot))
-    newest = max((claim for claim in claims if claim.source == left.source), key=lambda claim: claim.used_at)
+    newest = max(sibling_claims(view, left), key=lambda claim: claim.used_at)
     return newest.other_copy == OtherCopy(left.node_id, is_newer=True) and not newest.is_released
 
 

@@ -23,7 +23,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.affinity import affinity_of, can_store_claims
 from swarmpy.manager.volumes.groups import volume_group
-from swarmpy.manager.volumes.location import claims_by, implied_claims, is_orphaned
+from swarmpy.manager.volumes.location import claims_by, implied_claims, is_orphaned, sibling_claims
 from swarmpy.manager.volumes.reports import depends_on_other_nodes, rejoined_host, with_reports
 from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model import features
@@ -32,7 +32,7 @@ from swarmpy.model.node import is_reachable
 from swarmpy.model.service import DataLeftBehind
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim, claim_id, slot_key
+from swarmpy.model.volume_claim import VolumeClaim, claim_id
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 
 MAX_ORPHANS_PER_NODE: Final = 1000
@@ -199,7 +199,7 @@ class VolumeClaimRecorder:
         view = self._store.view()
         for claim in claims:
             self._nodes.update(
-                other.node_id for other in _siblings(view, claim) if view.get(NODES, other.node_id) is None
+                other.node_id for other in sibling_claims(view, claim) if view.get(NODES, other.node_id) is None
             )
 
     async def _check_node(self, node_id: str) -> None:
@@ -263,12 +263,6 @@ def _ran_without(view: StoreView, task: Task, claim: VolumeClaim) -> bool:
     return is_warned and claim not in affinity_of(view, task, as_of=task.created_at).binding
 
 
-def _siblings(view: StoreView, claim: VolumeClaim) -> list[VolumeClaim]:
-    """Return the claims, on all nodes, of the same service slot on the same volume or directory as `claim`."""
-    claims = claims_by(view, "slot", slot_key(claim.service, claim.slot))
-    return [other for other in claims if other.source == claim.source]
-
-
 def _lacking_data(view: StoreView, task: Task, service: str) -> list[VolumeClaim]:
     """Return claims on the data that a task has started without, because that data is on another node.
 
@@ -309,7 +303,7 @@ def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
     """
     claims = claims_by(view, "node_id", node_id)
     if view.get(NODES, node_id) is None:
-        superseded = (c for c in claims if any(other.used_at > c.used_at for other in _siblings(view, c)))
+        superseded = (c for c in claims if any(other.used_at > c.used_at for other in sibling_claims(view, c)))
         return [*(c for c in claims if is_orphaned(view, c)), *(c for c in superseded if not c.is_left_behind)]
     void = [claim for claim in claims if claim.is_void and view.get(TASKS, claim.task_id) is None]
     void = [claim for claim in void if not (claim.is_pinned and active_transfer(view, claim.source))]
