@@ -134,7 +134,8 @@ async def test_a_mistyped_image_and_other_slips_name_their_fix(tmp_path: Path) -
                 "network_mode": "none",
                 "deploy": timing,
             }
-            file = json.dumps({"services": {"db": service}, "volumes": {"data": {}}})
+            # `logs` also accepts a prefix of a container's random ID, which a short name such as `db` could match.
+            file = json.dumps({"services": {"database": service}, "volumes": {"data": {}}})
             assert "check the name and the tag" in await user(
                 "stack", "deploy", "-c", "-", "shop", stdin=file, status=1
             )
@@ -144,7 +145,7 @@ async def test_a_mistyped_image_and_other_slips_name_their_fix(tmp_path: Path) -
 
             push(registry.url, "db", "1", busybox_image())
             await user("stack", "deploy", "-c", "-", "shop", stdin=file)
-            assert "`swarmpy service logs db`" in await user("logs", "db", status=1)
-            assert "did you mean shop_db?" in await user("service", "logs", "db", status=1)
+            assert "`swarmpy service logs database`" in await user("logs", "database", status=1)
+            assert "did you mean shop_database?" in await user("service", "logs", "database", status=1)
             assert "Keeping volume shop_data on node node" in await user("stack", "rm", "shop")
             assert "Removing volume shop_data" in await user("stack", "rm", "--volumes", "--yes", "shop")
