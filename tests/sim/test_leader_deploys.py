@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.deploys.results import STAGING_TIMEOUT_S
-from swarmpy.manager.store.tables import SECRETS, STAGED_SERVICES, TASKS, TOKENS
+from swarmpy.manager.store.tables import CLUSTERS, SECRETS, STAGED_SERVICES, TASKS, TOKENS
 from swarmpy.model.access import NO_QUOTA, Grant, Quota, Role, Token
 from swarmpy.model.deploy_report import describe_changes
 from swarmpy.model.deploy_run import MAX_STAGED_SERVICES
@@ -16,6 +16,7 @@ from swarmpy.model.deploys import DeployResult
 from swarmpy.model.issues import Condition
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.rollout_status import RolloutAction
+from swarmpy.model.second_tries import EARLY_S
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import STACK_LABEL, FileReference, OmittedSettings, ServiceMode
 from swarmpy.model.states import HealthAction
@@ -141,6 +142,20 @@ async def test_a_service_goes_forward_once_if_its_old_version_fails_too(world):
     assert "rollback_failed" in await world.conditions()
     assert (await app.deploy(*release(3))).result is SUCCEEDED
     assert "rollback_failed" not in await world.conditions()
+
+
+@scenario
+async def test_a_proven_version_is_rolled_back_to_although_its_only_stored_task_has_just_restarted(world):
+    app = await deployed(world, *release(1))
+    (cluster,) = world.cluster.store.view().all(CLUSTERS)
+    await world.change(CLUSTERS, cluster.id, spec=replace(cluster.spec, task_history_limit=0))
+    await world.cluster.clock.sleep(2 * EARLY_S)  # an early crash would take the good verdict back
+    (crashed,) = world.cluster.serving("app_worker")
+    world.cluster.workers[crashed.node].crash(crashed)
+    await world.until(lambda: world.cluster.serving("app_worker"))
+    assert [task.restarts > 0 for task in world.tasks_of("app_worker")] == [True]
+    assert (await app.deploy(*release(2, worker="-latecrash"))).result is ROLLED_BACK
+    assert app.numbers == {"db": 1, "web": 1, "worker": 1}
 
 
 @scenario
