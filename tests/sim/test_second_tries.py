@@ -127,6 +127,24 @@ async def test_a_new_leader_continues_to_avoid_the_node(world, fault):
     assert started(world, 2).count(failing) == 1
 
 
+@scenario
+async def test_a_new_leader_whose_first_pass_starts_a_second_try_keeps_the_update_open(world):
+    fields = {"mode": ServiceMode(replicas=1), **POLICIES["stop-first"]}
+    app = await deployed(world, web(1, **fields))
+    for worker in world.cluster.workers.values():
+        worker.start_faults[WEB] = "smoke test"
+    await app.start(web(2, fate="-quits", **fields))
+    await world.until(lambda: any(task.http_status for task in world.tasks_of(WEB) if task.spec_version == 2))
+    for _ in range(120):  # one of these leaders starts the second try in its first pass
+        if len(started(world, 2)) == 1:
+            await world.cluster.elect_leader()
+            await world.cluster.wait(1)
+    assert len(started(world, 2)) == 2
+    for worker in world.cluster.workers.values():
+        worker.start_faults.clear()
+    assert (await app.finish()).result is DeployResult.ROLLED_BACK
+
+
 DEADLINE = RolloutPolicy(deadline_s=40)
 
 
