@@ -1,4 +1,4 @@
-"""Data in the directories of real nodes, each of which has its own /srv."""
+"""Data in the directories of real nodes, each of which has its own /var/opt."""
 
 from __future__ import annotations
 
@@ -24,19 +24,20 @@ services:
     command: sleep 1000
     stop_signal: SIGKILL
     network_mode: none
-    volumes: ["/srv/db:/data"]
+    volumes: ["/var/opt/db:/data"]
     deploy: {{update_config: {{monitor: 1ms}}, restart_policy: {{delay: 100ms}}}}
 """
-OWN_SRV = 'mount -t tmpfs tmpfs /srv; mkdir /srv/db; exec "$@"'
+OWN_VAR_OPT = 'mount -t tmpfs tmpfs /var/opt; mkdir /var/opt/db; exec "$@"'
+"""A mount on the guide's /srv could hide the checkout, and directories below /tmp count as disposable."""
 
 
 def guide_commands():
     section = (ROOT / "docs/guide/backups.md").read_text().split("## Move a directory into a volume")[1]
-    return re.findall(r"^\$ (.*)", section, re.MULTILINE)
+    return re.findall(r"^\$ (.*)", section.replace("/srv/", "/var/opt/"), re.MULTILINE)
 
 
 async def test_a_directory_holds_its_replica_and_moves_into_a_volume_as_the_guide_says(tmp_path):
-    async with OverlaySwarm(2, wrap=("unshare", "--mount", "sh", "-ec", OWN_SRV, "sh")) as swarm:
+    async with OverlaySwarm(2, wrap=("unshare", "--mount", "sh", "-ec", OWN_VAR_OPT, "sh")) as swarm:
         cli, server = swarm.manager.cli, swarm.nodes[1]
         on_server = f"nsenter --target {server.pid('swarmpyd')} --mount"
         environ = {**os.environ, "PATH": f"{PROGRAM.parent}:{os.environ['PATH']}"}
@@ -60,25 +61,25 @@ async def test_a_directory_holds_its_replica_and_moves_into_a_volume_as_the_guid
         async def is_stopped():
             return all(task.state is not TaskState.RUNNING for task in await swarm.tasks("shop_db"))
 
-        await shell(f"{on_server} sh -ec 'mount -t tmpfs -o uid=999,mode=700 disk /srv/db; echo 1 >/srv/db/rows'")
-        await shell(f"{on_server} chown 999 /srv/db/rows")
+        await shell(f"{on_server} mount -t tmpfs -o uid=999,mode=700 disk /var/opt/db")
+        await shell(f"{on_server} sh -ec 'echo 1 >/var/opt/db/rows; chown 999 /var/opt/db/rows'")
         (tmp_path / "compose.yaml").write_text(STACK)
         await shell("swarmpy stack deploy shop")
         assert await append(2) == ["1", "2"]
 
         await cli("node", "update", "--availability=drain", server.name)
-        await shows(f"waits for node {server.name}, which has its data (directory /srv/db)")
+        await shows(f"waits for node {server.name}, which has its data (directory /var/opt/db)")
         await swarm.until(is_stopped, what="the task has stopped")
-        await shell(f"{on_server} sh -ec 'mkdir /srv/away; mount --move /srv/db /srv/away'")
+        await shell(f"{on_server} sh -ec 'mkdir /var/opt/away; mount --move /var/opt/db /var/opt/away'")
         await cli("node", "update", "--availability=active", server.name)
-        await shows("is no longer mounted at /srv/db")
-        await shell(f"{on_server} mount --move /srv/away /srv/db")
+        await shows("is no longer mounted at /var/opt/db")
+        await shell(f"{on_server} mount --move /var/opt/away /var/opt/db")
         assert await append(3) == ["1", "2", "3"]
 
         stop, import_, deploy = guide_commands()
         await shell(stop)
         await swarm.until(is_stopped, what="the task has stopped")
-        (tmp_path / "compose.yaml").write_text(f"{STACK.replace('/srv/db', 'data')}volumes: {{data: }}")
+        (tmp_path / "compose.yaml").write_text(f"{STACK.replace('/var/opt/db', 'data')}volumes: {{data: }}")
         with pytest.raises(subprocess.CalledProcessError):
             await shell(deploy)
         await shell(import_)
