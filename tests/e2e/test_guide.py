@@ -96,7 +96,7 @@ class Reader:
             self.answers["Recovery key: "] = f"{key[0]}\n"
 
 
-@pytest.mark.timeout(2400)  # it only ends a hang: beside other tests, the guide takes 10 minutes on fast cores
+@pytest.mark.timeout(1200)
 def test_a_reader_can_follow_the_guide():
     with ExitStack() as stack:
         site = GuideSite(stack)
