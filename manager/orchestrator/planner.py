@@ -97,7 +97,8 @@ def _plan_used_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     newest = tasks[-1]
     is_alone = newest.desired_state is TaskState.RUNNING and [task for task in tasks if task.is_wanted] == [newest]
     if is_alone and find_departure(context, newest).urgency <= Urgency.IN_TURN:
-        return SlotPlan()  # most slots are at rest, and need no records
+        # Most slots are at rest, and need no records. An older task may have exited while it was being replaced.
+        return SlotPlan([StopTask(task.id, "") for task in tasks[:-1] if task.desired_state <= TaskState.RUNNING])
     if kept := _find_exited_kept_task(tasks):
         return _plan_exit_of_kept_task(context, tasks, kept)
     return plan_slot(read_slot(context, tasks))

@@ -5,9 +5,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.alerts.replicas import count_replicas
 from swarmpy.manager.store.tables import TASKS
+from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.spec import RestartPolicy, UpdateConfig
-from swarmpy.model.states import RestartCondition, UpdateOrder
+from swarmpy.model.states import Availability, RestartCondition, TaskState, UpdateOrder
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.model import ADMIN, image
 from tests.sim.test_program_faults import APP, START_FIRST, app, scenario
@@ -45,6 +46,29 @@ async def test_an_update_fails_if_its_task_is_lost_for_good_or_repeatedly(world,
         await reboot_under_the_new_task(world)
     await world.cluster.wait(40)
     assert "the node restarted" in world.app.update_status.message
+
+
+@pytest.mark.parametrize("ending", ["crash", "reboot"])
+@scenario
+async def test_a_task_that_ends_while_it_is_being_replaced_is_no_longer_meant_to_run(world, ending):
+    def meant_to_run():
+        tasks = world.cluster.store.view().find(TASKS, "service_id", world.app.id)
+        return sorted(task.spec_version for task in tasks if task.desired_state <= TaskState.RUNNING)
+
+    await world.start(app())
+    (old,) = world.cluster.serving(APP)
+    worker = world.cluster.workers[old.node]
+    await world.set_availability(old.node, Availability.PAUSE)
+    await world.update(update=START_FIRST)
+    await world.until(lambda: meant_to_run() == [1, 2])
+    if ending == "crash":
+        worker.crash(old)
+    else:
+        worker.disconnect(loses_power=True)
+        worker.is_reachable = True
+    await world.finish_update(1, 1)
+    assert meant_to_run() == [2]
+    assert exited_on_its_own(world.cluster.store.view().get(TASKS, old.id))
 
 
 async def roll_back_a_version_that_gives_up(world) -> None:

@@ -6,10 +6,12 @@ from collections.abc import Awaitable, Callable
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import SWARM_IMAGES
+from swarmpy.manager.orchestrator.history import tasks_in_slot
+from swarmpy.manager.store.tables import SWARM_IMAGES, TASKS
 from swarmpy.model.issues import ClusterIssue, Remedy
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.states import TaskState
 from swarmpy.model.swarm_image import COPIES
 from tests.sim.production import model as shop
 from tests.sim.production.actor import Actor, operation
@@ -100,6 +102,15 @@ class Ending(Remedies):
         await self._follow_remedies(check)
         await DataOperations(self.cluster, self.model, self.rng).acknowledge_data()
         await check()
+        self._check_exits_are_handled()
+
+    def _check_exits_are_handled(self) -> None:
+        """Check that no task that has ended is still meant to run, once its successor serves."""
+        view = self.cluster.store.view()
+        for task in view.all(TASKS):
+            if task.state.is_stopped and task.desired_state <= TaskState.RUNNING:
+                newest = tasks_in_slot(view, task.service_id, task.slot_id)[-1]
+                assert not newest.is_endpoint, f"rule 16: task {task.id} has ended, but is still meant to run"
 
     async def _follow_remedies(self, check: Callable[[], Awaitable[None]]) -> None:
         clock = self.cluster.clock
