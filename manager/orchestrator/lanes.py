@@ -14,7 +14,7 @@ from typing import NamedTuple
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
+from swarmpy.manager.orchestrator.slot import SlotPlan, handle_older_exits, is_newest_alone, plan_slot
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_progress import is_canary, is_retired
 from swarmpy.model.rollout_status import RolloutStage
@@ -83,6 +83,8 @@ def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotP
     if newest.is_wanted and context.is_leaving(newest):
         return SlotPlan([StopTask(newest.id, context.eviction_reason(newest))])
     plan = plan_slot(read_slot(context, canaries))
+    if is_newest_alone(canaries):
+        plan.actions += handle_older_exits(canaries)
     if newest.is_endpoint and context.now < (trusted_at := context.trusted_at(newest)):
         plan.wake(trusted_at)
     return plan

@@ -15,7 +15,7 @@ from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
 from swarmpy.manager.orchestrator.runs import plan_job_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_slot
+from swarmpy.manager.orchestrator.slot import SlotPlan, handle_older_exits, is_free, is_newest_alone, plan_slot
 from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.slot_id import SlotId
@@ -94,11 +94,8 @@ def reconcile_slot(
 def _plan_used_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     if context.is_job:
         return plan_job_slot(context, tasks)
-    newest = tasks[-1]
-    is_alone = newest.desired_state is TaskState.RUNNING and [task for task in tasks if task.is_wanted] == [newest]
-    if is_alone and find_departure(context, newest).urgency <= Urgency.IN_TURN:
-        # Most slots are at rest, and need no records. An older task may have exited while it was being replaced.
-        return SlotPlan([StopTask(task.id, "") for task in tasks[:-1] if task.desired_state <= TaskState.RUNNING])
+    if is_newest_alone(tasks) and find_departure(context, tasks[-1]).urgency <= Urgency.IN_TURN:
+        return SlotPlan(handle_older_exits(tasks))  # most slots are at rest, and need no records
     if kept := _find_exited_kept_task(tasks):
         return _plan_exit_of_kept_task(context, tasks, kept)
     return plan_slot(read_slot(context, tasks))
