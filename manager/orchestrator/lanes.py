@@ -14,7 +14,7 @@ from typing import NamedTuple
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, handle_older_exits, is_newest_alone, plan_slot
+from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_progress import is_canary, is_retired
 from swarmpy.model.rollout_status import RolloutStage
@@ -83,8 +83,6 @@ def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotP
     if newest.is_wanted and context.is_leaving(newest):
         return SlotPlan([StopTask(newest.id, context.eviction_reason(newest))])
     plan = plan_slot(read_slot(context, canaries))
-    if is_newest_alone(canaries):
-        plan.actions += handle_older_exits(canaries)
     if newest.is_endpoint and context.now < (trusted_at := context.trusted_at(newest)):
         plan.wake(trusted_at)
     return plan
@@ -110,3 +108,15 @@ def stop_retired(context: ServiceContext, retired: Sequence[Task]) -> list[StopT
         elif context.stage is not RolloutStage.STANDBY:
             stops.append(StopTask(task.id, f"replaced by version {rollout_status.min_serving_version}"))
     return stops
+
+
+def mark_former_exits(lanes: SlotLanes) -> list[StopTask]:
+    """Mark as handled the exits that no restart policy will judge: those of replaced tasks and of retired tasks."""
+    former = (*_replaced_tasks(lanes.main), *_replaced_tasks(lanes.canaries), *lanes.retired)
+    return [StopTask(task.id, "") for task in former if task.desired_state <= TaskState.RUNNING and not task.is_wanted]
+
+
+def _replaced_tasks(lane: Sequence[Task]) -> Sequence[Task]:
+    """Return the tasks before the one that has a lane to itself and may run, if there is such a task."""
+    wanted = [index for index, task in enumerate(lane) if task.is_wanted]
+    return lane[: wanted[0]] if len(wanted) == 1 and lane[wanted[0]].desired_state is TaskState.RUNNING else ()

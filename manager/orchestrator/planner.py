@@ -8,14 +8,14 @@ from dataclasses import dataclass
 
 from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTask
 from swarmpy.manager.orchestrator.departures import Urgency, find_departure
-from swarmpy.manager.orchestrator.lanes import SlotLanes, plan_canary_lane, split_slot, stop_retired
+from swarmpy.manager.orchestrator.lanes import SlotLanes, mark_former_exits, plan_canary_lane, split_slot, stop_retired
 from swarmpy.manager.orchestrator.members import MemberGuard
 from swarmpy.manager.orchestrator.modes import Slots, desired_states
 from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
 from swarmpy.manager.orchestrator.runs import plan_job_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.manager.orchestrator.slot import SlotPlan, handle_older_exits, is_free, is_newest_alone, plan_slot
+from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_slot
 from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.slot_id import SlotId
@@ -84,6 +84,8 @@ def reconcile_slot(
         plan = SlotPlan()
     if lanes.canaries or lanes.retired:
         plan = _with_rollout_lanes(context, lanes, plan)
+    if len(tasks) > 1 and not context.is_job:
+        plan.actions += mark_former_exits(lanes)
     if progress is not None and (not is_new or context.stage is not RolloutStage.NONE or context.monitors_new_slots):
         progress.record(context, slot, tasks, plan)
     ruling_at, awaits_data = context.next_ruling(tasks)
@@ -94,8 +96,10 @@ def reconcile_slot(
 def _plan_used_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     if context.is_job:
         return plan_job_slot(context, tasks)
-    if is_newest_alone(tasks) and find_departure(context, tasks[-1]).urgency <= Urgency.IN_TURN:
-        return SlotPlan(handle_older_exits(tasks))  # most slots are at rest, and need no records
+    newest = tasks[-1]
+    is_alone = newest.desired_state is TaskState.RUNNING and [task for task in tasks if task.is_wanted] == [newest]
+    if is_alone and find_departure(context, newest).urgency <= Urgency.IN_TURN:
+        return SlotPlan()  # most slots are at rest, and need no records
     if kept := _find_exited_kept_task(tasks):
         return _plan_exit_of_kept_task(context, tasks, kept)
     return plan_slot(read_slot(context, tasks))

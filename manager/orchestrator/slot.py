@@ -81,16 +81,6 @@ def is_free(tasks: Sequence[Task]) -> bool:
     return all(task.desired_state is TaskState.REMOVE for task in reversed(tasks))
 
 
-def is_newest_alone(tasks: Sequence[Task]) -> bool:
-    """Return whether the newest of a slot's tasks may run, and no other task is meant to."""
-    return tasks[-1].desired_state is TaskState.RUNNING and [task for task in tasks if task.is_wanted] == [tasks[-1]]
-
-
-def handle_older_exits(tasks: Sequence[Task]) -> list[Action]:
-    """Mark as handled the tasks that exited while they were being replaced. The newest task must be alone."""
-    return [StopTask(task.id, "") for task in tasks[:-1] if task.desired_state <= TaskState.RUNNING]
-
-
 def plan_slot(slot: SlotOutlook) -> SlotPlan:
     """Plan a slot in use: stop the tasks whose wait is over, then add a task or start the one that is held."""
     plan = SlotPlan()
