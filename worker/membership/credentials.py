@@ -9,6 +9,7 @@ import grpc.aio
 import msgspec
 
 from swarmpy.clock import Clock
+from swarmpy.errors import SwarmError
 from swarmpy.model.node import NodeSecurity
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import blocking_manager_channel, manager_channel
@@ -21,6 +22,8 @@ from swarmpy.worker.session.role import AssignedRole, ManagerRejoinWatcher
 
 class NodeCredentials:
     """Holds the node's current identity, renews its certificate, and dials managers with it.
+
+    If the identity cannot be stored, the node keeps using it, and renews it until a write succeeds.
 
     Args:
         renew: requests a new certificate from a manager.
@@ -48,7 +51,8 @@ class NodeCredentials:
         self._on_identity, self._on_renewed, self._report_security = on_identity, on_renewed, report_security
         self._role_watch, self._keys = role_watch, keys
         self._role = identity.role
-        self._is_saving = False
+        self._last_renewed = identity  # the latest identity whose renewal was completed
+        self._is_unsaved = False
         self._desired_security: DesiredRootCaDigests | None = None
         self._renewal = NodeCertificateRenewer(
             clock, rng, lambda: self.identity, renew, self._save_renewed, self._is_certificate_overdue
@@ -101,11 +105,11 @@ class NodeCredentials:
 
     def _is_certificate_overdue(self) -> bool:
         has_current_root = self._desired_security is None or self._desired_security.is_met_by(self.identity)
-        return self.identity.role is not self._role or not has_current_root
+        return self._is_unsaved or self._last_renewed.role is not self._role or not has_current_root
 
     def _apply_security(self) -> None:
         """Apply the cluster's autolock setting to the keys on disk, and report the node's security state."""
-        if self._desired_security is None or self._is_saving:
+        if self._desired_security is None or self._is_unsaved:
             return
         is_manager = self.identity.role is NodeRole.MANAGER
         if self._keys.set_unlock_key(self._desired_security.unlock_key if is_manager else ""):
@@ -121,16 +125,19 @@ class NodeCredentials:
         )
 
     async def _save_renewed(self, identity: Identity) -> None:
-        before = self.identity
-        self._save(msgspec.structs.replace(identity, clone_id=before.clone_id))  # it may have changed meanwhile
-        self._is_saving = True  # the leader may drop the old root once it hears of the new certificate
-        try:
-            await self._keys.wait_until_updated()
-        finally:
-            self._is_saving = False
+        self._is_unsaved = True  # the leader may drop the old root once it hears of the new certificate
+        self._save(msgspec.structs.replace(identity, clone_id=self.identity.clone_id))  # it may have changed meanwhile
+        await self._keys.wait_until_updated()
+        self._is_unsaved = False
         self._apply_security()
+        before, self._last_renewed = self._last_renewed, identity
         await self._on_renewed(before, identity)
 
     def _save(self, identity: Identity) -> None:
         self.identity = identity
-        self._on_identity(identity)
+        try:
+            self._on_identity(identity)
+        except SwarmError:
+            self._is_unsaved = True
+            self._renewal.trigger()
+            raise

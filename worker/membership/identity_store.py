@@ -94,7 +94,7 @@ class IdentityStore:
 
     async def wait_until_updated(self) -> None:
         """Wait until the latest `update` is on the disk. Raise `SwarmError` if it has failed."""
-        if self._update is not None and not self._update.done():
+        if self._update is not None:
             await asyncio.wrap_future(self._update)
 
     def seal(self, purpose: str, data: bytes) -> bytes:

@@ -1,47 +1,106 @@
-"""The renewal of a node's certificate while its disk stalls."""
+"""Changes of a node's identity while its disk stalls or is full."""
 
 import asyncio
+import contextlib
 import random
 import threading
+from types import SimpleNamespace
 
+import pytest
 from msgspec.structs import replace
 
 from scripts.cluster import until
 from swarmpy.clock import SystemClock
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model.states import NodeRole
 from swarmpy.security import identity as identities
 from swarmpy.worker.membership.credentials import NodeCredentials
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.session.local_node import DesiredRootCaDigests
 from tests.support.new_cluster import new_cluster_state
 
+NEW_ROOT = "new root"
 
-async def test_a_renewal_blocks_nothing_and_is_reported_only_once_it_is_on_the_disk(tmp_path, monkeypatch):
-    thawed, save, reports = threading.Event(), identities.save, []
-    monkeypatch.setattr(identities, "save", lambda *args: thawed.wait(60) and save(*args))
-    old, keys = new_cluster_state().identity, IdentityStore(tmp_path, SystemClock())
-    desired = DesiredRootCaDigests(issuer="new root", trusted=old.trusted_root_digest)
 
-    async def renew(identity):
-        return replace(identity, issuer=desired.issuer)
+class Node:
+    """A manager's credentials. Its renewed certificates come from `NEW_ROOT`, and have `role`."""
 
-    credentials = NodeCredentials(
-        old,
-        clock=SystemClock(),
-        rng=random.Random(1),
-        renew=renew,
-        on_identity=keys.update,
-        on_renewed=lambda *_: asyncio.sleep(0),
-        report_security=lambda security: reports.append(security.issuer),
-        role_watch=None,
-        keys=keys,
-    )
-    credentials.on_security(desired)
-    async with asyncio.TaskGroup() as group:
-        running = group.create_task(credentials.run())
-        await until(lambda: credentials.identity is not old, what="the certificate is renewed")
-        credentials.on_security(desired)
-        assert desired.issuer not in reports
-        thawed.set()
-        await until(lambda: desired.issuer in reports, what="the renewal is reported")
-        running.cancel()
-    assert identities.load(tmp_path).issuer == desired.issuer
+    def __init__(self, state_dir, role=NodeRole.MANAGER):
+        self.old, keys = new_cluster_state().identity, IdentityStore(state_dir, SystemClock())
+        self.desired = DesiredRootCaDigests(issuer=NEW_ROOT, trusted=self.old.trusted_root_digest)
+        self.reports, self.roles = [], []
+
+        async def renew(identity):
+            return replace(identity, issuer=NEW_ROOT, role=role)
+
+        async def on_renewed(before, after):
+            self.roles.append((before.role, after.role))
+
+        self.credentials = NodeCredentials(
+            self.old,
+            clock=SystemClock(),
+            rng=random.Random(1),
+            renew=renew,
+            on_identity=keys.update,
+            on_renewed=on_renewed,
+            report_security=lambda security: self.reports.append(security.issuer),
+            role_watch=SimpleNamespace(update=lambda assigned: None),
+            keys=keys,
+        )
+
+    @contextlib.asynccontextmanager
+    async def running(self):
+        async with asyncio.TaskGroup() as group:
+            task = group.create_task(self.credentials.run())
+            yield
+            task.cancel()
+
+    async def until_renewed(self):
+        await until(lambda: self.credentials.identity is not self.old, what="the certificate is renewed")
+
+
+@pytest.fixture(params=["stalled", "full"])
+def disk_works(request, monkeypatch):
+    """An event. Until it is set, writes of the identity hang or fail."""
+    works, save = threading.Event(), identities.save
+
+    def save_if_possible(*args):
+        if not works.wait(60 if request.param == "stalled" else 0):
+            raise SwarmError(Code.RESOURCE_EXHAUSTED, "No space left on device")
+        save(*args)
+
+    monkeypatch.setattr(identities, "save", save_if_possible)
+    return works
+
+
+async def test_a_renewal_blocks_nothing_and_is_reported_only_once_it_is_on_the_disk(tmp_path, disk_works):
+    node = Node(tmp_path)
+    node.credentials.on_security(node.desired)
+    async with node.running():
+        await node.until_renewed()
+        node.credentials.on_security(node.desired)
+        assert NEW_ROOT not in node.reports
+        disk_works.set()
+        await until(lambda: NEW_ROOT in node.reports, what="the renewal is reported")
+    assert identities.load(tmp_path).issuer == NEW_ROOT
+
+
+async def test_a_new_role_takes_effect_once_it_is_on_the_disk(tmp_path, disk_works):
+    node = Node(tmp_path, NodeRole.WORKER)
+    node.credentials.on_role(SimpleNamespace(role=NodeRole.WORKER))
+    async with node.running():
+        await node.until_renewed()
+        assert not node.roles
+        disk_works.set()
+        await until(lambda: node.roles, what="the demotion takes effect")
+    assert node.roles == [(NodeRole.MANAGER, NodeRole.WORKER)]
+
+
+async def test_a_new_list_of_managers_reaches_the_disk_once_it_works(tmp_path, disk_works):
+    node, managers = Node(tmp_path), ("192.0.2.7:2377",)
+    async with node.running():
+        with contextlib.suppress(SwarmError):  # only a full disk fails at once
+            node.credentials.save_managers(managers)
+        disk_works.set()
+        await until(lambda: identities.load(tmp_path), what="the identity is stored")
+    assert identities.load(tmp_path).managers == managers
