@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import random
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 
 import grpc.aio
 import msgspec
+import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
@@ -19,11 +21,14 @@ from swarmpy.worker.membership.renewal import NodeCertificateRenewer
 from swarmpy.worker.session.local_node import DesiredRootCaDigests
 from swarmpy.worker.session.role import AssignedRole, ManagerRejoinWatcher
 
+log = structlog.get_logger()
+
 
 class NodeCredentials:
     """Holds the node's current identity, renews its certificate, and dials managers with it.
 
-    If the identity cannot be stored, the node keeps using it, and renews it until a write succeeds.
+    If the identity or a new unlock key cannot be stored, the node keeps working, and renews the identity until the
+    writes succeed.
 
     Args:
         renew: requests a new certificate from a manager.
@@ -99,20 +104,26 @@ class NodeCredentials:
     def on_security(self, desired: DesiredRootCaDigests) -> None:
         """Handle a security update: apply the unlock key, and renew the certificate if required."""
         self._desired_security = desired
-        self._apply_security()
+        try:
+            self._apply_security()
+        except SwarmError as error:  # raising it would end the session, and the node's tasks would be moved
+            log.warning("unlock_key_save_failed", reason=error.message)
         if not desired.is_met_by(self.identity):
             self._renewal.trigger(desired.within_s)
 
     def _is_certificate_overdue(self) -> bool:
         has_current_root = self._desired_security is None or self._desired_security.is_met_by(self.identity)
-        return self._is_unsaved or self._last_renewed.role is not self._role or not has_current_root
+        needs_write = self._is_unsaved or self._keys.has_failed_update
+        return needs_write or self._last_renewed.role is not self._role or not has_current_root
 
     def _apply_security(self) -> None:
         """Apply the cluster's autolock setting to the keys on disk, and report the node's security state."""
         if self._desired_security is None or self._is_unsaved:
             return
         is_manager = self.identity.role is NodeRole.MANAGER
-        if self._keys.set_unlock_key(self._desired_security.unlock_key if is_manager else ""):
+        with self._renew_on_failure():
+            is_node_key_new = self._keys.set_unlock_key(self._desired_security.unlock_key if is_manager else "")
+        if is_node_key_new:
             self._save(self.identity)
         current = self.identity
         self._report_security(
@@ -135,8 +146,14 @@ class NodeCredentials:
 
     def _save(self, identity: Identity) -> None:
         self.identity = identity
-        try:
+        with self._renew_on_failure():
             self._on_identity(identity)
+
+    @contextlib.contextmanager
+    def _renew_on_failure(self) -> Iterator[None]:
+        """Schedule a renewal if a write fails. A renewal stores both the identity and the unlock key."""
+        try:
+            yield
         except SwarmError:
             self._is_unsaved = True
             self._renewal.trigger()

@@ -47,6 +47,11 @@ class IdentityStore:
         """The ID of the unlock key that locks this node, or an empty string."""
         return self._stored.unlock_key if self._stored is not None else ""
 
+    @property
+    def has_failed_update(self) -> bool:
+        """Whether the latest `update` stalled, so that its caller went on, and then failed."""
+        return self._update is not None and self._update.done() and self._update.exception() is not None
+
     def load(self, addr: str) -> Identity | None:
         """Load this node's identity, and update it to the node's current address `addr`.
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import dataclasses
+import os
 import random
 import threading
 from types import SimpleNamespace
@@ -14,12 +16,16 @@ from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import NodeRole
 from swarmpy.security import identity as identities
+from swarmpy.security import node_key
+from swarmpy.security.unlock_key import new_unlock_key, unlock_key_id
+from swarmpy.worker.membership import renewal
 from swarmpy.worker.membership.credentials import NodeCredentials
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.session.local_node import DesiredRootCaDigests
 from tests.support.new_cluster import new_cluster_state
 
 NEW_ROOT = "new root"
+DISK_FULL = SwarmError(Code.RESOURCE_EXHAUSTED, "No space left on device")
 
 
 class Node:
@@ -43,7 +49,7 @@ class Node:
             renew=renew,
             on_identity=keys.update,
             on_renewed=on_renewed,
-            report_security=lambda security: self.reports.append(security.issuer),
+            report_security=lambda security: self.reports.extend((security.issuer, security.unlock_key)),
             role_watch=SimpleNamespace(update=lambda assigned: None),
             keys=keys,
         )
@@ -66,7 +72,7 @@ def disk_works(request, monkeypatch):
 
     def save_if_possible(*args):
         if not works.wait(60 if request.param == "stalled" else 0):
-            raise SwarmError(Code.RESOURCE_EXHAUSTED, "No space left on device")
+            raise DISK_FULL
         save(*args)
 
     monkeypatch.setattr(identities, "save", save_if_possible)
@@ -104,3 +110,39 @@ async def test_a_new_list_of_managers_reaches_the_disk_once_it_works(tmp_path, d
         disk_works.set()
         await until(lambda: identities.load(tmp_path), what="the identity is stored")
     assert identities.load(tmp_path).managers == managers
+
+
+async def test_a_write_that_stalls_and_then_fails_is_repeated(tmp_path, monkeypatch):
+    node, managers = Node(tmp_path), ("192.0.2.7:2377",)
+    thawed, save = threading.Event(), identities.save
+
+    def stall_and_fail(*_):
+        thawed.wait(60)
+        monkeypatch.setattr(identities, "save", save)
+        raise DISK_FULL
+
+    monkeypatch.setattr(identities, "save", stall_and_fail)
+    monkeypatch.setattr(renewal, "MAX_CHECK_INTERVAL_S", 0.01)
+    async with node.running():
+        node.credentials.save_managers(managers)
+        thawed.set()
+        await until(lambda: identities.load(tmp_path), what="the identity is stored")
+    assert identities.load(tmp_path).managers == managers
+
+
+async def test_a_full_disk_delays_a_new_unlock_key_without_ending_the_session(tmp_path, monkeypatch):
+    node, key, attempts = Node(tmp_path), new_unlock_key(os.urandom), []
+
+    def fail(*args):
+        attempts.append(args)
+        raise DISK_FULL
+
+    async with node.running():
+        with monkeypatch.context() as full_disk:
+            full_disk.setattr(node_key, "write", fail)
+            node.credentials.on_security(dataclasses.replace(node.desired, unlock_key=key))  # an error ends a session
+            await until(lambda: len(attempts) > 1, what="the write is repeated")
+            assert not node.reports
+        await until(lambda: unlock_key_id(key) in node.reports, what="the new key is reported")
+    assert node_key.read(tmp_path).unlock_key == unlock_key_id(key)
+    assert identities.load(tmp_path).is_locked
