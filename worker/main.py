@@ -6,6 +6,7 @@ from swarmpy import log as logging
 from swarmpy.bootstrap import startup
 from swarmpy.bootstrap.process import exclude_memory_from_core_dumps, lock_directory, options, run
 from swarmpy.clock import SystemClock
+from swarmpy.linux import malloc
 
 
 def main() -> int:
@@ -24,6 +25,7 @@ def main() -> int:
         with lock_directory(node_env.state_dir / "worker"):
             await Worker(node_env, SystemClock()).run()
 
+    malloc.share_one_arena()
     logging.configure("worker")
     exclude_memory_from_core_dumps()  # keep secrets out of core dumps
     return run("worker", arguments.state_dir, serve)
