@@ -1,6 +1,5 @@
 """The threads of a process can be made to reuse each other's freed memory."""
 
-import platform
 import subprocess
 import sys
 
@@ -17,7 +16,6 @@ ctypes.CDLL(None).malloc_stats()
 """
 
 
-@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc has arenas")
 @pytest.mark.parametrize(("setup", "arenas"), [("", 2), ("malloc.share_one_arena()", 1)])
 def test_a_thread_has_its_own_arena_unless_one_is_shared(setup, arenas):
     command = [sys.executable, "-c", PROGRAM.format(setup=setup)]
