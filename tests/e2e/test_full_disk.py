@@ -102,7 +102,7 @@ class Server:
         assert len(list((self.node.state_dir / RESERVE_DIRECTORY).iterdir())) == RESERVE_FILES
         assert "Traceback" not in self.node.log()
         restarted = {name for name, process in self.node.status()["processes"].items() if process["restarts"]}
-        assert restarted <= {"dataplane"}  # a new swarmpyd replaces the one that it adopts
+        assert restarted <= {"dataplane"}, self.node.log()  # a new swarmpyd replaces the one that it adopts
 
 
 @pytest.fixture
