@@ -18,6 +18,7 @@ from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
+from swarmpy.manager.leadership.loop_failure import is_log_full_error
 from swarmpy.manager.raft.log.errors import LogFailedError
 from swarmpy.manager.raft.types import LeadershipStatus
 
@@ -41,7 +42,7 @@ class ControlLoop(Protocol):
     async def run(self) -> None: ...
 
 
-async def _return_false() -> bool:
+async def _return_false(*_arguments: object) -> bool:
     return False
 
 
@@ -55,7 +56,7 @@ class ControlLoopSupervisor:
         prepare: runs to completion before the loops, each time leadership is gained.
         loops: creates new loops, by name, for each term, because their state is valid for one term only.
         transfer_leadership: transfers leadership; returns whether another manager can take it.
-        wait: called if no manager can take over; returns True to restart the loops here, False to give up.
+        wait: gets the failure if no manager can take over; returns True to restart the loops here, False to give up.
     """
 
     def __init__(
@@ -63,7 +64,7 @@ class ControlLoopSupervisor:
         prepare: Callable[[], ControlLoop],
         loops: Callable[[], Mapping[str, ControlLoop]],
         transfer_leadership: Callable[[], Awaitable[bool]] = _return_false,
-        wait: Callable[[], Awaitable[bool]] = _return_false,
+        wait: Callable[[Exception], Awaitable[bool]] = _return_false,
     ) -> None:
         self._prepare = prepare
         self._loops = loops
@@ -102,7 +103,7 @@ class ControlLoopSupervisor:
                 except Exception as failure:
                     if await self._step_down(failure):
                         break
-                    if not await self._wait():
+                    if not await self._wait(failure):
                         raise
 
     async def _step_down(self, failure: Exception) -> bool:
@@ -217,10 +218,8 @@ def _is_write_failure(error: BaseException) -> bool:
     """Return whether the error is a write that failed because leadership was lost, or the disk is full or faulty."""
     if not isinstance(error, SwarmError):
         return False
-    # An oversized transaction has the same code but is not retryable: that is a bug in the loop.
-    is_full = error.code is Code.RESOURCE_EXHAUSTED and error.retryable
     has_disk_failed = isinstance(error, LogFailedError) or isinstance(error.__cause__, LogFailedError)
-    return is_full or has_disk_failed or _is_leadership_error(error)
+    return is_log_full_error(error) or has_disk_failed or _is_leadership_error(error)
 
 
 def _is_leadership_error(error: BaseException) -> bool:

@@ -6,8 +6,9 @@ from typing import Final, Protocol
 
 import structlog
 
+from swarmpy.aio.exception_groups import leaf_exceptions
 from swarmpy.clock import Clock
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.membership.group import active_members
 from swarmpy.manager.raft.types import RaftRole, RaftStatus
 
@@ -52,10 +53,23 @@ class LoopFailureHandler:
             await self._raft.resign()
         return True
 
-    async def wait_for_disk_space(self) -> bool:
-        """If the Raft log is full, sleep for a while and return True. The manager keeps serving reads meanwhile."""
+    async def wait_for_disk_space(self, failure: Exception) -> bool:
+        """If the Raft log is full, or was when it caused `failure`, sleep for a while and return True.
+
+        The manager keeps serving reads meanwhile. The log's status alone cannot decide this, because space may have
+        been freed while the loops were stopping.
+        """
         reason = self._raft.status().log_full
+        errors = leaf_exceptions(failure)
+        if reason is None and all(is_log_full_error(error) or is_log_full_error(error.__cause__) for error in errors):
+            reason = str(errors[0])
         if reason is not None:
             log.warning("leader_log_full", reason=reason)
             await self._clock.sleep(RETRY_DELAY_S)
         return reason is not None
+
+
+def is_log_full_error(error: BaseException | None) -> bool:
+    """Return whether the error is a write that the Raft log has no space for at present."""
+    # An oversized transaction has the same code but is not retryable: that is a bug in the loop.
+    return isinstance(error, SwarmError) and error.code is Code.RESOURCE_EXHAUSTED and error.retryable

@@ -13,7 +13,7 @@ from structlog.testing import capture_logs
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.leadership.control_loops import ControlLoopSupervisor
 from swarmpy.manager.leadership.loop_failure import RETRY_DELAY_S, LoopFailureHandler
-from swarmpy.manager.raft.log.errors import LogFailedError
+from swarmpy.manager.raft.log.errors import LogFailedError, disk_full_error
 from swarmpy.manager.raft.types import (
     ConfState,
     LeadershipStatus,
@@ -161,19 +161,32 @@ async def test_loop_failure_transfers_leadership_if_possible() -> None:
         running.cancel()
 
 
-async def test_sole_manager_restarts_its_loops_once_the_log_has_space() -> None:
-    async def fail() -> None:
-        raise SwarmError(Code.RESOURCE_EXHAUSTED, "disk full", retryable=True)
-
-    full = FakeLog(PeerStatus(1, 5, 6, ReplicationMode.REPLICATE, is_learner=False, active=True), log_full="disk full")
-    clock, events, work = FakeClock(), list[str](), [fail, forever, fail]
-    way_out = LoopFailureHandler(full, clock)
-    leading = ControlLoopSupervisor(
+def sole_leader(events: list[str], work: list, clock: FakeClock, log_full: str | None) -> ControlLoopSupervisor:
+    only_peer = PeerStatus(1, 5, 6, ReplicationMode.REPLICATE, is_learner=False, active=True)
+    handler = LoopFailureHandler(FakeLog(only_peer, log_full=log_full), clock)
+    return ControlLoopSupervisor(
         lambda: Recorded(events, "prepare", nothing),
         lambda: {"a": Recorded(events, "a", work.pop(0))},
-        way_out.transfer_leadership,
-        way_out.wait_for_disk_space,
+        handler.transfer_leadership,
+        handler.wait_for_disk_space,
     )
+
+
+def raising(error: Exception) -> Callable[[], Awaitable[None]]:
+    async def fail() -> None:
+        raise error
+
+    return fail
+
+
+DISK_FULL = disk_full_error(Path("raft"), 1)
+
+
+@pytest.mark.parametrize("log_full", ["disk full", None], ids=["still full", "freed while the loops stopped"])
+@pytest.mark.parametrize("error", [DISK_FULL, ExceptionGroup("", [DISK_FULL, DISK_FULL])], ids=["one", "group"])
+async def test_sole_manager_restarts_its_loops_after_a_full_log(error: Exception, log_full: str | None) -> None:
+    clock, events = FakeClock(), list[str]()
+    leading = sole_leader(events, [raising(error), forever], clock, log_full)
     with capture_logs() as said:
         async with asyncio.TaskGroup() as group:
             running = group.create_task(leading.run())
@@ -184,8 +197,19 @@ async def test_sole_manager_restarts_its_loops_once_the_log_has_space() -> None:
             assert events == [*once, *once[:3]], "the loops are there again"
             running.cancel()
     assert not [entry for entry in said if "exc_info" in entry], "tracebacks would take what space there is"
-    full.log_full = None
-    leading.set_leadership(leads(True, 2))
+
+
+@pytest.mark.parametrize(
+    "error",
+    [
+        KeyError("a bug"),
+        SwarmError(Code.RESOURCE_EXHAUSTED, "a transaction is too large", retryable=False),
+        ExceptionGroup("", [DISK_FULL, KeyError("a bug")]),
+    ],
+)
+async def test_sole_manager_exits_after_any_other_failure(error: Exception) -> None:
+    leading = sole_leader([], [raising(error)], FakeClock(), log_full=None)
+    leading.set_leadership(leads(True, 1))
     with pytest.raises(ExceptionGroup):
         await leading.run()
 
