@@ -21,6 +21,7 @@ RELEASES: Final = {
     9: "e3bc3cf9",
     10: "6a269806",
     11: "0b4affa7",
+    12: "33a3cf97",
 }
 """The commit of each release, by its feature level."""
 

@@ -2,6 +2,7 @@
 
 from typing import Final
 
+from swarmpy.model import features
 from swarmpy.model.access_spec import DEFAULT_ACCESS, AccessSpec
 from swarmpy.model.base import Model
 from swarmpy.model.logs.settings import DEFAULT_LOG_SETTINGS, LogSettings
@@ -118,6 +119,14 @@ class Cluster(Model, frozen=True):
     former_unlock_keys: tuple[str, ...] = ()
     mesh_status: MeshStatus = MeshStatus()
     recovered_at: float = 0.0
+
+    @property
+    def awaits_protections(self) -> bool:
+        """Whether the rules for data and health have yet to begin, which they do when the upgrade is finalized.
+
+        COMPAT(0.10.0): managers of 0.8.0 apply these rules only with the safe defaults, and may still lead.
+        """
+        return self.feature_level < features.PROTECTIONS and not self.spec.has_safe_defaults
 
     @property
     def identity(self) -> str:

@@ -25,8 +25,17 @@ from typing import Final
 
 from swarmpy.errors import invalid
 
-LEVEL: Final = 12
+LEVEL: Final = 13
 """The feature level of this release."""
+
+LAST_RELEASE: Final = "0.8.0"
+"""The only earlier release that may run in a swarm with this one."""
+
+LAST_LEVEL: Final = 12
+"""The feature level of `LAST_RELEASE`. Everything that it can store needs no check of the level."""
+
+PROTECTIONS: Final = 13  # COMPAT(0.10.0)
+"""Minimum feature level at which the rules for data and health also hold in a swarm with Docker's defaults."""
 
 CONFIGS: Final = 2
 """Minimum feature level for configs."""

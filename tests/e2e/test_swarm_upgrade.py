@@ -37,7 +37,7 @@ from tests.support.swarm import process_spec, query_whoami, whoami_spec
 pytestmark = pytest.mark.e2e
 
 PORT = 8080
-LAST_VERSION = "0.7.0"
+LAST_VERSION = "0.8.0"
 NEW = "99.0.0"
 NEXT_LEVEL = "from swarmpy.model import features\nfeatures.LEVEL += 1"
 DEADLINE_S = 200.0
