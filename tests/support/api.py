@@ -19,6 +19,7 @@ from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, JoinTokens, RootCA
 from swarmpy.model.node import Node
 from swarmpy.model.service import RegistryAuth, Service
@@ -112,6 +113,7 @@ async def api() -> AsyncIterator[ControlApiHarness]:
         id="c",
         root_ca=RootCA(cert_pem=root.cert_pem.decode(), key_pem=root.key_pem.decode(), digest="0" * 50),
         join_tokens=JoinTokens(worker="w", manager="m"),
+        feature_level=features.LEVEL,
     )
     async with running_store() as store:
         await put(store, CLUSTERS, cluster)
