@@ -27,7 +27,7 @@ from swarmpy.model.mesh import MeshReport, NodeMesh
 from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
 from swarmpy.model.spec import NO_RESOURCES, Resources
 from swarmpy.model.states import Availability, NodeRole, NodeState
-from swarmpy.model.version_order import version_key
+from swarmpy.model.version_order import is_outdated_release, version_key
 
 DEVICE_PREFIX: Final = "device:"
 """Prefix of the capability to give containers a device, or all devices in a directory. The path follows."""
@@ -106,6 +106,28 @@ class Capability(enum.StrEnum):
     BACKUP_HEARTBEATS = "backup-heartbeats"
 
 
+# COMPAT(0.10.0): the managers and the CLI of 0.8.0 use a feature only on nodes that report it.
+KEPT_RELEASE_MARKER: Final = "route-options"
+"""The one of the `RELEASE_MARKERS` that a leaving node still reports, so that it keeps its routes."""
+RELEASE_MARKERS: Final = (
+    "adoption",
+    "backup-heartbeats",
+    "files",
+    "image-volumes",
+    "isolation",
+    "kept-hostnames",
+    "kept-logs",
+    "log-context",
+    "logs",
+    "ping",
+    "project-files",
+    KEPT_RELEASE_MARKER,
+    "secret-variables",
+    "zstd-layers",
+)
+"""Capabilities that every supported release has. Workers report them, and this release never reads them."""
+
+
 class Platform(Model, frozen=True):
     os: str = ""
     arch: str = ""
@@ -159,6 +181,14 @@ class NodeDescription(Model, frozen=True):
         if self.firewall is None and self.engine_version and self.predates("0.5"):
             return f"it runs release {self.engine_version}, which does not manage ufw: upgrade it"
         return self.firewall.problem if self.firewall else ""
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the node has reported a release that is too old for this swarm.
+
+        It keeps its running tasks, and gets no new ones. A node that has never connected has reported no release.
+        """
+        return bool(self.engine_version) and is_outdated_release(self.engine_version)
 
     def predates(self, release: str) -> bool:
         """Return whether the node runs an earlier release than, for example, `0.4`.
@@ -326,6 +356,16 @@ class Node(Model, frozen=True):
     def name(self) -> str:
         """The display name: the name in the spec, or else the host name."""
         return self.spec.name or self.description.hostname
+
+    @property
+    def outdated_message(self) -> str:
+        """The error for a request that needs a node whose release is too old, with the fix; otherwise empty."""
+        if not self.description.is_outdated:
+            return ""
+        return (
+            f"node {self.name} runs release {self.description.engine_version}, which is too old for this swarm: "
+            "upgrade it as `swarmpy alert ls` describes"
+        )
 
     @property
     def own_addresses(self) -> tuple[str, ...]:
