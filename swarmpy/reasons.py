@@ -106,3 +106,6 @@ COMMAND_REASONS: Final = frozenset(
     }
 )
 """The start failures that are caused by the container's command."""
+
+UNHEALTHY_PREFIX: Final = "unhealthy: "
+"""Precedes the health check's output in a task's status. Statuses are stored, so it must not be reworded."""

@@ -56,8 +56,8 @@ class Assignment(Model, frozen=True):
     `first_start_s` is how long a first start on new data may take, or 0 if it is a start like any other. `accepts_data`
     means that a user has accepted the task's half initialized volumes.
 
-    `restart` is None unless the node may restart the task in place while it has no managers; a leader of an earlier
-    release never allows that. `health` is None if a failed health check kills the task, as in Docker.
+    `restart` is None unless the node may restart the task in place while it has no managers. `health` is None if a
+    failed health check kills the task, as in Docker.
     """
 
     id: str

@@ -47,7 +47,6 @@ class Endpoints(Message, frozen=True):
 class UnreachableNodes(Message, frozen=True):
     """Lists all nodes that the worker cannot reach. A `Configure` message clears the list.
 
-    This message is sent only if the data plane supports it (`Hello.avoids_nodes`).
     `blocked_overlays` are the nodes that can be reached, except over overlay networks.
     """
 
@@ -60,11 +59,11 @@ class GetCounters(Message, frozen=True):
 
 
 class TakeTraffic(Message, frozen=True):
-    """Requests a `TrafficCounts` message. Sent only if `Hello.counts_traffic` is set."""
+    """Requests a `TrafficCounts` message."""
 
 
 class TakeVersionCounts(Message, frozen=True):
-    """Requests a `VersionTraffic` message. Sent only if `Hello.counts_versions` is set."""
+    """Requests a `VersionTraffic` message."""
 
 
 # ---- worker to data plane, on a separate connection that needs no `Configure`
@@ -143,8 +142,7 @@ class Hello(Message, frozen=True):
     The data plane then resends every current `PortProblem`, so the worker should discard the problems it has stored.
 
     `dns_port` is 0 and `vip_prefix` (such as "127.93") is empty until the node has acquired them. `revision` is the
-    last applied revision, or 0. Revisions are comparable only within one `cluster_id`. The boolean fields announce
-    features. They are false for a data plane of an older release, which keeps running while its worker is upgraded.
+    last applied revision, or 0. Revisions are comparable only within one `cluster_id`.
     """
 
     dns_address: str
@@ -152,6 +150,7 @@ class Hello(Message, frozen=True):
     vip_prefix: str
     cluster_id: str
     revision: int
+    # COMPAT(0.10.0): a worker of 0.8.0 uses these features only if its data plane announces them.
     counts_traffic: bool = False
     counts_versions: bool = False
     avoids_nodes: bool = False

@@ -16,7 +16,6 @@ from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_address
 from typing import Final
 
-from swarmpy import legacy_messages
 from swarmpy.addresses import PROBE_PORTS, TASK_PORTS
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
@@ -167,7 +166,7 @@ class PortPool:
         taken = HostPort(target=port.target, port=number, transport=port.transport, address=address)
         where = f"port {number}/{enum_name(port.transport)} on {address or self._address}"
         if any(self._conflicts(_port_key(taken), allocated) for allocated in self._allocated):
-            message = f"{where} is published in host mode, and {legacy_messages.HELD_BY_OTHER_TASK}"
+            message = f"{where} is published in host mode, and another task here still has it"
             raise SwarmError(Code.UNAVAILABLE, message, reason=Reason.HELD_BY_OTHER_TASK)
         if any(self._conflicts(_port_key(taken), other) for other in self.user_ports):
             raise precondition(

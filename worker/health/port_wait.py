@@ -51,7 +51,7 @@ class ListeningPortTracker:
         """Record the ports on which a probe found a listener.
 
         Args:
-            history: the ports on which the task's predecessor listened; None if the manager is too old to send them.
+            history: the ports on which the task's predecessor listened; None if its assignment has no history.
         """
         self.closed = tuple(port for port in self.closed if port not in listening)
         if not self._tcp_ports or self._tcp_ports.difference(self.closed):

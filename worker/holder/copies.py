@@ -128,8 +128,6 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
                 await self.report()
             except SwarmError as error:
                 _log.info("swarm_images_not_reported", reason=error.message)
-                if error.code is Code.NOT_SUPPORTED:  # the leader runs an older release
-                    self._may_have_blobs.clear()
             await self._clock.sleep(REPORT_INTERVAL_S)
 
     async def report(self) -> None:

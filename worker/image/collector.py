@@ -16,7 +16,7 @@ import structlog
 from swarmpy.api.v1 import service_images_pb2, service_images_pb2_grpc
 from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon.node_file import ImageGc
-from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.errors import SwarmError, precondition
 from swarmpy.event_bus import EventBus
 from swarmpy.model.swarm_image import is_swarm_image
 from swarmpy.registry.reference import parse_reference
@@ -169,7 +169,7 @@ def excess_history(rows: Sequence[ImageEntry], keep: int, before_s: float) -> li
 
 
 async def query_service_images(managers: ManagerConnection, names: Sequence[str]) -> Collection[str]:
-    """Ask the leader which of these image names the cluster's services use. Fails if it runs an older release."""
+    """Ask the leader which of these image names the cluster's services use."""
     request = service_images_pb2.ImagesInUseRequest(names=names)
 
     async def call(channel: grpc.aio.Channel) -> Collection[str]:
@@ -185,18 +185,13 @@ async def query_service_images(managers: ManagerConnection, names: Sequence[str]
 
 
 async def query_expired_images(managers: ManagerConnection, names: Sequence[str]) -> Collection[str]:
-    """Ask the leader which of these uploaded images the swarm no longer keeps. A 0.4.0 leader reports none."""
+    """Ask the leader which of these uploaded images the swarm no longer keeps."""
 
     async def call(channel: grpc.aio.Channel) -> Collection[str]:
         stub = service_images_pb2_grpc.ServiceImagesStub(channel)
         return tuple((await stub.Expired(service_images_pb2.ExpiredImages(names=names), timeout=CALL_DEADLINE_S)).names)
 
-    try:
-        return await managers.request(call)
-    except SwarmError as error:
-        if error.code is Code.NOT_SUPPORTED:
-            return ()
-        raise
+    return await managers.request(call)
 
 
 class ContainerdDiskMeter:

@@ -24,7 +24,7 @@ from swarmpy import __version__
 from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_file import parse_resources
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import Capability, NodeDescription, Platform
+from swarmpy.model.node import RELEASE_MARKERS, Capability, NodeDescription, Platform
 from swarmpy.model.spec import Resources
 from swarmpy.parsing import lenient_json
 
@@ -35,7 +35,6 @@ _FIRST_LOW_PORT: Final = 80
 _ARCHITECTURES: Final = MappingProxyType({"aarch64": "arm64", "amd64": "x86_64"})
 _NANO: Final = 10**9
 _NO_CONTAINERS: Final = "this worker runs process tasks only"
-_ROUTE_CAPABILITIES: Final = frozenset({Capability.EDGE, Capability.ROUTE_OPTIONS})
 _NO_NETWORKS: Final = "this worker does not support task networks"
 
 _log = structlog.get_logger()
@@ -67,11 +66,11 @@ class MachineInfo:
         """
         if problem:
             return replace(self, missing={**self.missing, Capability.EDGE: problem})
-        return replace(self, capabilities=self.capabilities | _ROUTE_CAPABILITIES)
+        return replace(self, capabilities=self.capabilities | {Capability.EDGE})
 
     def describe(self) -> NodeDescription:
         """Return the node description. It always includes the data plane capability."""
-        capabilities = {*self.capabilities, *self.permissions, Capability.DATA_PLANE}
+        capabilities = {*self.capabilities, *self.permissions, Capability.DATA_PLANE, *RELEASE_MARKERS}
         return NodeDescription(
             hostname=self.hostname,
             platform=self.platform,
@@ -114,7 +113,7 @@ def detect_machine(
     if first_port > _FIRST_LOW_PORT and not effective >> _CAP_NET_BIND_SERVICE & 1:
         missing[Capability.LOW_PORTS] = f"swarmpyd does not run as root, so ports below {first_port} cannot be bound"
     present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED, Capability.REBOOT}
-    present -= _ROUTE_CAPABILITIES  # these depend on HAProxy, so `MachineInfo.with_routes` adds them
+    present -= {Capability.EDGE}  # it depends on HAProxy, so `MachineInfo.with_routes` adds it
     if containers:
         present -= {Capability.SWARM_IMAGES}
     if find_installation(sys.executable) is None:

@@ -12,7 +12,7 @@ from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock, until_tick_s
 from swarmpy.model.firewall import FirewallReport
 from swarmpy.model.mesh import MeshReport
-from swarmpy.model.node import Capability, NodeDescription
+from swarmpy.model.node import KEPT_RELEASE_MARKER, Capability, NodeDescription
 from swarmpy.worker.firewall.controller import FirewallController
 from swarmpy.worker.machine import hostname, reboot, routes
 from swarmpy.worker.machine.source_addresses import host_addresses
@@ -22,7 +22,7 @@ from swarmpy.worker.session.session import Session
 if TYPE_CHECKING:
     from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 
-_KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, Capability.ROUTE_OPTIONS)
+_KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, KEPT_RELEASE_MARKER)
 """The capabilities that a leaving node still advertises.
 
 The node needs them to drain connections, and to keep its routes across a reboot.

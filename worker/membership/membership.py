@@ -13,10 +13,9 @@ import structlog
 from swarmpy.addresses import CONTROL_PORT, Address, bootstrap_address, parse_address
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, InvalidSpecError, SwarmError, locked, not_supported, precondition
+from swarmpy.errors import Code, InvalidSpecError, SwarmError, locked, precondition
 from swarmpy.files import write_atomic
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.model import features
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.firewall import manager_rule
 from swarmpy.model.seed import SEED_FILE
@@ -153,8 +152,6 @@ class Membership:
             raise InvalidSpecError(problems)
         async with self._lock:
             self._require_no_cluster()
-            if spec.autolock and self._node_env.feature_level < features.AUTOLOCK:
-                raise not_supported("autolock at this node's feature level")
             check_data_path(addresses, self._node_env)
             advertise, listen = control_addresses(addresses, self._node_env)
             spec = with_checked_mesh(spec, self._node_env)

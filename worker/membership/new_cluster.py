@@ -27,11 +27,11 @@ class NewClusterState:
     seed: ClusterSeed
 
 
-def _with_new_defaults(spec: ClusterSpec, feature_level: int) -> ClusterSpec:
-    """Set the defaults that apply only to new clusters. Clusters created by earlier releases keep the old defaults."""
-    if not spec.defaults and feature_level >= features.SAFE_DEFAULTS:
+def _with_new_defaults(spec: ClusterSpec) -> ClusterSpec:
+    """Set the defaults of a new cluster. In a stored spec, an unset field stands for the behavior before it existed."""
+    if not spec.defaults:
         spec = msgspec.structs.replace(spec, defaults=Defaults.SAFE)
-    if spec.edge.large_headers is None and feature_level >= features.HEADER_LIMITS:
+    if spec.edge.large_headers is None:
         spec = msgspec.structs.replace(spec, edge=msgspec.structs.replace(spec.edge, large_headers=False))
     return spec
 
@@ -60,7 +60,7 @@ def create_cluster_state(
     digest = root_digest(root.cert_pem)
     cluster = Cluster(
         id=name.cluster_id,
-        spec=_with_new_defaults(spec, feature_level),
+        spec=_with_new_defaults(spec),
         created_at=now_s,
         updated_at=now_s,
         root_ca=RootCA(cert_pem=root.cert_pem.decode(), key_pem=root.key_pem.decode(), digest=digest),

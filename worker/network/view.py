@@ -79,7 +79,6 @@ class NetworkView:
         self._joined: dict[str, frozenset[str]] = {}
         self._nodes: dict[str, NodeAddress] = {}
         self._host_ports: dict[str, TaskHostPorts] = {}
-        self._backend_ports: dict[str, TaskHostPorts] = {}  # a 0.3.0 leader sends no other host ports
         self._suspects: set[TaskAddress] = set()
         self._pending = PendingNetworkChanges()
         self.is_known = False
@@ -96,7 +95,7 @@ class NetworkView:
         change = self._table.apply(update)
         assert change is not None, "the update is not stale"
         self.is_known = self.is_known or update.complete
-        self._update_host_ports(update, change)
+        self._update_host_ports(update)
         self._refresh_tasks(change.moves.tasks)
         self._rebuild_vips(self._affected_services(change))
 
@@ -134,19 +133,11 @@ class NetworkView:
         self._pending.private_ports |= _ipv6_addresses(nodes) != _ipv6_addresses(self._nodes)
         self._nodes = nodes
 
-    def _update_host_ports(self, update: EndpointsUpdate, change: EndpointDiff) -> None:
+    def _update_host_ports(self, update: EndpointsUpdate) -> None:
         for task_id in [*self._host_ports] if update.complete else update.removed_host_ports:
             self._pending.private_ports |= self._host_ports.pop(task_id, None) is not None
         self._host_ports.update((row.task_id, row) for row in update.host_ports)
         self._pending.private_ports |= bool(update.host_ports)
-        for task_id in change.withdrawn:
-            self._pending.private_ports |= self._backend_ports.pop(task_id, None) is not None
-        for backend in update.all_backends:
-            if backend.ports and backend.task_id not in self._host_ports:
-                self._backend_ports[backend.task_id] = TaskHostPorts(
-                    backend.task_id, backend.node_id, backend.address, backend.ports
-                )
-                self._pending.private_ports = True
 
     def pop_suspects(self) -> set[TaskAddress]:
         """Return the addresses of tasks that may have vanished without closing their connections.
@@ -194,10 +185,10 @@ class NetworkView:
         A task without a container may listen on all addresses, so each port is also listed with its node's
         IPv6 addresses.
         """
-        rows, ipv6 = (*self._host_ports.values(), *self._backend_ports.values()), _ipv6_addresses(self._nodes)
+        ipv6 = _ipv6_addresses(self._nodes)
         return frozenset(
             PrivatePort(address, port.transport, port.port)
-            for row in rows
+            for row in self._host_ports.values()
             for address in (row.node_addr, *ipv6.get(row.node_id, ()))
             for port in row.ports
             if not port.address

@@ -28,7 +28,7 @@ OPERATION_WAIT_S: Final = 5.0
 
 # A full disk is not among these errors. Tasks can free it, and it has an issue of its own.
 _PROBLEMS: Final = {errno.EROFS: "is read-only", errno.EIO: "fails with I/O errors", errno.EUCLEAN: "is corrupt"}
-_USES: Final = (ProgramUse.DISK.value, ProgramUse.CONTAINERS.value)  # managers of 0.7.0 know only the second
+_USES: Final = (ProgramUse.DISK.value, ProgramUse.CONTAINERS.value)  # containerd needs the disk too
 _WRITES_FIELD: Final = 4
 _UNCOUNTED_WAIT_S: Final = 45.0
 """Without a device counter, nothing tells a busy disk from a stalled one, so a probe gets longer."""

@@ -56,7 +56,6 @@ class BackupHeartbeats:
         self.period_s = ClusterSpec().heartbeat_period_s
         self._acknowledged_s = clock.monotonic()
         self._silent_after_periods = SILENT_AFTER_PERIODS
-        self._expects_acks = True
         self._changed = asyncio.Event()
 
     @property
@@ -64,14 +63,6 @@ class BackupHeartbeats:
         """Whether this node belongs to a large swarm, and has been silent for so long that it is marked down."""
         silent_s = self._clock.monotonic() - self._acknowledged_s
         return self.period_s > ClusterSpec().heartbeat_period_s and silent_s > MAX_MISSED_IN_PARTITION * self.period_s
-
-    def on_session_start(self, period_s: float, *, acks_heartbeats: bool) -> None:
-        """Record a new session.
-
-        If the leader's version does not acknowledge heartbeats, no backup heartbeats are sent during the session.
-        """
-        self.period_s, self._expects_acks = period_s, acks_heartbeats
-        self.on_ack()
 
     def on_leader_lost(self) -> None:
         """Record that the session has ended, although this node did not close it.
@@ -83,15 +74,10 @@ class BackupHeartbeats:
         if self._remaining_s() > 0:
             self._silent_after_periods = SILENT_AFTER_PERIODS_IN_FAILOVER
 
-    def on_session_end(self) -> None:
-        if not self._expects_acks:
-            self._expects_acks = True
-            self.on_ack()
-
     def on_ack(self, period_s: float = 0.0) -> None:
-        """Record a heartbeat's acknowledgement.
+        """Record the start of a session, or a heartbeat's acknowledgement.
 
-        `period_s` is the new, longer heartbeat period if the swarm has grown.
+        `period_s` is the heartbeat period, if the leader has sent one. It gets longer as the swarm grows.
         """
         # Wake `run` to restart its timer. The old timer would otherwise wake this process again for nothing.
         self._changed.set()
@@ -103,7 +89,7 @@ class BackupHeartbeats:
         """Send heartbeats whenever they are needed, until cancelled."""
         while True:
             self._changed.clear()
-            if not self._expects_acks or self.has_given_up:
+            if self.has_given_up:
                 await self._changed.wait()
             elif (remaining_s := self._remaining_s()) > 0:
                 await self._wait_for_silence(remaining_s)

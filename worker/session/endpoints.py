@@ -228,7 +228,7 @@ class EndpointUpdateForwarder:
 
     async def take_traffic(self) -> tuple[Traffic, ...] | None:
         """Return the load balancer's counts since the previous call, or None if the data plane cannot provide them."""
-        if self._plane is None or self.hello is None or not self.hello.counts_traffic:
+        if self._plane is None:
             return None
         try:
             return await self._plane.take_traffic()
@@ -238,7 +238,7 @@ class EndpointUpdateForwarder:
 
     async def take_version_counts(self) -> tuple[VersionCounts, ...]:
         """Return the load balancer's request counts per service version since the previous call, if available."""
-        if self._plane is None or self.hello is None or not self.hello.counts_versions:
+        if self._plane is None:
             return ()
         try:
             return await self._plane.take_version_counts()
@@ -271,9 +271,7 @@ class EndpointUpdateForwarder:
         self._plane = plane
         self._on_connected(plane.hello)
         async with asyncio.TaskGroup() as group:
-            senders = [group.create_task(self._send(plane))]
-            if plane.hello.avoids_nodes:
-                senders.append(group.create_task(self._send_unreachable_nodes(plane)))
+            senders = [group.create_task(self._send(plane)), group.create_task(self._send_unreachable_nodes(plane))]
             async for event in plane.events():
                 self._on_event(event)
             for sender in senders:

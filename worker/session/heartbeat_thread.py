@@ -89,6 +89,6 @@ class HeartbeatThread:
                 stub = dispatcher_pb2_grpc.DispatcherStub(channel)
                 stub.Beat(pb.BeatRequest(), timeout=self._period_s, metadata=TO_ANY_LEADER)
             except grpc.RpcError:
-                continue  # the session reports real failures later; older releases lack this RPC
+                continue  # the session reports real failures later
         if channel is not None:
             channel.close()

@@ -25,7 +25,7 @@ class AssignedRole:
     """This node's role according to the leader.
 
     `member_id` is the node's Raft member ID, or 0 if it is not a member. `next_member_id` is the ID that the next new
-    member will get, or 0 if the leader's release does not send it.
+    member will get, or 0 before the leader has sent a role.
     """
 
     role: NodeRole

@@ -383,7 +383,7 @@ class Session:
                     return await self._serve_halted(call, welcome, dialer)
                 self.connected_to, self.channel, self._moved_to = address, channel, ()
                 self._relayed_leader = self._selector.unreachable_leader = leader if welcome.is_relayed else ""
-                self._backup.on_session_start(welcome.heartbeat_period_s, acks_heartbeats=welcome.acks_heartbeats)
+                self._backup.on_ack(welcome.heartbeat_period_s)
                 self.sessions += 1
                 self._runner.set_connected(is_connected=True, heartbeat_period_s=welcome.heartbeat_period_s)
                 self._callbacks.opened()
@@ -391,7 +391,6 @@ class Session:
                 return await self._serve(call, welcome.heartbeat_period_s, dialer)
             finally:
                 self.connected_to, self.channel = "", None
-                self._backup.on_session_end()
                 call.cancel()
         except grpc.RpcError as error:
             if (reason := connect_failure_reason(error)) is not None:

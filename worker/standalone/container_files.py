@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar
 
-from swarmpy import legacy_messages
 from swarmpy.archive import tar
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.reasons import Reason
@@ -156,7 +155,7 @@ def _stat(full_path: Path, path: str, *, follow: bool) -> FileStat:
     try:
         found = full_path.stat() if follow or _requires_directory(path) else full_path.lstat()
     except (FileNotFoundError, NotADirectoryError) as error:
-        raise not_found(f"{legacy_messages.FILE_NOT_FOUND} {path} in the container", Reason.FILE_NOT_FOUND) from error
+        raise not_found(f"Could not find the file {path} in the container", Reason.FILE_NOT_FOUND) from error
     link = os.path.realpath(full_path) if stat.S_ISLNK(found.st_mode) else ""
     if _requires_directory(path) and not stat.S_ISDIR(found.st_mode):
         raise invalid(f"{path} is not a directory in the container")

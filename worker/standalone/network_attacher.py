@@ -13,7 +13,7 @@ import structlog
 
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
+from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
@@ -318,14 +318,7 @@ class NetworkAttacher:
                 and (attachments := self._current_attachments()) != self._reported
             ):
                 await self._report(self._managers, attachments)
-            allocated = await self._managers.attach(networks.to_container_attachment(requested))
-            for attachment, actual in zip(wanted, allocated, strict=True):
-                if attachment.address not in ("", actual.address):
-                    raise precondition(
-                        f"cannot assign the static address {attachment.address}: the managers run a release without "
-                        "static addresses; upgrade the managers"
-                    )
-            return allocated
+            return await self._managers.attach(networks.to_container_attachment(requested))
         finally:
             self._reported = None  # report again, so that the managers release addresses we did not keep
             self._changed.set()

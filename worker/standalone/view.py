@@ -7,7 +7,6 @@ from dataclasses import asdict, dataclass
 
 import msgspec
 
-from swarmpy import legacy_messages
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.errors import SwarmError, invalid, not_found
 from swarmpy.model.container import (
@@ -25,7 +24,7 @@ from swarmpy.model.endpoints import host_mode_ports
 from swarmpy.model.spec import Healthcheck, Mount, NetworkAttachment
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import TaskStatus
-from swarmpy.reasons import Reason
+from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment, swarm_labels
 from swarmpy.worker.executor.container.mounts import named_mounts
 from swarmpy.worker.health.checks import build_health_plan
@@ -161,7 +160,7 @@ def container_health(
     if ended:
         return HealthState.UNHEALTHY, ""
     if status is not None and status.reason == Reason.UNHEALTHY:
-        return HealthState.UNHEALTHY, status.not_ready_reason.removeprefix(legacy_messages.UNHEALTHY_PREFIX)
+        return HealthState.UNHEALTHY, status.not_ready_reason.removeprefix(UNHEALTHY_PREFIX)
     return HealthState.HEALTHY if passes else HealthState.STARTING, ""
 
 

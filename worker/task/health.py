@@ -6,13 +6,12 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from swarmpy.legacy_messages import UNHEALTHY_PREFIX
 from swarmpy.model.container import CheckResult, HealthState
 from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
 from swarmpy.model.health_policy import HealthDecision
 from swarmpy.model.smoke_test import SLOW_START_STATUSES
 from swarmpy.model.states import HealthAction
-from swarmpy.reasons import Reason
+from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.worker.health.checks import HealthCheckConfig
 
 MAX_CHECK_RESULTS: Final = 5

@@ -9,7 +9,6 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
-from swarmpy import legacy_messages
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
@@ -61,7 +60,7 @@ class NamedResourceAllocator:
         if assignment.desired_state < TaskState.RUNNING:
             free += dict.fromkeys(self._held_by_slot(assignment, kind))
         if len(free) < amount:
-            message = f"{kind}={amount} is reserved, and {legacy_messages.HELD_BY_OTHER_TASK}"
+            message = f"{kind}={amount} is reserved, and another task here still has it"
             raise SwarmError(Code.UNAVAILABLE, message, reason=Reason.HELD_BY_OTHER_TASK)
         return tuple(free[:amount])
 

@@ -414,7 +414,7 @@ class TaskRunner:
 
     def _restart_obstacle(self, tracked: TrackedTask) -> str:
         if tracked.assignment.restart is None:
-            return "it belongs to a job, or its managers are of an earlier release"
+            return "it belongs to a job, or its assignment has no restart policy"
         if tracked.boot_id != self._boot_id or self.contact.has_shut_down:
             return "the node has been shut down since it started"
         if tracked.status.host_ports and tracked.data_addr not in ("", self._data_addr):

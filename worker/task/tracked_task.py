@@ -9,11 +9,11 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from swarmpy import legacy_messages
+from swarmpy import stored_reasons
 from swarmpy.model.health_policy import HealthDecision
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
-from swarmpy.reasons import Reason
+from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer
 from swarmpy.worker.executor.protocol import TaskExitResult
@@ -221,7 +221,7 @@ def recover_task(
     runtime = record.assignment.version.task.runtime
     status = record.status
     if not status.reason:  # the record may be from an older release
-        reason = legacy_messages.status_reason(status.error, status.not_ready_reason)
+        reason = stored_reasons.status_reason(status.error, status.not_ready_reason)
         status = msgspec.structs.replace(status, reason=reason.value)
     tracked = TrackedTask(record.assignment, status, record.boot_id, record.data_addr, removed=record.removed)
     tracked.acknowledged = record.assignment.local
@@ -255,7 +255,7 @@ def _recover_health(record: TaskRecord, status: TaskStatus) -> TaskHealth:
     health = TaskHealth(log, ready=status.ready, closed_ports=status.closed_ports)
     health.has_passed = status.state == TaskState.RUNNING and not record.is_restarting
     if not (decision := HealthDecision(status.health_action, status.is_last_resort)).stops_task:
-        health.failure = HealthFailure(status.not_ready_reason.removeprefix(legacy_messages.UNHEALTHY_PREFIX), decision)
+        health.failure = HealthFailure(status.not_ready_reason.removeprefix(UNHEALTHY_PREFIX), decision)
     elif status.is_last_resort and status.ready:
         health.obstacle = status.message
     elif health.has_passed:  # before RUNNING, `not_ready_reason` describes a start delay

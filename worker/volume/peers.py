@@ -82,10 +82,9 @@ class VolumePeerServicer(grpc.GenericRpcHandler):
     def offer(self, receiver_node_id: str, run_sender: RunSender) -> Iterator[pb.DirectOffer | None]:
         """Yield an offer that lets the receiving node connect directly during the block.
 
-        Yield None if this node cannot accept connections, or if `receiver_node_id` is empty because the leader runs an
-        older release.
+        Yield None if this node cannot accept connections.
         """
-        if not (receiver_node_id and self._address and (identity := self._identity())):
+        if not (self._address and (identity := self._identity())):
             yield None
             return
         pass_id, is_manager = os.urandom(_PASS_ID_BYTES), identity.role is NodeRole.MANAGER

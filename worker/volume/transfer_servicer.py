@@ -10,8 +10,7 @@ from typing import Any
 
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.api.v1 import transfers_pb2_grpc
-from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.model.volume_transfer import UNSAFE_RECEIVER
+from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.registry.credentials import Credentials
 from swarmpy.rpc.convert import fill
 from swarmpy.worker.volume.peers import SenderDialer, VolumePeerServicer
@@ -68,19 +67,11 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
                     async for _ in requests:  # keep the direct connection open until the leader ends this call
                         pass
                     return
-            # The receiving node runs swarmpy 0.4.0, which is unsafe as a receiver. Newer leaders refuse such a move,
-            # but a 0.4.0 leader does not.
-            if not greeting.is_version_checked:
-                raise precondition(f"cannot send volume {name}: the new node {UNSAFE_RECEIVER}")
             received = _data(greeting.data, requests)
             await transfers.send(name, received, lambda data: context.write(pb.RsyncMessage(data=data)))
 
     async def Receive(self, requests: AsyncIterator[pb.RsyncMessage], context: Any) -> None:  # type: ignore[override]  # a coroutine handler
         begin, header = (await _next(requests)).begin, (await _next(requests)).header
-        if begin.purpose == pb.RSYNC_PURPOSE_UNSPECIFIED:
-            raise precondition(
-                "the leader runs release 0.4.0, which does not check a volume's copy: upgrade the leader first"
-            )
         transfer_id, is_final = _checked_id(begin.transfer_id), begin.is_final
         rsync = RsyncReceiver(await rsync_version(), tuple(header.rsync_version))
         open_stream = partial(self._open_stream, transfer_id, header.offer, requests, context)
@@ -111,6 +102,7 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
             await staging.invalidate(message.changed_paths)
 
         async def relay(data: bytes) -> None:
+            # COMPAT(0.10.0): a sender of 0.8.0 refuses a receiver that does not set `is_version_checked`.
             await context.write(pb.RsyncMessage(data=data, is_version_checked=True))
 
         async with self._dialer.connect(transfer_id, offer) as direct:

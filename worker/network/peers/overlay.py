@@ -2,7 +2,7 @@
 
 That path has a UDP port of its own, and maybe IPsec, so a firewall can block it and let the failure detector's probes
 pass. A test sends SYNs from the namespace of a task here to a closed port of a task there. The programs notice nothing,
-and the other node's worker takes no part, so it may be of any release. Nodes that share no overlay are not tested.
+and the other node's worker takes no part. Nodes that share no overlay are not tested.
 """
 
 from __future__ import annotations

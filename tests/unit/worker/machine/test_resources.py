@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.node import Capability
+from swarmpy.model.node import RELEASE_MARKERS, Capability
 from swarmpy.worker.machine.resources import (
     capability_bits,
     detect_machine,
@@ -58,7 +58,7 @@ def test_low_ports_may_be_open_to_all(proc: Path) -> None:
 def test_description_lists_the_data_plane_and_permissions(proc: Path) -> None:
     (proc / "self/status").write_text("CapEff:\t0\n")
     machine = detect_machine({}, proc=proc)
-    assert "data-plane" in machine.describe().capabilities
+    assert {"data-plane", *RELEASE_MARKERS} <= set(machine.describe().capabilities)
     assert "privileged" not in machine.describe().capabilities
     assert "privileged" in replace(machine, permissions=("privileged",)).describe().capabilities
     assert capability_bits("nothing") == 0
@@ -92,6 +92,6 @@ def test_generic_resources_are_read_from_daemon_json(tmp_path: Path, text: str, 
 def test_the_capabilities_for_routes_follow_haproxy(proc: Path) -> None:
     (proc / "self/status").write_text("CapEff:\t0000000000000000\n")
     machine = detect_machine({}, proc=proc)
-    assert machine.with_routes("").capabilities - machine.capabilities == {Capability.EDGE, Capability.ROUTE_OPTIONS}
+    assert machine.with_routes("").capabilities - machine.capabilities == {Capability.EDGE}
     assert machine.with_routes("no HAProxy").capabilities == machine.capabilities
     assert machine.with_routes("no HAProxy").missing[Capability.EDGE] == "no HAProxy"

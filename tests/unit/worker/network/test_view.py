@@ -186,15 +186,6 @@ def test_private_ports_include_tasks_that_are_not_ready_but_no_host_mode_ports()
     assert (view.private_ports, view.pop_changes().private_ports) == (frozenset(), True)
 
 
-def test_private_ports_come_from_the_backends_under_an_earlier_leader() -> None:
-    view = NetworkView(HERE)
-    served = msgspec.structs.replace(backend(1, THERE), ports=(HostPort(80, 20001),))
-    view.apply(EndpointsUpdate(revision=1, complete=True, backends=(served,)))
-    assert {(port.address, port.port) for port in view.private_ports} == {(THERE, 20001)}
-    view.apply(EndpointsUpdate(revision=2, removed_backends=("t1",)))
-    assert view.private_ports == frozenset()
-
-
 def test_vip_uses_a_task_on_a_node_that_is_down_only_as_a_last_resort() -> None:
     view = NetworkView(HERE)
     view.apply(first())

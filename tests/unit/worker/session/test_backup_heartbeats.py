@@ -48,10 +48,10 @@ class FakeChannel:
 
 
 @asynccontextmanager
-async def open_session(*, acks_heartbeats=True):
+async def open_session():
     managers = FakeManagers()
     backup = BackupHeartbeats(lambda: ("m1", "m2", "m3"), "boot", managers.clock)
-    backup.on_session_start(2.0, acks_heartbeats=acks_heartbeats)
+    backup.on_ack(2.0)
     async with asyncio.TaskGroup() as group:
         running = group.create_task(backup.run(managers.dial))
         await settle()
@@ -82,7 +82,7 @@ async def test_they_start_later_in_a_failover_but_before_the_timeout_of_an_uncha
         backup.on_leader_lost()
         await managers.clock.advance(4.1)
         assert managers.received == [(5.0, "m2"), (5.0, "m3")]
-        backup.on_session_start(2.0, acks_heartbeats=True)
+        backup.on_ack(2.0)
         await managers.clock.advance(3.0)
         assert managers.received[2:] == [(9.0, "m2"), (9.0, "m3")], "the next silence has the normal limit"
 
@@ -121,18 +121,9 @@ async def test_losing_that_manager_too_costs_one_heartbeat():
 
 
 async def test_a_manager_that_returns_after_minutes_hears_the_node_within_a_period():
-    async with open_session() as (backup, managers):
+    async with open_session() as (_, managers):
         managers.reachable = set()
-        backup.on_session_end()
         await managers.clock.advance(300.0)
         managers.reachable = {"m1"}
         await managers.clock.advance(2.0)
         assert [address for _, address in managers.received] == ["m1"]
-
-
-async def test_session_with_an_older_leader_counts_as_acknowledged_until_it_ends():
-    async with open_session(acks_heartbeats=False) as (backup, managers):
-        await managers.clock.advance(60.0)
-        backup.on_session_end()
-        await managers.clock.advance(3.0)
-        assert managers.received == [(63.0, "m2"), (63.0, "m3")]

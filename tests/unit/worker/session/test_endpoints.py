@@ -5,7 +5,6 @@ import random
 from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass, field
 
-import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
@@ -217,10 +216,9 @@ async def test_kernel_tables_get_updates_while_the_data_plane_is_down() -> None:
     assert tables.taken == [3]
 
 
-async def test_unreachable_nodes_reach_all_tables_and_each_data_plane_that_knows_them() -> None:
+async def test_unreachable_nodes_reach_all_tables_and_each_data_plane() -> None:
     early, late, lost = FakeTables(), FakeTables(), frozenset({"n2"})
     old, new = FakeDataPlane(), FakeDataPlane()
-    new.hello = msgspec.structs.replace(new.hello, avoids_nodes=True)
     planes = [new, old]
 
     async def connect() -> DataPlaneConnection:
@@ -237,5 +235,5 @@ async def test_unreachable_nodes_reach_all_tables_and_each_data_plane_that_knows
         await settle()
         link.set_unreachable_nodes(frozenset())
         await settle()
-        assert (old.unreachable, new.unreachable) == ([], [lost, frozenset()])
+        assert (old.unreachable, new.unreachable) == ([frozenset(), lost], [lost, frozenset()])
         running.cancel()

@@ -30,7 +30,7 @@ AGAIN = AssignedRole(NodeRole.MANAGER, member_id=0, next_member_id=4)
         pytest.param(3, AssignedRole(NodeRole.MANAGER, 5, 6), True, id="it was let go, and has come back as another"),
         pytest.param(4, AGAIN, False, id="it has come since"),
         pytest.param(0, AGAIN, False, id="it is about to join"),
-        pytest.param(3, AssignedRole(NodeRole.MANAGER), False, id="an older manager says nothing of members"),
+        pytest.param(3, AssignedRole(NodeRole.MANAGER), False, id="no member IDs are known"),
     ],
 )
 def test_removed_raft_member_is_detected(own_id: int, told: AssignedRole, expected: bool) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.legacy_messages import HELD_BY_OTHER_TASK
 from swarmpy.model.node import Platform
 from swarmpy.model.spec import Resources
 from swarmpy.model.states import TaskState
@@ -37,7 +36,7 @@ async def test_each_name_is_allocated_to_one_task() -> None:
         assert identity_env(harness.runner.assignments["a"], NODE)["DOCKER_RESOURCE_SEAT"] == "4"
         await harness.put(wants("c", 1), wants("d", 0))
         assert seen(harness, "d") == "GPU-1,GPU-2,GPU-3", "it shares them"
-        assert harness.status("c").not_ready_reason == f"gpu=1 is reserved, and {HELD_BY_OTHER_TASK}"
+        assert harness.status("c").not_ready_reason == "gpu=1 is reserved, and another task here still has it"
         assert harness.status("c").reason == Reason.HELD_BY_OTHER_TASK
         harness.executor.exit("a", 0)
         await harness.clock.advance(10.0)

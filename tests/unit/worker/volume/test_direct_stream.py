@@ -112,7 +112,7 @@ async def test_a_failed_connection_is_not_tried_again_until_the_next_transfer(se
                 assert (stream is not None) == is_direct
 
 
-async def test_a_pass_is_relayed_with_an_older_leader_or_sender_or_without_a_port(sender: VolumePeerServicer) -> None:
-    with sender.offer("", echo) as unnamed, VolumePeerServicer(lambda: OLD).offer("new", echo) as not_listening:
-        assert (unnamed, not_listening) == (None, None)
+async def test_a_pass_is_relayed_if_the_sender_has_no_port() -> None:
+    with VolumePeerServicer(lambda: OLD).offer("new", echo) as not_listening:
+        assert not_listening is None
     assert not await can_connect(pb.RsyncHeader().offer)

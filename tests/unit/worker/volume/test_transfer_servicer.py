@@ -9,7 +9,6 @@ from pathlib import Path
 import pytest
 
 from swarmpy.api.v1 import transfers_pb2 as pb
-from swarmpy.errors import SwarmError
 from swarmpy.worker.volume.peers import SenderDialer, VolumePeerServicer
 from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer
 from tests.support.volume_node import VolumeNode
@@ -97,20 +96,10 @@ async def test_zeros_become_holes_only_if_the_volume_has_a_sparse_file(
 
 
 async def test_sender_accepts_the_responses_of_a_receiver(servicer: VolumeDataServicer, rsync: Path) -> None:
-    sent = Responses()
-    await servicer.Send(stream(BEGIN, *await receive(servicer)), sent)
+    sent, responses = Responses(), await receive(servicer)
+    assert responses[0].is_version_checked  # COMPAT(0.10.0): a sender of 0.8.0 requires it
+    await servicer.Send(stream(BEGIN, *responses), sent)
     assert b"--daemon" in b"".join(message.data for message in sent)
-
-
-async def test_sender_refuses_a_receiver_of_release_0_4_0(servicer: VolumeDataServicer, rsync: Path) -> None:
-    with pytest.raises(SwarmError, match="upgrade it first"):
-        await servicer.Send(stream(BEGIN, pb.RsyncMessage(data=b"@RSYNCD: 31.0\n")), Responses())
-    assert not rsync.with_suffix(".runs").exists()
-
-
-async def test_receiver_refuses_a_leader_that_would_not_check_the_copy(servicer: VolumeDataServicer) -> None:
-    with pytest.raises(SwarmError, match="does not check a volume's copy"):
-        await receive(servicer, pb.RsyncMessage(begin=pb.RsyncBegin(transfer_id="t1", name="db")))
 
 
 @pytest.mark.parametrize(("sender", "is_passed"), [((), False), ((3, 1, 3), False), ((3, 2, 3), True)])

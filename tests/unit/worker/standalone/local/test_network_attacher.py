@@ -67,16 +67,12 @@ async def test_links_are_allowed_only_on_local_networks(tmp_path: Path) -> None:
         assert "can only be set on local networks" in error.message
 
 
-async def test_static_address_on_cluster_network_needs_manager_support(tmp_path: Path) -> None:
+async def test_static_address_on_cluster_network_is_requested_from_the_managers(tmp_path: Path) -> None:
     async with attachment_harness(tmp_path) as at:
-        at.start((await at.create("db")).id)
+        at.start((db := await at.create("db")).id)
         await at.joining.connect("db", NetworkAttachment(target="front", address="10.1.0.2"))
         assert addresses_by_network(at.keeper.get("db")) == {"front": "10.1.0.2"}
-        error = await expect_error(at.joining.connect("db", NetworkAttachment(target="back", address="10.1.0.99")))
-        assert error.message == (
-            "cannot assign the static address 10.1.0.99: the managers run a release without static addresses; "
-            "upgrade the managers"
-        )
+        assert [attachment.address for attachment in at.managers.known[db.id].networks] == ["10.1.0.2"]
 
 
 async def test_successor_gets_its_predecessors_address_on_start(tmp_path: Path) -> None:
