@@ -364,7 +364,7 @@ class Node(Model, frozen=True):
             return ""
         return (
             f"node {self.name} runs release {self.description.engine_version}, which is too old for this swarm: "
-            "upgrade it as `swarmpy alert ls` describes"
+            "upgrade it as `swarmpy alert issues` describes"
         )
 
     @property
