@@ -20,6 +20,15 @@ services:
     deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
 configs: {settings: {file: ./pages/index.html}}
 """
+DIRECTORIES_FILE: Final = """\
+services:
+  app:
+    image: pause:1
+    stop_signal: SIGKILL
+    volumes: ["./data:/data", "%(root)s/uploads:/uploads", "%(root)s/uploads.db:/uploads.db"]
+    deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
+"""
+"""`./data` does not exist, and becomes a volume. The other mounts are a directory and a file on the node."""
 WIKI_FILE: Final = """\
 x-common: &common
   image: wiki:$VERSION
@@ -122,6 +131,13 @@ async def deploy_project(node: Node, root: Path) -> None:
     await node.cli(*deploy, environ={"VERSION": "1"})
     await node.cli(*deploy, "--allow-regressions", "pages", environ={"VERSION": "2"})
     await node.cli("stack", "rollback", "site")
+
+
+async def deploy_directories(node: Node, root: Path) -> None:
+    for name in ("gallery", "uploads"):
+        (root / name).mkdir()
+    (root / "uploads.db").write_text("rows")
+    await _deploy(node, root / "gallery/gallery.yaml", DIRECTORIES_FILE % {"root": root})
 
 
 async def update_and_roll_back(node: Node, root: Path) -> None:

@@ -1,8 +1,9 @@
-"""The nodes' settings, and what the managers record about them: names, upgrades, firewalls, faults and reboots."""
+"""The nodes' settings, and what the managers record about them: names, clones, upgrades, faults and reboots."""
 
 from __future__ import annotations
 
 import asyncio
+import shutil
 import socket
 import subprocess
 from collections.abc import AsyncIterator
@@ -72,6 +73,34 @@ async def rename(cluster: Cluster, node: Node, hostname: str) -> None:
     node.name = hostname
     await node.restart()
     await until(is_recorded, what="the node has its new name")
+
+
+async def reboot_and_clone(cluster: Cluster, node: Node) -> None:
+    """Give a node a former boot and a clone, which the managers refuse and an admin then rejects."""
+
+    async def is_recorded(field: str) -> bool:
+        return bool(getattr(await cluster.client.nodes.get(node.name), field))
+
+    _set_boot_id(node, "second")
+    await node.restart()
+    await until(lambda: is_recorded("former_boot_ids"), what="the former boot is stored")
+    clone = cluster.new_node(name="clone")
+    cluster.nodes.remove(clone)  # the later steps address every node
+    shutil.copytree(node.state_dir, clone.state_dir, ignore=shutil.ignore_patterns("run", "*.sock"))
+    clone.environ = dict(node.environ)
+    _set_boot_id(clone, "cloned")
+    clone.start()
+    try:
+        await until(lambda: is_recorded("clones"), what="the clone is refused")
+    finally:
+        clone.terminate()
+        await asyncio.to_thread(clone.wait_stopped)
+    await cluster.manager.cli("node", "update", "--keep-machine", node.address, node.name)
+
+
+def _set_boot_id(node: Node, boot_id: str) -> None:
+    (file := node.log_path.with_suffix(".boot")).write_text(boot_id)
+    node.environ["SWARMPY_BOOT_ID_FILE"] = str(file)
 
 
 async def upgrade(node: Node, root: Path) -> None:

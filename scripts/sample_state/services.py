@@ -24,6 +24,14 @@ CREATE_STUCK: Final = (
     " --update-order start-first --ready-cmd '[ $NODE = node2 ]' -- /bin/sleep 1000"
 )
 """Creates a service whose tasks become ready only on node2, so that a move to another node never ends."""
+CREATE_AILING: Final = (
+    "service create -q --process --name ailing --constraint node.hostname==node2 --update-monitor 1s"
+    " --restart-condition none --health-cmd '[ ! -e {root}/sick ]' --health-interval 200ms -- /bin/sleep 1000"
+)
+CREATE_STRICT: Final = (
+    "service create -d --process --name strict --constraint node.labels.zone==nowhere --kill-unhealthy"
+    " --health-cmd true -- /bin/sleep 1000"
+)
 
 
 async def restart_without_manager(cluster: Cluster) -> None:
@@ -43,6 +51,17 @@ async def restart_without_manager(cluster: Cluster) -> None:
         return task.local_restarts is not None
 
     await until(is_stored, what="the restart is stored")
+
+
+async def keep_unhealthy_task(node: Node) -> None:
+    """Leave a task that keeps running although its check fails, and a service that has opted out of that."""
+
+    async def is_kept() -> bool:
+        return any(task.is_last_resort for task in await node.client.tasks.list())
+
+    await run_commands(node, [CREATE_AILING, CREATE_STRICT])
+    (node.state_dir.parent / "sick").touch()
+    await until(is_kept, what="the unhealthy task is kept")
 
 
 async def wait_for_member(node: Node) -> None:
