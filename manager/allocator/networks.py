@@ -10,7 +10,6 @@ from ipaddress import IPv4Network
 from types import MappingProxyType
 from typing import Final
 
-from swarmpy import legacy_messages
 from swarmpy.manager.allocator.addresses import COOLDOWN_S, AddressPool
 from swarmpy.manager.allocator.shares import AddressUser, NetworkShares
 from swarmpy.manager.allocator.subnets import ReservedRanges
@@ -263,6 +262,6 @@ class NetworkPools:
         details += [f"service {largest} holds the most"] if largest else []
         details += ["the rest is kept for replacement tasks and other stacks"] if pool.free_count(now_s) else []
         return (
-            f"{legacy_messages.NO_FREE_ADDRESS} on network {name} ({'; '.join(details)}): "
+            f"no address is free on network {name} ({'; '.join(details)}): "
             "run fewer tasks on it, or use a network with a larger subnet"
         )

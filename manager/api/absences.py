@@ -9,12 +9,10 @@ from msgspec.structs import replace
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.alerts.outages import unconfirmed_tasks, waits_on
 from swarmpy.manager.api.resolve import find_node
-from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model import features
 from swarmpy.model.absence import node_absence
 from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
 
@@ -38,7 +36,6 @@ def set_absence(tx: Transaction, ref: str, requested: NodeAbsence, now_s: float)
     if requested.cause not in _OVERRIDDEN:
         raise invalid(f"only the managers can set the cause {requested.cause}: use {' or '.join(_OVERRIDDEN)}")
     node = find_node(tx, ref)
-    check_feature_level(tx, "commands for nodes that are down", features.NODE_ABSENCES)
     if (absence := node_absence(node)) is None:
         raise precondition(
             f"node {node.name} is not down, so no task waits for it: to move its tasks, use `swarmpy node drain`"

@@ -40,7 +40,6 @@ from swarmpy.model.volume_copy import VolumeCopy
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
 _NODES_AT_ONCE: Final = 32
-_NEEDED: Final = frozenset({Capability.ADOPTION, Capability.CONTAINER})
 T = TypeVar("T")
 
 
@@ -131,7 +130,8 @@ class AdoptionsServicer(adoptions_pb2_grpc.AdoptionsServicer):
 
         async with asyncio.TaskGroup() as group:
             for node in view.all(NODES):
-                if node.is_ready and _NEEDED.issubset(node.description.capabilities):
+                runs_containers = Capability.CONTAINER in node.description.capabilities
+                if node.is_ready and runs_containers and not node.description.is_outdated:
                     group.create_task(survey_node(node.id))
         return pack(survey)
 

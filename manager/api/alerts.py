@@ -25,8 +25,7 @@ from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.alerts import (
     MAX_RECEIVERS,
     AlertMute,
@@ -84,10 +83,6 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
             await _check_ca(url, request.ca_pem)
 
         def change(tx: Transaction) -> str:
-            if kind is ReceiverKind.EMAIL:
-                require_feature_level(get_cluster(tx), "email receivers", features.EMAIL_RECEIVERS)
-            if request.stacks or request.severities or request.headers or request.ca_pem:
-                require_feature_level(get_cluster(tx), "a receiver's options", features.RECEIVER_OPTIONS)
             if len(tx.all(ALERT_RECEIVERS)) >= MAX_RECEIVERS:
                 raise precondition(f"a cluster can have {MAX_RECEIVERS} alert receivers: remove one first")
             name = request.name or _unused_name(tx, kind)

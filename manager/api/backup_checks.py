@@ -7,8 +7,7 @@ from swarmpy.manager.access.visibility import unfiltered, visible
 from swarmpy.manager.backups.targets import all_targets
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.store.tables import BACKUPS
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model.features import UPDATE_BACKUPS
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.mounts import backed_up_mounts
 from swarmpy.model.protection import protection_warnings
 from swarmpy.model.service import Service
@@ -47,7 +46,7 @@ def unsaved_update_warnings(view: StoreView, service: Service, spec: ServiceSpec
 
     Only `stack deploy` makes such a backup.
     """
-    if not service.stack or not has_new_image_for_data(service.spec, spec) or cluster_level(view) < UPDATE_BACKUPS:
+    if not service.stack or not has_new_image_for_data(service.spec, spec):
         return []
     users = DataUsers(view, ())
     backed_up = (other for other in stack_services(view, service.stack) if other.spec.backup)

@@ -32,8 +32,7 @@ from swarmpy.manager.backups.targets import (
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.access import Role
 from swarmpy.model.backup import BackupStatus, BackupWork
 from swarmpy.model.backup_history import current_owner, next_record
@@ -75,14 +74,14 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
             url=access.url,
             is_read_only=True,
             created_at=self._clock.now(),
-            state_keep_s=_state_keep_s(view, request, None),
+            state_keep_s=_state_keep_s(request, None),
         )
         state = repository_access(access)
         await self._calls.open_target(state, is_read_only=request.is_read_only)
         if not request.is_read_only:
             target = await claim_target(self._calls, view, target, state, take_over=request.take_over)
         elif (owner := current_owner(await self._calls.list_records(state))) != get_cluster(view).identity:
-            target = with_ownership(view, target, Ownership.FOREIGN, owner)
+            target = with_ownership(target, Ownership.FOREIGN, owner)
 
         def change(tx: Transaction) -> None:
             _check_new_target(tx, target.name, target.url)
@@ -102,13 +101,13 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         access = _checked(replace(access, url=request.url or access.url, credentials=credentials))
         is_read_only = request.is_read_only if request.HasField("is_read_only") else target.is_read_only
         _check_url_is_unused(view, access.url, target.name)
-        target = replace(target, url=access.url, state_keep_s=_state_keep_s(view, request, target.state_keep_s))
+        target = replace(target, url=access.url, state_keep_s=_state_keep_s(request, target.state_keep_s))
         if not is_read_only or access != unseal_access(view, target):
             await self._calls.open_target(repository_access(access), is_read_only=is_read_only)
         if not is_read_only:
             target = await self._owned(view, target, repository_access(access), take_over=request.take_over)
         elif request.is_read_only and target.ownership is not Ownership.OWN:
-            target = with_ownership(view, target, Ownership.FOREIGN, target.other_owner)
+            target = with_ownership(target, Ownership.FOREIGN, target.other_owner)
 
         def change(tx: Transaction) -> None:
             sealed = seal_access(tx, target.id, access, self._random_bytes)
@@ -316,12 +315,9 @@ def _check_backups_are_unused(view: StoreView, volume: str, target: BackupTarget
         raise precondition(f"a backup of volume {volume} is being restored: see `swarmpy volume transfers`")
 
 
-def _state_keep_s(
-    view: StoreView, request: pb.AddTargetRequest | pb.UpdateTargetRequest, stored_s: float | None
-) -> float | None:
+def _state_keep_s(request: pb.AddTargetRequest | pb.UpdateTargetRequest, stored_s: float | None) -> float | None:
     if not request.HasField("state_keep_s"):
         return stored_s
-    require_feature_level(get_cluster(view), "a target's retention of the swarm's state", features.BACKUP_OWNERS)
     if not 0 <= request.state_keep_s < math.inf:
         raise invalid("the retention of the swarm's state must be a duration, or 0 for forever")
     return request.state_keep_s
@@ -335,7 +331,6 @@ def _checked(access: TargetAccess) -> TargetAccess:
 
 
 def _check_new_target(view: StoreView, name: str, url: str) -> None:
-    require_feature_level(get_cluster(view), "backup targets", features.BACKUPS)
     if view.count(BACKUP_TARGETS, "name", name):
         message = f"backup target {name} already exists: choose another name, or use `swarmpy backup target update`"
         raise SwarmError(Code.ALREADY_EXISTS, message)

@@ -14,8 +14,7 @@ from swarmpy.manager.api.cluster import replace_unlock_key
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.cluster import Cluster, NextRoot, RootCA
 from swarmpy.model.rotation import issuing_digest, managers_locked_by, nodes_not_trusting_root
 from swarmpy.model.validate import validate_cluster_spec
@@ -59,8 +58,8 @@ class ClusterKeysApi:
             disconnect_users: confirms that users' credentials, which name the current root, may stop working.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, the root is unusable; FAILED_PRECONDITION, a node missed the last rotation, a
-                manager's release is too old, or users would be disconnected without that confirmation.
+            SwarmError: INVALID_ARGUMENT, the root is unusable; FAILED_PRECONDITION, a node missed the last rotation, or
+                users would be disconnected without that confirmation.
         """
         before, now_s = get_cluster(self._store.view()), self._clock.now()
         lifetime_s = node_cert_expiry_s or before.spec.node_cert_expiry_s
@@ -76,7 +75,6 @@ class ClusterKeysApi:
 
         def change(tx: Transaction) -> str:
             cluster = get_cluster(tx)
-            require_feature_level(cluster, "a new root certificate", features.ROOT_ROTATION)
             if cluster.root_ca.digest != before.root_ca.digest:
                 raise SwarmError(Code.UNAVAILABLE, "the root certificate is being rotated right now: try again")
             _check_all_nodes_trust_root(tx, cluster, now_s)

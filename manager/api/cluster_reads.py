@@ -26,8 +26,7 @@ class RedactionInterceptor(grpc.aio.ServerInterceptor):
 
         async def call(request: Any, context: Any) -> Any:
             if "page" in request.DESCRIPTOR.fields_by_name:
-                # Ask for rows as protobuf messages. Rows that are packed into opaque bytes cannot be redacted, least of
-                # all by an older manager that only relays the response.
+                # Ask for rows as protobuf messages. Rows that are packed into opaque bytes cannot be redacted.
                 request.page.ClearField("packed")
             response = await handler.unary_unary(request, context)
             return redact(response) if peer_name(context).role is NodeRole.WORKER else response

@@ -12,7 +12,6 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_creation
-from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import NamesFilter, ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import encrypt_if_secret, uses_object
@@ -21,7 +20,6 @@ from swarmpy.manager.api.routes import check_secret_is_unused
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.secret import Secret, SecretSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
@@ -55,7 +53,7 @@ class ConfigOrSecretApi(Generic[T]):
         """Store a new object; return it without its data.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, ALREADY_EXISTS; FAILED_PRECONDITION while a manager's release is too old.
+            SwarmError: INVALID_ARGUMENT, ALREADY_EXISTS.
         """
         problems = self._kind.problems(spec)
         if problems:
@@ -65,7 +63,6 @@ class ConfigOrSecretApi(Generic[T]):
 
         def change(tx: Transaction) -> str:
             check_creation(tx, self._table, spec)
-            require_spec_features(get_cluster(tx), spec)
             if tx.find(self._table, "name", spec.name):
                 raise SwarmError(Code.ALREADY_EXISTS, f"{noun} {spec.name} already exists: choose another name")
             return tx.create(self._table, encrypt_if_secret(tx, row, self._random_bytes)).id

@@ -16,12 +16,11 @@ from swarmpy.manager.api.rollout_checks import check_canary_endpoints
 from swarmpy.manager.api.routes import edge_port_conflicts, route_conflicts
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import variable_problems
-from swarmpy.manager.api.service_checks import port_conflicts
+from swarmpy.manager.api.service_checks import check_feature_levels, port_conflicts
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access import Role
-from swarmpy.model.required_levels import required_levels
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
@@ -37,8 +36,6 @@ def find_conflicts(
         empty_directories: see `hidden_data_problems`.
     """
     stack = spec.labels.get(STACK_LABEL, "")
-    for feature, needed in dict.fromkeys(required_levels(spec)):
-        yield from _raised("", require_feature_level, get_cluster(view), feature, needed)
     row = next(iter(view.find(table, "name", spec.name)), None)
     if row is not None and stack_of(row) != stack and not _may_take_over(view, table, row, spec):
         yield Problem("name", _taken_name(table, row))
@@ -50,6 +47,7 @@ def find_conflicts(
             for service in view.find(SERVICES, "stack", stack)
             if service.stack == stack and service.name in replaced
         }
+        yield from _raised("", check_feature_levels, view, spec)
         yield from _service_conflicts(view, spec, row, freed, empty_directories)
 
 

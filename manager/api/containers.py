@@ -13,13 +13,12 @@ from swarmpy.api.v1 import attachments_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.service_checks import resolve_attachments
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import next_or_deadline
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network, NetworkRow, to_network_row
@@ -59,12 +58,11 @@ class ContainerAttachments:
 
         Raises:
             SwarmError: NOT_FOUND or INVALID_ARGUMENT for a network's name; FAILED_PRECONDITION, the network is not
-                attachable or a manager's release is too old; RESOURCE_EXHAUSTED, no address is free.
+                attachable; RESOURCE_EXHAUSTED, no address is free.
         """
         now_s = self._clock.now()
 
         def change(tx: Transaction) -> str:
-            require_spec_features(get_cluster(tx), wanted)
             networks = resolve_attachments(tx, wanted.networks)
             node = tx.get(NODES, node_id)
             if node is None:

@@ -5,29 +5,20 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model import features
 from swarmpy.model.history import HistoryEntry
 from swarmpy.model.service import RegistryAuth, ServiceVersion
 from swarmpy.model.spec import ServiceSpec, TaskSpec
 from swarmpy.registry.reference import parse_reference
 
 
-def check_credentials(view: StoreView, spec: ServiceSpec, auth: RegistryAuth | None) -> None:
-    """Reject an invalid image reference, and credentials that are for another registry or that a manager cannot store.
-
-    Raises:
-        SwarmError: FAILED_PRECONDITION or INVALID_ARGUMENT.
-    """
+def check_credentials(spec: ServiceSpec, auth: RegistryAuth | None) -> None:
+    """Raise INVALID_ARGUMENT for an invalid image reference, and for credentials that are for another registry."""
     registry = _registry_of(spec.task)
     if auth is None:
         return
-    check_feature_level(view, "registry credentials for services", features.CREDENTIALS)
-    if auth.registry_token:
-        check_feature_level(view, "registry bearer tokens for services", features.REGISTRY_TOKENS)
     if not registry:
         raise invalid(f"service {spec.name} has no image, so it needs no registry credentials")
     if auth.registry != registry:

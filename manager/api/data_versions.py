@@ -27,14 +27,12 @@ from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.rollout_checks import promotion_warnings
 from swarmpy.manager.api.routes import check_new_secret_data
 from swarmpy.manager.api.secret_variables import check_new_variable_data
-from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import PAYLOADS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model import features
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.payloads import Payload
@@ -83,8 +81,7 @@ class ConfigOrSecretUpdater(Generic[T]):
             version: the row version that the change is based on; 0 skips the check.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, NOT_FOUND, OUT_OF_SEQUENCE; FAILED_PRECONDITION if a manager's release is too
-                old.
+            SwarmError: INVALID_ARGUMENT, NOT_FOUND, OUT_OF_SEQUENCE.
         """
         view, noun = self._store.view(), self._table.noun
         row = find_named(view, self._table, ref)
@@ -103,7 +100,6 @@ class ConfigOrSecretUpdater(Generic[T]):
             raise InvalidSpecError(problems)
         if spec.name != row.name:
             raise invalid(f"{noun} {row.name} cannot be renamed to {spec.name!r}: create a new {noun} instead")
-        check_feature_level(view, f"versions of {noun}s", features.FILES)
         number = row.number + (not has_same_data(view, row, spec))
         if isinstance(row, Secret) and number != row.number:
             check_new_secret_data(view, row.name, spec.data, self._clock.now())

@@ -22,9 +22,7 @@ from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, STACK_DEPLOYS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import get_cluster, require_feature_level
 from swarmpy.manager.store.watch import next_or_deadline
-from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.deploy_run import (
     MAX_SERVICES_PER_CALL,
@@ -37,7 +35,6 @@ from swarmpy.model.deploy_run import (
 from swarmpy.model.deploys import DeployedService, DeployResult, DeployTicket, StackDeploy
 from swarmpy.model.service import SourceRevision
 from swarmpy.model.task import sanitize_text
-from swarmpy.model.verdict import check_regressions_can_be_allowed
 from swarmpy.rpc.convert import fill, from_proto
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -87,6 +84,7 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
             is_partial=request.is_partial,
             created_at=now_s,
             updated_at=now_s,
+            # COMPAT(0.10.0): `deploys.begin` in the client of 0.8.0 starts a deploy that is not staged.
             run=DeployRun(token_id=caller.token_id, address=caller.source) if request.is_staged else None,
         )
 
@@ -97,8 +95,6 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
                 raise invalid(
                     "this deploy was started on another swarm, or before this swarm was restored: deploy again"
                 )
-            if request.is_staged:
-                require_feature_level(get_cluster(tx), "deploys by the managers", features.LEADER_DEPLOYS)
             return begin_deploy(tx, deploy)
 
         response = pb.BeginDeployResponse()
@@ -129,8 +125,6 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
 
         def change(tx: Transaction) -> StackDeploy:
             deploy = find_deploy(tx, caller, request.id)
-            if request.allow_regressions:
-                check_regressions_can_be_allowed(get_cluster(tx).feature_level)
             settings = {"skips_backup": request.skip_backup, "allows_regressions": request.allow_regressions}
             return commit_deploy(tx, deploy, caller, unused, self._clock.now(), prune=request.prune, **settings)
 

@@ -11,9 +11,8 @@ from swarmpy.manager.deploys.data_users import DataUsers
 from swarmpy.manager.policy.history import kept_versions
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers.claims import affected_claims
-from swarmpy.model import features
 from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.history import VersionOutcome
@@ -30,7 +29,7 @@ def check_dumps_are_complete(view: StoreView, transfer: VolumeTransfer) -> None:
     Such a restore is really a database upgrade. The old data files are still intact, so the user can go back to the
     earlier image and make a complete dump.
     """
-    if cluster_level(view) < features.UPDATE_BACKUPS or is_lost(view.get(NODES, transfer.old_node_id)):
+    if is_lost(view.get(NODES, transfer.old_node_id)):
         return
     if any(claim.is_missing for claim in affected_claims(view, transfer)):
         return

@@ -19,15 +19,11 @@ from google.protobuf.message import Message
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, NotLeaderError, Problem, SwarmError, precondition
-from swarmpy.manager.api.cluster import require_spec_features
+from swarmpy.manager.api.service_checks import check_feature_levels
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features, validate
-from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.config import ConfigSpec
 from swarmpy.model.network import NetworkSpec
-from swarmpy.model.required_levels import Spec
-from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.policy import Runs, policy_of
@@ -41,16 +37,12 @@ DEFAULT_TIMEOUT_S: Final = 30.0  # timeout for a caller that set no deadline
 FIRST_RETRY_DELAY_S: Final = 0.01
 DEADLINE_MARGIN_S: Final = 0.05  # give up this long before the caller's deadline, so that it gets the real error
 
-_SPECS: Final[Mapping[str, tuple[type[Spec], Callable[[Any], list[Problem]] | None]]] = {
+_SPECS: Final[Mapping[str, tuple[type[Any], Callable[[Any], list[Problem]]]]] = {
     "ServiceSpec": (ServiceSpec, validate.validate_service),
     "NetworkSpec": (NetworkSpec, validate.validate_network_spec),
     "ClusterSpec": (ClusterSpec, validate.validate_cluster_spec),
-    # A request that only updates labels omits the data, so only the leader can validate config and secret specs.
-    "ConfigSpec": (ConfigSpec, None),
-    "SecretSpec": (SecretSpec, None),
-    "ContainerAttachment": (ContainerAttachment, None),
 }
-"""The messages that requests ask to store, with their structs and validators."""
+"""The specs that a follower checks before it forwards a request, with their structs and validators."""
 
 
 class LeadershipView(Protocol):
@@ -312,9 +304,10 @@ def check_storable(view: StoreView, request: Message) -> None:
             continue
         kind, validator = _SPECS[message.DESCRIPTOR.name]
         spec = from_proto(message, kind)
-        if validator is not None and (problems := validator(spec)):
+        if problems := validator(spec):
             raise InvalidSpecError(problems)
-        require_spec_features(get_cluster(view), spec)
+        if isinstance(spec, ServiceSpec):
+            check_feature_levels(view, spec)
 
 
 def _expire(waiting: asyncio.Timeout) -> None:

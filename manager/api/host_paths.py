@@ -19,7 +19,6 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.access import Role
 from swarmpy.model.host_paths import MAX_PATHS, FoundPaths, PathLocations
-from swarmpy.model.node import Capability
 
 _NODES_AT_ONCE: Final = 32
 _TIMEOUT_S: Final = 4.0
@@ -62,6 +61,6 @@ class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
 
         async with asyncio.TaskGroup() as group:
             for node in view.all(NODES) if paths else ():
-                if node.is_ready and Capability.PROJECT_FILES in node.description.capabilities:
+                if node.is_ready and not node.description.is_outdated:
                     group.create_task(query_node(node.id))
         return pb.LocatePathsResponse(locations=msgspec.msgpack.encode(locations))

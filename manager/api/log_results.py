@@ -16,7 +16,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
 from swarmpy.model.logs.search import FoundLine, LoggedTask, LogPage
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.node import Node
 
 REPLY_TIMEOUT_S: Final = 10.0
 RECONNECT_TIMEOUT_S: Final = 5.0
@@ -57,16 +57,12 @@ class NodeResult:
         self._replies: asyncio.Queue[pb.LogReply] = asyncio.Queue()
         self._request_next: Callable[[], None] | None = None
 
-    @property
-    def is_supported(self) -> bool:
-        return Capability.KEPT_LOGS in self.node.description.capabilities
-
     async def start(
         self, request: pb.LogRequest, get_requests: Callable[[str], NodeLogRequests | None], stack: ExitStack
     ) -> None:
         """Send the log request to the node, and wait for the first result. The request is closed when `stack` exits."""
-        if not self.is_supported:
-            self.problem = "runs a release that cannot search or keep logs: upgrade it"
+        if self.node.description.is_outdated:
+            self.problem = "runs a release that is too old for this swarm: upgrade it"
             return
         deadline_s = self._clock.monotonic() + RECONNECT_TIMEOUT_S
         while (requests := get_requests(self.node.id)) is None:

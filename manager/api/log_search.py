@@ -1,7 +1,6 @@
 """The API for kept logs: searches and purges on all nodes.
 
-A search first merges the nodes' stored lines. It then continues with a subscription (`logs.py`) for the new lines of
-`follow`, and for the tasks on nodes of earlier releases, which cannot search.
+A search first merges the nodes' stored lines. With `follow`, it then subscribes to new lines (`logs.py`).
 """
 
 from __future__ import annotations
@@ -49,7 +48,6 @@ from swarmpy.model.logs.search import (
     check_search,
     paginate,
 )
-from swarmpy.model.node import Capability
 from swarmpy.model.service import Service
 from swarmpy.model.task import Task
 
@@ -91,25 +89,20 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                     async for response in responses:
                         yield response
             searched = {result.node.id: result.searched_at for result in results if result.searched_at}
-            # A node whose release cannot search logs is reported as missing only if the request has `grep`. Without
-            # `grep`, the subscription below still reads the logs of that node's current tasks.
-            yield pb.SearchLogsResponse(
-                missing=_missing(result for result in results if result.is_supported or request.grep)
-            )
-            warnings = (*_without_local_copy(self._store.view(), subject), *_without_context(results, query))
-            yield pb.SearchLogsResponse(warnings=warnings)
+            yield pb.SearchLogsResponse(missing=_missing(results))
+            yield pb.SearchLogsResponse(warnings=_without_local_copy(self._store.view(), subject))
             caught_up = pb.SearchLogsResponse(caught_up_at=min(searched.values(), default=started_at))
-            if follow:
-                yield caught_up
+            yield caught_up
+            if not follow:
+                return
             # With `tail=0` the earlier matches are not shown, so their context lines must not be shown either.
             if query.context and query.tail == 0:
                 query = replace(query, context=replace(query.context, since=max(query.since, caught_up.caught_up_at)))
-            async with aclosing(self._subscribe(tracker, query, searched, follow=follow)) as responses:
+            async with aclosing(self._follow(tracker, query, searched)) as responses:
                 async for response in responses:
                     yield response
-        if follow:
-            ending = "has stopped" if subject.task_id else "was removed"
-            yield pb.SearchLogsResponse(warnings=[f"no more lines will follow: {subject} {ending}"])
+        ending = "has stopped" if subject.task_id else "was removed"
+        yield pb.SearchLogsResponse(warnings=[f"no more lines will follow: {subject} {ending}"])
         yield caught_up
 
     async def QuoteLogs(self, request: pb.QuoteLogsRequest, context: Any) -> pb.QuoteLogsResponse:  # noqa: N802  # gRPC's name
@@ -162,8 +155,8 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         for response in self._to_responses(entries):
             yield response
 
-    async def _subscribe(
-        self, tracker: TaskTracker, query: LogQuery, searched: Mapping[str, float], *, follow: bool
+    async def _follow(
+        self, tracker: TaskTracker, query: LogQuery, searched: Mapping[str, float]
     ) -> AsyncGenerator[pb.SearchLogsResponse]:
         """Yield the log lines that the search of stored logs did not cover, by subscribing to the tasks' logs.
 
@@ -175,12 +168,11 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         """
 
         def is_wanted(task: LoggedTask) -> bool:
-            if (node := self._store.view().get(NODES, task.node_id)) is None:
-                return False
-            return follow if Capability.KEPT_LOGS in node.description.capabilities else not query.grep
+            node = self._store.view().get(NODES, task.node_id)
+            return node is not None and not node.description.is_outdated
 
         count = query.last if query.tail is None else query.tail
-        request = control_pb2.LogsRequest(follow=follow, tail=count, since=query.since, until=query.until)
+        request = control_pb2.LogsRequest(follow=True, tail=count, since=query.since, until=query.until)
         tasks = tracker.take_new()
         for task in tasks:
             since = math.nextafter(searched[task.node_id], math.inf) if task.node_id in searched else 0.0
@@ -188,7 +180,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                 request.task_since[task.id] = since
         async with (
             self._broker.subscribe(request, query) as reader,
-            aclosing(read_chunks(self._store, reader, tracker, tasks, follow=follow, is_wanted=is_wanted)) as chunks,
+            aclosing(read_chunks(self._store, reader, tracker, tasks, follow=True, is_wanted=is_wanted)) as chunks,
         ):
             async for _, chunk in chunks:
                 if tracker.has_gap:
@@ -295,18 +287,6 @@ def _without_local_copy(view: StoreView, subject: LogSubject) -> list[str]:
         for service in services
         if not has_local_copy(driver := service.spec.task.log_driver)
     )
-
-
-def _without_context(results: Iterable[NodeResult], query: LogQuery) -> list[str]:
-    """Return a warning for each searched node that is too old to show context lines or to search only stderr."""
-    if not (query.context or query.stderr_only):
-        return []
-    ignored = "show the lines around a match" if query.context else "search standard error alone"
-    return [
-        f"node {result.node.name} runs a release that cannot {ignored}, so lines may be missing: upgrade it"
-        for result in results
-        if result.task_count and Capability.LOG_CONTEXT not in result.node.description.capabilities
-    ]
 
 
 def _to_found_line(line: dispatcher_pb2.WorkerLogLine) -> FoundLine:

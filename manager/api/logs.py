@@ -6,7 +6,6 @@ import asyncio
 from collections import defaultdict, deque
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping
 from contextlib import AbstractAsyncContextManager, aclosing, suppress
-from functools import partial
 from typing import Final, Protocol
 
 from swarmpy.api.v1 import control_pb2 as pb
@@ -34,12 +33,8 @@ class LogReader(Protocol):
     def add(self, tasks_by_node: Mapping[str, Collection[str]], *, whole: bool = False) -> list[str]:
         """Request task logs from nodes, from the beginning if `whole`; return a message for each unreachable node."""
 
-    def resume_reconnected(self, has_log: Callable[[str], bool]) -> None:
-        """Resume the logs of nodes that have reconnected.
-
-        Older nodes do not keep the logs of removed tasks. On such nodes, only the tasks that pass `has_log` are
-        resumed.
-        """
+    def resume_reconnected(self) -> None:
+        """Resume the logs of nodes that have reconnected."""
 
     def stop_following(self) -> None:
         """Read each log to its present end, after which `next` returns None."""
@@ -89,7 +84,7 @@ async def read_chunks(
     is_quiet = False
     while follow:
         reader.add(_group_by_node(filter(is_wanted, tracker.take_new())), whole=True)
-        reader.resume_reconnected(partial(_has_log, store))
+        reader.resume_reconnected()
         if is_quiet and tracker.has_ended():
             reader.stop_following()
             break

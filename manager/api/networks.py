@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 import msgspec
 
-from swarmpy import legacy_messages
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
@@ -14,7 +13,6 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_creation
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import visible
-from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.containers import containers_on_network
 from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
@@ -22,7 +20,7 @@ from swarmpy.manager.api.resolve import find_network
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NETWORKS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_spec, get_cluster
+from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.subnets import parse_range, range_contains, ranges_overlap
@@ -42,8 +40,7 @@ class NetworksApi:
         """Store a new network.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT, also for a subnet that is used already; ALREADY_EXISTS for its name;
-                FAILED_PRECONDITION while a manager's release is too old.
+            SwarmError: INVALID_ARGUMENT, also for a subnet that is used already; ALREADY_EXISTS for its name.
         """
         problems = validate_network_spec(spec)
         if problems:
@@ -53,7 +50,6 @@ class NetworksApi:
 
         def change(tx: Transaction) -> Network:
             check_creation(tx, NETWORKS, spec)
-            require_spec_features(get_cluster(tx), spec)
             if tx.find(NETWORKS, "name", spec.name):
                 raise SwarmError(
                     Code.ALREADY_EXISTS, f"network with name {spec.name} already exists: choose another name"
@@ -80,13 +76,12 @@ class NetworksApi:
         return read_page(self._store.view(), NETWORKS, page, matches)
 
     async def set_ipv6(self, ref: str, ipv6: bool | None, request_id: str) -> Network:
-        """Change a network's `ipv6`. Raises FAILED_PRECONDITION while a manager's release is too old."""
+        """Change a network's `ipv6`."""
         now_s = self._clock.now()
 
         def change(tx: Transaction) -> Network:
             network = find_network(tx, ref)
             spec = msgspec.structs.replace(network.spec, ipv6=ipv6)
-            require_spec_features(get_cluster(tx), spec)
             return tx.update(NETWORKS, msgspec.structs.replace(network, spec=spec, updated_at=now_s))
 
         return await self._store.update(change, request_id=request_id)
@@ -148,10 +143,10 @@ def check_overlap(view: StoreView, spec: NetworkSpec) -> None:
         taken = other.subnet or other.spec.subnet
         if taken and ranges_overlap(wanted, parse_range(taken)):
             owner = f"network {other.name}" if visible(view).get(NETWORKS, other.id) else "another stack's network"
-            message = f"subnet {subnet} {legacy_messages.OVERLAPS} {taken} of {owner}: choose another one"
+            message = f"subnet {subnet} overlaps {taken} of {owner}: choose another one"
             raise invalid(message, Reason.SUBNET_OVERLAP)
     if (mesh := cluster_spec(view).mesh) is not None and ranges_overlap(wanted, parse_range(mesh.address_range)):
-        message = f"subnet {subnet} {legacy_messages.OVERLAPS} {mesh.address_range} of the mesh: choose another one"
+        message = f"subnet {subnet} overlaps {mesh.address_range} of the mesh: choose another one"
         raise invalid(message, Reason.SUBNET_OVERLAP)
     if spec.is_lan:
         return  # a LAN network is meant to share the nodes' subnet

@@ -24,10 +24,9 @@ from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, STACK_DEPLOYS, UPGRADES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.upgrades import requests as upgrade_requests
-from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.backup import BackupWork
 from swarmpy.model.deploys import DeployResult
@@ -116,7 +115,6 @@ def _cancel(tx: Transaction, operation: Operation, now: float) -> None:
             ended = finished(deploy, DeployResult.FAILED, message, now)
             tx.update(STACK_DEPLOYS, undoing(deploy, message, now) if deploy.restore is None else ended)
         case OperationKind.BACKUP | OperationKind.TRIAL:
-            require_feature_level(get_cluster(tx), "canceled backups", features.CANCELED_BACKUPS)
             work = BackupWork(operation.kind)
             for status in backup_plan.run_together(tx, operation.object_id, work):
                 tx.update(BACKUPS, replace(backup_plan.with_cancel_request(status, work), updated_at=now))

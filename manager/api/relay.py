@@ -19,8 +19,6 @@ from swarmpy.aio.cancellation import race
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.forwarding import CALLER_KEY, FORWARDED_KEY, LeaderForwarder
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.view import find_cluster
-from swarmpy.model import features
 from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import ANY_LEADER, RELAY_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY
@@ -37,7 +35,7 @@ class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
     """
 
     def __init__(self, forwarder: LeaderForwarder, store: Store, node_id: str, caller: Callable[[Any], str]) -> None:
-        self._forwarder, self._store, self._node_id, self._caller = forwarder, store, node_id, caller
+        self._forwarder, self._node_id, self._caller = forwarder, node_id, caller
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:
         if policy_of(details.method).runs is Runs.HERE_OR_RELAYED:
@@ -49,11 +47,9 @@ class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
 
     def _requested_leader(self, metadata: dict[str, Any]) -> str:
         """Return the leader's address if a call is to be relayed to it, or else an empty string."""
-        consensus, cluster = self._forwarder.consensus, find_cluster(self._store.view())
+        consensus = self._forwarder.consensus
         if RELAY_KEY not in metadata or FORWARDED_KEY in metadata or consensus.is_leader:
             return ""
-        if cluster is None or cluster.feature_level < features.RELAYED_SESSIONS:
-            return ""  # an older leader would mistake this manager for the caller
         leader = consensus.leader_addr
         return leader if metadata[RELAY_KEY] in (leader, ANY_LEADER) else ""
 

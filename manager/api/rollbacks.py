@@ -20,7 +20,7 @@ from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.rollout_checks import rollback_warnings
-from swarmpy.manager.api.service_checks import check_feature_level, service_warnings
+from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.api.service_writes import restore_spec
 from swarmpy.manager.policy.history import (
     earlier_versions,
@@ -37,7 +37,6 @@ from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import spec_warnings
-from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
 from swarmpy.model.restrictions import keep_restrictions
@@ -81,7 +80,6 @@ class RollbacksApi:
         def change(tx: Transaction) -> Service:
             service = find_service(tx, service_id)
             check_version(f"service {service.name}", version, service.spec_revision)
-            check_feature_level(tx, "service history", features.STAGED_ROLLOUTS)
             entry = _find_entry(tx, service, number)
             spec = with_current_scale(spec_to_restore(tx, service, entry), service)
             check_undo_has_effect(tx, service, spec, f"the spec of version {number}")
@@ -157,7 +155,6 @@ def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s
 
 
 def _records_to_undo(view: StoreView, stack: str, revision: int) -> list[DeployRecord]:
-    check_feature_level(view, "the history of deploys", features.STAGED_ROLLOUTS)
     records = latest_deploy(view, stack)
     advice = "deploy the earlier Compose file, or use `swarmpy service rollback --to`"
     if not records:

@@ -14,12 +14,10 @@ from swarmpy.errors import invalid, precondition
 from swarmpy.manager.access.admission import check_abort
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable
-from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.api.update_effects import resume_update
 from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, next_updated_at
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model import features
 from swarmpy.model.rollout_progress import is_update_open, requested_action, rollout_stage
 from swarmpy.model.rollout_status import RolloutAction, RolloutRequest, RolloutStage
 from swarmpy.model.service import Service
@@ -36,7 +34,6 @@ def control_update(ref: str, action_number: int, now_s: float, tx: Transaction) 
     if action is None:
         raise invalid(f"unknown action {action_number} for an update: use pause, resume, promote or abort")
     service = find_service(tx, ref)
-    check_feature_level(tx, "requests to pause, resume, promote or abort an update", features.STAGED_ROLLOUTS)
     is_aborting = requested_action(service) is RolloutAction.ABORT and service.update_status.state not in PAUSED
     if obstacle := "its update is being aborted" if is_aborting else _OBSTACLES[action](service):
         raise precondition(f"cannot {enum_name(action)} service {service.name}: {obstacle}")

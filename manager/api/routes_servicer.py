@@ -22,8 +22,6 @@ from swarmpy.manager.policy.routes import all_routes, edge_settings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ISSUER_KEYS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import get_cluster, require_feature_level
-from swarmpy.model import features
 from swarmpy.model.certificate import INTERNAL_ROOT
 from swarmpy.model.route import EdgeSpec, TlsMode
 from swarmpy.model.route_status import EdgeNodeStatus, RouteListing
@@ -66,7 +64,6 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
         host = request.host
 
         def change(tx: Transaction) -> int:
-            require_feature_level(get_cluster(tx), "a forced renewal", features.CERTIFICATE_RENEWAL)
             certificates = HostCertificates(tx)
             routes = (*(route for _, route in all_routes(visible(tx))), *certificates.listed_wildcards)
             route = next((route for route in routes if host in route.hosts), None)

@@ -14,13 +14,13 @@ from swarmpy.manager.policy.network_requirements import required_capabilities_by
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster, require_feature_level
 from swarmpy.manager.volumes.data_moves import spec_warnings
-from swarmpy.model import features
 from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
 from swarmpy.model.firewall import exposes_database
 from swarmpy.model.network import PREDEFINED
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.required_capabilities import missing_capability_warning, needed_capabilities, provides
+from swarmpy.model.required_levels import required_levels
 from swarmpy.model.service import Service
 from swarmpy.model.spec import NetworkAttachment, ServiceSpec
 from swarmpy.model.states import enum_name
@@ -30,11 +30,10 @@ def resolve_networks(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec with ids in place of the names of networks.
 
     Raises:
-        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name; FAILED_PRECONDITION while a manager's release is too old.
+        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name.
     """
     if not spec.task.networks:
         return spec
-    check_feature_level(view, "services attached to networks")
     resolved = resolve_attachments(view, spec.task.networks)
     return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, networks=resolved))
 
@@ -53,7 +52,13 @@ def resolve_attachments(view: StoreView, networks: tuple[NetworkAttachment, ...]
     return resolved
 
 
-def check_feature_level(view: StoreView, feature: str, needed: int = features.NETWORKS) -> None:
+def check_feature_levels(view: StoreView, spec: ServiceSpec) -> None:
+    """Raise FAILED_PRECONDITION if the spec sets a field that some manager is too old to store."""
+    for feature, needed in required_levels(spec):
+        require_feature_level(get_cluster(view), feature, needed)
+
+
+def check_feature_level(view: StoreView, feature: str, needed: int) -> None:
     """Raise FAILED_PRECONDITION if the cluster's feature level is below `needed`, that is, a manager is too old."""
     require_feature_level(get_cluster(view), feature, needed)
 

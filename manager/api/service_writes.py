@@ -10,7 +10,6 @@ from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondi
 from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.backup_checks import check_backups
-from swarmpy.manager.api.cluster import require_spec_features
 from swarmpy.manager.api.credentials import (
     check_credentials,
     inherited_credentials,
@@ -26,7 +25,7 @@ from swarmpy.manager.api.rollout_checks import (
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import check_variables
-from swarmpy.manager.api.service_checks import check_ports, resolve_networks
+from swarmpy.manager.api.service_checks import check_feature_levels, check_ports, resolve_networks
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
@@ -42,7 +41,6 @@ from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target, storable_spec, with_cluster_defaults
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import get_cluster
 from swarmpy.manager.volumes.image_volumes import keep_engine_data, keep_legacy_volumes
 from swarmpy.model.helper_services import helped_name, is_helper
 from swarmpy.model.hook import HookState, is_hook_job
@@ -87,8 +85,8 @@ def create_service(
     warnings = [*update_warnings(None, spec), *check_backups(tx, None, spec, deploy_id)]
     check_ports(tx, spec, service_id)
     check_renames(tx, spec, None, deploy_id, now_s)
-    check_credentials(tx, spec, auth)
-    require_spec_features(get_cluster(tx), spec)
+    check_credentials(spec, auth)
+    check_feature_levels(tx, spec)
     if options.take_routes:
         _release_routes(tx, spec, deploy_id, now_s)
     check_routes(tx, spec, service_id, now_s)
@@ -114,8 +112,8 @@ def update_service(
     # job's pinned versions here, to give the job the latest data.
     wanted = storable_spec(tx, unpin_payloads(spec) if spec.mode.kind.is_job else spec)
     check_spec(tx, wanted, service)
-    check_credentials(tx, wanted, auth)
-    require_spec_features(get_cluster(tx), wanted)
+    check_credentials(wanted, auth)
+    check_feature_levels(tx, wanted)
     resolved = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, wanted)), service)
     warnings = _check_update(tx, service, resolved, deploy_id, now_s)
     if options.take_routes:
@@ -166,8 +164,8 @@ def restore_spec(
     """
     spec = keep_restrictions(service.spec, spec)
     check_spec(tx, spec, service)
-    check_credentials(tx, spec, auth)
-    require_spec_features(get_cluster(tx), spec)
+    check_credentials(spec, auth)
+    check_feature_levels(tx, spec)
     versions = tx.find(SERVICE_VERSIONS, "service_id", service.id)
     if not restored_from and (found := find_matching_version(spec, versions)):
         restored_from = found.number

@@ -7,8 +7,6 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
-import msgspec
-
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import control_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
@@ -126,14 +124,6 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             cluster = await self._cluster.accept_older_state(checked_request_id(request))
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
         spec = from_proto(request.spec, ClusterSpec)
-        if not request.spec.HasField("logs"):  # an older client must not shorten the retention, which deletes logs
-            spec = msgspec.structs.replace(spec, logs=self._cluster.get().spec.logs)
-        # An older client omits these fields. Clearing them would stop the renewal of wildcard certificates, or lock out
-        # a load balancer.
-        for field in ("acme_dns", "proxy_protocol"):
-            if not request.spec.edge.HasField(field):
-                edge = msgspec.structs.replace(spec.edge, **{field: getattr(self._cluster.get().spec.edge, field)})
-                spec = msgspec.structs.replace(spec, edge=edge)
         cluster = await self._cluster.update(request.version, spec, checked_request_id(request))
         return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
 
@@ -308,7 +298,6 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             request.deploy_id,
             take_routes=request.take_routes,
             source=_source(request),
-            keep_at_most_one=not request.knows_at_most_one,
             allow_regressions=request.allow_regressions,
         )
         return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
@@ -470,6 +459,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         async for response in watch(self._store, request):
             yield response
 
+    # COMPAT(0.10.0): the client of 0.8.0 calls this method. `SearchLogs` replaces it.
     async def Logs(self, request: pb.LogsRequest, context: Any) -> AsyncIterator[pb.LogsResponse]:
         yield pb.LogsResponse()  # an empty first response tells the client that it has reached a manager
         async for response in read_logs(self._store, self._broker(), request):

@@ -28,7 +28,7 @@ from swarmpy.manager.api.rollout_checks import (
     rollback_warnings,
 )
 from swarmpy.manager.api.rollouts import control_update
-from swarmpy.manager.api.service_checks import check_feature_level, service_warnings
+from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.api.service_writes import (
     WriteOptions,
     create_service,
@@ -44,15 +44,14 @@ from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.transitions import give_up_missing_data
-from swarmpy.model import features
 from swarmpy.model.failures import count_restarts
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision, version_id
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.task_counts import count_tasks
-from swarmpy.model.verdict import Baseline, check_regressions_can_be_allowed
+from swarmpy.model.verdict import Baseline
 
 
 class ServicesApi:
@@ -109,7 +108,6 @@ class ServicesApi:
         *,
         take_routes: bool = False,
         source: SourceRevision | None = None,
-        keep_at_most_one: bool = False,
         allow_regressions: bool = False,
     ) -> tuple[Service, list[str]]:
         """Replace a service's spec, or roll back to the previous one if `spec` is None.
@@ -117,7 +115,6 @@ class ServicesApi:
         Args:
             version: the service version that the change is based on.
             auth, deploy_id, take_routes, source: see `WriteOptions`.
-            keep_at_most_one: keep the stored `at_most_one`, because the client is too old to send that field.
             allow_regressions: accept the new version even if a task, a listener or a route that worked stops working.
 
         Raises:
@@ -138,15 +135,10 @@ class ServicesApi:
                 restored = restore_spec(tx, service, previous, now_s, auth=auth)
                 amend_deploy_record(tx, service, restored.spec)
                 return restored
-            wanted = spec
-            if keep_at_most_one and service.spec.at_most_one:
-                validate(wanted := msgspec.structs.replace(spec, at_most_one=True))
-            if allow_regressions:
-                check_regressions_can_be_allowed(cluster_level(tx))
             baseline = Baseline(allows_regressions=True) if allow_regressions else None
             options = WriteOptions(auth, deploy_id, take_routes, source, baseline)
-            unsaved = unsaved_update_warnings(tx, service, wanted)
-            updated, warnings[:] = update_service(tx, service, wanted, options, now_s)
+            unsaved = unsaved_update_warnings(tx, service, spec)
+            updated, warnings[:] = update_service(tx, service, spec, options, now_s)
             warnings.extend(unsaved)
             return updated
 
@@ -183,7 +175,6 @@ class ServicesApi:
 
         def change(tx: Transaction) -> Service:
             service = find_service(tx, ref)
-            check_feature_level(tx, "task rebalancing", features.MOVES)
             if problem := rebalance_blocker(service):
                 raise precondition(f"service {service.name}: {problem}: try again later")
             moves = plan(service).moves

@@ -14,7 +14,6 @@ from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.preconditions import check_version, checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.api.sso_logins import SsoLogins, secret_purpose
-from swarmpy.manager.api.users import require_grant_features
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SSO_ISSUERS
@@ -43,7 +42,6 @@ class SsoServicer(sso_pb2_grpc.SsoServicer):
         await self._logins.check_issuer(spec)
 
         def change(tx: Transaction) -> Issuer:
-            require_grant_features(tx, (rule.grant for rule in spec.rules))
             _check_conflicts(tx, spec)
             issuer = Issuer(id=new_id(self._random_bytes), spec=spec)
             return tx.create(SSO_ISSUERS, self._with_secret(tx, issuer, request.client_secret))
@@ -58,7 +56,6 @@ class SsoServicer(sso_pb2_grpc.SsoServicer):
         def change(tx: Transaction) -> Issuer:
             issuer = _find(tx, request.ref)
             check_version(f"issuer {issuer.name}", request.version, issuer.version)
-            require_grant_features(tx, (rule.grant for rule in spec.rules))
             for field in _FIXED_FIELDS:
                 if getattr(spec, field) != getattr(issuer.spec, field):
                     raise invalid(f"the {field} of issuer {issuer.name} cannot change: remove it and add it again")

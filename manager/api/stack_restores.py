@@ -19,10 +19,9 @@ from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.policy.undo import has_run_once
 from swarmpy.manager.store.tables import SERVICES, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_users
-from swarmpy.model import features
 from swarmpy.model.backup import RestoredBackup
 from swarmpy.model.deploy_run import DeployPhase, DeployRun, DesiredService, StagedService, staged_id
 from swarmpy.model.deploys import DeployedService, DeployTicket, StackDeploy
@@ -37,7 +36,6 @@ from swarmpy.model.volume_transfer import VolumeTransfer
 
 def find_point(view: StoreView, stack: str) -> RestorePoint:
     """Return a stack's latest restore point. Raises NOT_FOUND or FAILED_PRECONDITION."""
-    require_feature_level(get_cluster(view), "rollbacks with data", features.UPDATE_BACKUPS)
     if (point := latest_point(view, stack)) is not None:
         return point
     if not stack_services(view, stack):

@@ -19,14 +19,13 @@ from swarmpy.manager.access.visibility import require_role, unfiltered, visible
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.images import plan
 from swarmpy.manager.images.documents import parse_image, parse_part
-from swarmpy.manager.images.limits import check_compression, check_platforms, check_stack_limits
+from swarmpy.manager.images.limits import check_platforms, check_stack_limits
 from swarmpy.manager.policy.swarm_images import ImageUse, holders, image_uses, ready_holders
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError
-from swarmpy.model import features
 from swarmpy.model.access import Role
 from swarmpy.model.quota import quota_on
 from swarmpy.model.states import Availability, NodeRole
@@ -67,8 +66,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         caller, view = current_caller(), unfiltered(self._store.view())
         if not caller.may(Role.DEPLOYER, request.stack):
             raise caller.denied("upload images", Role.DEPLOYER, request.stack[:100])
-        require_feature_level(get_cluster(view), "swarm images", features.SWARM_IMAGES)
-        image = _parse_upload(view, request)
+        image = _parse_upload(request)
         stored = view.get(SWARM_IMAGES, image.id)
         if stored is not None and stored.stack != image.stack:
             raise SwarmError(Code.ALREADY_EXISTS, f"{image.id} belongs to another stack: choose another name")
@@ -76,7 +74,6 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
             await self._store.update(partial(self._store_upload, image, ""))
             return pb.BeginUploadResponse(image_id=image.id)
         check_platforms(view, image)
-        check_compression(view, image)
         failures: list[SwarmError] = []
         for node in plan.rank_nodes(view, stored or image)[: plan.MAX_ATTEMPTS]:
             await self._store.update(partial(self._store_upload, image, node.id))
@@ -127,7 +124,7 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         response = pb.CommitUploadResponse()
         fill(response.status, _status(view, image, image_uses(unfiltered(view)).get(image.id, ())))
         if len(ready_holders(view, image)) == 1 and len(view.all(NODES)) > 1:
-            reason = image.problem or "no other node is up, runs containers and has a release with swarm images"
+            reason = image.problem or "no other node is up, runs containers and has a supported release"
             response.warnings.append(f"only one node holds {image.id} so far: {reason}")
         return response
 
@@ -176,10 +173,9 @@ class SwarmImagesServicer(swarm_images_pb2_grpc.SwarmImagesServicer):
         return pb.RemoveSwarmImageResponse(image_id=image_id)
 
 
-def _parse_upload(view: StoreView, request: pb.BeginUploadRequest) -> SwarmImage:
+def _parse_upload(request: pb.BeginUploadRequest) -> SwarmImage:
     if not request.part:
         return parse_image(request.stack, request.name, request.documents, request.fingerprint, request.content_digests)
-    require_feature_level(get_cluster(view), "uploads in parts", features.FAST_UPLOADS)
     return parse_part(request.stack, request.name, [from_proto(layer, ImageBlob) for layer in request.part])
 
 
@@ -200,8 +196,8 @@ def _delete_parts(image: SwarmImage, tx: Transaction) -> None:
 
 
 def _status(view: StoreView, image: SwarmImage, uses: Collection[ImageUse]) -> SwarmImageStatus:
-    # A row that holds only part of an image is shown as an unfinished upload. Users and older clients can then remove
-    # the row, but cannot deploy it.
+    # A row that holds only part of an image is shown as an unfinished upload. Users can then remove the row, but
+    # cannot deploy it.
     if image.is_part:
         return SwarmImageStatus(image=replace(image, pushed_at=0.0, holders=(), new_holder=""))
     return SwarmImageStatus(
@@ -254,8 +250,8 @@ def _discard_unfinished(tx: Transaction, image_id: str) -> None:
 def _no_node_error(image: SwarmImage, failures: Sequence[SwarmError]) -> SwarmError:
     if not failures:
         return precondition(
-            f"no node can hold {image.id}: that needs a node that is up, runs containers, and has a release with swarm "
-            "images; see `swarmpy node ls`, and upgrade older nodes with `swarmpy swarm upgrade`"
+            f"no node can hold {image.id}: that needs a node that is up, runs containers, and has a supported "
+            "release; see `swarmpy node ls`"
         )
     reasons = "; ".join(error.message for error in failures)  # each message names its node
     return SwarmError(failures[0].code, f"no node could take the image: {reasons}", retryable=False)

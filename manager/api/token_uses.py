@@ -16,7 +16,6 @@ from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TOKEN_USES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
 from swarmpy.model.access import TokenUse
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -49,7 +48,7 @@ class TokenUseRecorder(access_pb2_grpc.TokenUseWriterServicer):
         """Send the noted uses until cancelled. Those that no leader has confirmed are sent again."""
         while True:
             await self._clock.sleep(FLUSH_INTERVAL_S)
-            if cluster_level(self._store.view()) >= TOKEN_USES.level and self._pending:
+            if self._pending:
                 try:
                     await self._flush()
                 except SwarmError as error:

@@ -7,7 +7,6 @@ from typing import Final
 import msgspec
 
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model import features
 from swarmpy.model.job import ScheduleStatus, append_run, has_failed
 from swarmpy.model.rollout_progress import requested_action
 from swarmpy.model.rollout_status import RolloutAction
@@ -61,7 +60,6 @@ def resume_update(view: StoreView, service: Service, before: ServiceSpec) -> Ser
         state, message = _RESUMED[service.update_status.state]
         status = UpdateStatus(state=state, started_at=service.updated_at, message=message)
         service = msgspec.structs.replace(service, update_status=status)
-    is_deploy = bool(service.stack) or service.spec == before
-    if is_deploy and get_cluster(view).feature_level >= features.RETRIES:
+    if service.stack or service.spec == before:
         service = msgspec.structs.replace(service, retry_revision=service.spec_revision)
     return service

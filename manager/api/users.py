@@ -22,9 +22,8 @@ from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import TOKEN_USES, TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
-from swarmpy.model import features
-from swarmpy.model.access import NO_QUOTA, CallerIdentity, Grant, Role, Token, TokenKind, User
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.model.access import CallerIdentity, Grant, Token, TokenKind, User
 from swarmpy.model.validate.access import check_name, normalize_grants
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security.user_certificates import csr_key_digest, issue_user_certificate
@@ -55,7 +54,6 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         user = User(id=new_id(self._random_bytes), name=request.name, grants=grants, created_at=now_s, updated_at=now_s)
 
         def change(tx: Transaction) -> User:
-            require_grant_features(tx, grants)
             if tx.find(USERS, "name", user.name):
                 raise SwarmError(
                     Code.ALREADY_EXISTS, f"user {user.name} already exists: add roles with `swarmpy user grant`"
@@ -80,7 +78,6 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
         def change(tx: Transaction) -> User:
             user = find_user(tx, request.ref)
             check_version(f"user {user.name}", request.version, user.version)
-            require_grant_features(tx, grants)
             return tx.update(USERS, msgspec.structs.replace(user, grants=grants, updated_at=now_s))
 
         updated = await self._store.update(change, request_id=checked_request_id(request))
@@ -150,7 +147,6 @@ class AccessServicer(access_pb2_grpc.AccessServicer):
                     f"token {token.name} must keep at least one role: to remove all of its access, revoke the token"
                 )
             check_version(f"token {token.name}", request.version, token.version)
-            require_grant_features(tx, grants)
             return tx.update(TOKENS, msgspec.structs.replace(token, grants=grants))
 
         updated = await self._store.update(change, request_id=checked_request_id(request))
@@ -169,15 +165,6 @@ def find_user(view: StoreView, ref: str) -> User:
     return find_named(view, USERS, ref, least=MIN_SPEC_ID_PREFIX)
 
 
-def require_grant_features(view: StoreView, grants: Iterable[Grant]) -> None:
-    """Raise FAILED_PRECONDITION if a manager is too old to enforce the grants."""
-    for grant in grants:
-        if grant.quota != NO_QUOTA:
-            require_feature_level(get_cluster(view), "quotas", features.QUOTAS)
-        if grant.role is Role.LOG_READER:
-            require_feature_level(get_cluster(view), f"the {grant.role} role", features.KEPT_LOGS)
-
-
 def check_digest(digest: str) -> None:
     if not is_hex_digest(digest):
         raise invalid("the token's digest must be a SHA-256 in 64 hexadecimal digits")
@@ -187,11 +174,8 @@ def add_token(tx: Transaction, token: Token) -> Token:
     """Store a token, replacing an expired token of the same name. Names must be unique, except for session tokens.
 
     Raises:
-        SwarmError: ALREADY_EXISTS if the name is taken; FAILED_PRECONDITION if there are too many tokens, or if a
-            manager is too old.
+        SwarmError: ALREADY_EXISTS if the name is taken; FAILED_PRECONDITION if there are too many tokens.
     """
-    require_feature_level(get_cluster(tx), "tokens", features.USERS)
-    require_grant_features(tx, token.grants)
     named = [] if token.kind is TokenKind.SESSION else list(tx.find(TOKENS, "name", token.name))
     for other in (token for token in named if token.kind is not TokenKind.SESSION):
         if not other.is_expired(token.created_at):

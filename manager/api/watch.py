@@ -24,8 +24,8 @@ KINDS: Final[Mapping[int, Table[Any]]] = {
     pb.OBJECT_KIND_NETWORK: NETWORKS,
     pb.OBJECT_KIND_SECRET: SECRETS,
 }
-# Older clients mistake secrets for tasks, so secrets are sent only on request.
 DEFAULT_TABLES: Final = tuple(table for table in KINDS.values() if table is not SECRETS)
+"""The tables of a watch that names no kinds. Secrets are sent only on request."""
 
 
 async def watch(store: ApiStore, request: pb.WatchRequest) -> AsyncIterator[pb.WatchResponse]:

@@ -11,7 +11,6 @@ from swarmpy.manager.backups.targets import all_targets, find_target, missing_ta
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers.requests import release_problem
 from swarmpy.manager.volumes.location import claims_by, locate, newest_first
 from swarmpy.manager.volumes.users import claimed_mount
 from swarmpy.model.backup import barred_status_id, swarm_status_id
@@ -215,4 +214,4 @@ def _problem(view: StoreView, policy: BackupPolicy, target: BackupTarget | None,
         restore = remedies.restore_volumes([claims[0].source]).quoted
         return f"node {claims[0].node_name} no longer has the volume's data: mount its disk again, or run {restore}"
     node = view.get(NODES, claims[0].node_id)
-    return "" if node is None else release_problem(node)
+    return "" if node is None else node.outdated_message

@@ -26,10 +26,9 @@ from swarmpy.manager.policy.restore_points import pinned_backups
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.hostnames import claimed_hostname
-from swarmpy.model import features
 from swarmpy.model.backup import BackupStatus, BackupWork, SavedBackup
 from swarmpy.security.recovery_key import repository_access
 
@@ -155,7 +154,7 @@ class BackupRunner:
     async def _run_job(self, job: plan.Job) -> None:
         started_s, error, is_transient, saved = self._clock.monotonic(), "", False, {}
         statuses = await self._store.update(partial(self._record_start, job))
-        part = _trial_part(self._store.view(), statuses)
+        part = plan.next_trial_part(statuses[0]) if statuses else 0
         try:
             saved = await reconnecting(partial(self._perform, job, statuses, part), self._clock)
         except SwarmError as failure:
@@ -177,7 +176,7 @@ class BackupRunner:
                 if job.work is BackupWork.TRIAL:
                     status = replace(status, trial_part=part)
                 elif status.id in saved:
-                    status = plan.with_backup(status, _storable(tx, saved[status.id]), duration_s)
+                    status = plan.with_backup(status, saved[status.id], duration_s)
                 tx.update(BACKUPS, replace(status, updated_at=now))
 
         await self._store.update(record_end)
@@ -215,14 +214,3 @@ class BackupRunner:
         else:
             saved = [await self._calls.save_state(repositories[0], policy.keep_s, images_in_use(self._store.view()))]
         return {status.id: result for status, result in zip(statuses, saved, strict=True)}
-
-
-def _trial_part(view: StoreView, statuses: list[BackupStatus]) -> int:
-    can_record = get_cluster(view).feature_level >= features.PARTIAL_TRIALS
-    return plan.next_trial_part(statuses[0]) if statuses and can_record else 0
-
-
-def _storable(view: StoreView, saved: SavedBackup) -> SavedBackup:
-    if get_cluster(view).feature_level >= features.BACKUP_OWNERS:
-        return saved
-    return replace(saved, point=replace(saved.point, shrunk_from_bytes=0))

@@ -51,9 +51,9 @@ async def claim_target(
         else:
             may_claim = not owner and not (target.is_read_only and await calls.list_points(state))
         if not (may_claim or take_over):
-            return with_ownership(view, target, Ownership.FOREIGN if target.is_read_only else Ownership.LOST, owner)
+            return with_ownership(target, Ownership.FOREIGN if target.is_read_only else Ownership.LOST, owner)
         await calls.save_record(state, next_record(records, identity))
-    return with_ownership(view, target, Ownership.OWN)
+    return with_ownership(target, Ownership.OWN)
 
 
 async def restorable_points(

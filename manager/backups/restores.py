@@ -12,13 +12,12 @@ from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.store.tables import BACKUPS, NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import claims, requests
 from swarmpy.manager.volumes.companions import party
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.transitions import hand_over
 from swarmpy.manager.volumes.users import active_transfer, claimed_mount, current_claims, data_nodes, only_copies
-from swarmpy.model import features
 from swarmpy.model.backup import LostData, RestoredBackup
 from swarmpy.model.node import Node
 from swarmpy.model.shared_volumes import can_run_on
@@ -36,9 +35,7 @@ def with_lost_companions(view: StoreView, volumes: Sequence[str]) -> Sequence[st
         missing = {claim.source for claim in current_claims(view, together) if claim.is_missing}
         together = tuple(name for name in together if name in missing or name in volumes)
     statuses = (view.get(BACKUPS, name) for name in together)
-    saved = {status.volume: status.latest for status in statuses if status is not None and status.latest is not None}
-    if cluster_level(view) < features.COMBINED_RESTORES and any(point.is_stream for point in saved.values()):
-        return volumes
+    saved = [status.volume for status in statuses if status is not None and status.latest is not None]
     return (*volumes, *(name for name in saved if name not in volumes and active_transfer(view, name) is None))
 
 
@@ -47,8 +44,6 @@ def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBa
     if new_name and (holders := data_nodes(view, new_name)):
         node = requests.node_name(view, holders[0])
         raise precondition(f"volume {new_name} already has data, on node {node}: choose a name that is not in use")
-    if len(backups) > 1 and any(backup.point.is_stream for backup in backups):
-        require_feature_level(get_cluster(view), "restores of a dump with other volumes", features.COMBINED_RESTORES)
     volumes = tuple(new_name or backup.volume for backup in backups)
     covered = coverage(view)
     old_nodes = sorted(

@@ -10,7 +10,6 @@ from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.tables import BACKUP_TARGETS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model import features
 from swarmpy.model.backup_target import BackupTarget, Ownership, TargetAccess
 from swarmpy.rpc.convert import pack, unpack
 from swarmpy.security.sealing import seal, unseal
@@ -30,16 +29,9 @@ def missing_target(name: str) -> str:
     return f"there is no backup target{name and ' '}{name}: have an admin run `swarmpy backup target add`"
 
 
-def with_ownership(view: StoreView, target: BackupTarget, ownership: Ownership, other_owner: str = "") -> BackupTarget:
-    """Return a target with its ownership set. It is read-only unless this swarm owns it.
-
-    Managers of older releases know only `is_read_only`, so the other fields are set only once all managers are
-    upgraded.
-    """
-    target = replace(target, is_read_only=ownership is not Ownership.OWN)
-    if get_cluster(view).feature_level < features.BACKUP_OWNERS:
-        return target
-    return replace(target, ownership=ownership, other_owner=other_owner)
+def with_ownership(target: BackupTarget, ownership: Ownership, other_owner: str = "") -> BackupTarget:
+    """Return a target with its ownership set. It is read-only unless this swarm owns it."""
+    return replace(target, is_read_only=ownership is not Ownership.OWN, ownership=ownership, other_owner=other_owner)
 
 
 def seal_access(tx: Transaction, target_id: str, access: TargetAccess, random_bytes: RandomBytes) -> bytes:

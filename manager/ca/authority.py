@@ -5,8 +5,6 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 
-import msgspec
-
 from swarmpy.clock import Clock
 from swarmpy.errors import node_removed, precondition
 from swarmpy.ids import RandomBytes, new_id
@@ -15,7 +13,6 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.mesh import MeshPhase
 from swarmpy.model.node import Node, NodeDescription, NodeSecurity, NodeSpec
@@ -96,9 +93,8 @@ class CertificateAuthority:
                 created_at=now_s,
                 updated_at=now_s,
                 spec_revision=tx.revision,
+                security=_initial_security(cluster, issued),
             )
-            if cluster.feature_level >= features.ROOT_ROTATION:
-                node = msgspec.structs.replace(node, security=_initial_security(cluster, issued))
             return tx.create(NODES, node).id
 
         # A retry does not count as a use of the token, so the id includes the token: a caller must not replay a request
@@ -114,11 +110,11 @@ class CertificateAuthority:
         cluster = get_cluster(self._store.view())
         if node is None or holder.cluster_id != cluster.id:
             raise node_removed()
-        # Nodes before 0.5 treat a certificate's start time as its time of issue. If it were backdated further, they
-        # would renew it again and again.
-        is_old = bool(node.description.engine_version) and node.description.predates("0.5")
+        # An outdated node must be able to renew its certificate. It may derive the time of issue from the start time,
+        # and would renew again and again if that were backdated further.
+        backdate_s = BACKDATE_S if node.description.is_outdated else math.inf
         name = CertificateSubject(cluster.id, node.id, node.role)
-        return self._issue(cluster, csr_pem, name, takes_chain, BACKDATE_S if is_old else math.inf)
+        return self._issue(cluster, csr_pem, name, takes_chain, backdate_s)
 
     def _issue(
         self,

@@ -34,8 +34,7 @@ from swarmpy.manager.policy.routes import edge_settings
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.certificate import (
     ACME_ACCOUNT,
     Certificate,
@@ -261,7 +260,7 @@ class AcmeOrders:
                 intent = PendingOrder(
                     source=source,
                     sealed_key=seal_key(tx, host, key_pem, self._random_bytes),
-                    placed_at=self._clock.now() if cluster_level(tx) >= features.CERTIFICATE_RENEWAL else 0.0,
+                    placed_at=self._clock.now(),
                 )
                 update_row(tx, host, order=intent)
                 return intent

@@ -20,8 +20,6 @@ from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
-from swarmpy.model import features
 from swarmpy.model.clones import find_clone, is_known_clone, is_refused, with_clone, without_current_machine
 from swarmpy.model.node import CloneState, Node, NodeClone
 from swarmpy.model.states import TaskState
@@ -64,7 +62,7 @@ class CloneGuard:
         """
         view, hello = self._store.view(), handshake.hello
         node = view.get(NODES, handshake.node_id)
-        if node is None or not hello.answers_probes or cluster_level(view) < features.CLONES:
+        if node is None or not hello.answers_probes:  # an outdated node cannot be probed, and must still get a session
             return
         machine_id = hello.clone_id or hello.boot_id
         known = find_clone(node, machine_id)

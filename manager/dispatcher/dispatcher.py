@@ -45,7 +45,7 @@ from swarmpy.manager.store.tables import (
     TASKS,
 )
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.manager.volumes.image_volumes import tasks_to_resend
 from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
@@ -611,11 +611,11 @@ class Dispatcher:
             except SwarmError as error:
                 log.info("silences_not_stored", reason=error.message)
 
-    async def update_node(self, node_id: str, level: int, **fields: object) -> None:
-        """Store fields that a node reports about itself, if the cluster's feature level is at least `level`."""
+    async def update_node(self, node_id: str, **fields: object) -> None:
+        """Store fields that a node reports about itself."""
         node = self._store.view().get(NODES, node_id)
         if node is not None and any(getattr(node, name) != value for name, value in fields.items()):
-            await self._store.update(_update_node_fields(node_id, level, fields))
+            await self._store.update(_update_node_fields(node_id, fields))
 
     async def handle_leave(self, session: WorkerSession, *, is_join_aborted: bool) -> None:
         """Mark a node DOWN at once, because it has stopped its tasks and left the cluster.
@@ -666,10 +666,10 @@ def _manager_addr(node: Node | None) -> str:
     return node.manager.addr if node is not None and node.manager is not None else ""
 
 
-def _update_node_fields(node_id: str, level: int, fields: Mapping[str, Any]) -> Callable[[Transaction], None]:
+def _update_node_fields(node_id: str, fields: Mapping[str, Any]) -> Callable[[Transaction], None]:
     def change(tx: Transaction) -> None:
         node = tx.get(NODES, node_id)
-        if node is not None and cluster_level(tx) >= level:
+        if node is not None:
             tx.update(NODES, msgspec.structs.replace(node, **fields))
 
     return change

@@ -36,6 +36,8 @@ class DnsQueryRelay:
             raise precondition(f"task {task.id} is {enum_name(task.state)}: only a running task can make DNS queries")
         node = self._store.view().get(NODES, task.node_id)
         name = task.node_id if node is None else node.name
+        if node is not None and node.outdated_message:
+            raise precondition(node.outdated_message)
         session = self._dispatcher.get_session(task.node_id)
         if session is None:
             raise _unavailable_error(f"node {name} is not connected, so the query cannot be sent")
@@ -44,11 +46,7 @@ class DnsQueryRelay:
             async with asyncio.timeout(QUERY_TIMEOUT_S):
                 response = await session.query_dns(request)
         except TimeoutError as error:
-            message = (
-                f"node {name} did not respond within {QUERY_TIMEOUT_S:g} s: it is busy, or its release does "
-                "not support DNS "
-                "queries"
-            )
+            message = f"node {name} did not respond within {QUERY_TIMEOUT_S:g} s: it may be busy; try again"
             raise _unavailable_error(message) from error
         if response.problem:
             raise _unavailable_error(f"on node {name} {response.problem}")

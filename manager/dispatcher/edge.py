@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final, NamedTuple, TypeAlias, cast
 
 import msgspec
@@ -17,7 +17,7 @@ from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret
 from swarmpy.manager.store.tables import ISSUER_KEYS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.certificate import ACME_ACCOUNT
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.node import Node
 from swarmpy.model.route import DEFAULT_EDGE, RouteSpec, TlsMode
 from swarmpy.rpc.convert import to_proto
 
@@ -28,9 +28,9 @@ ENTRY_BYTES: Final = 2048
 MAX_ADDRESSES: Final = 32
 MAX_PROBLEMS: Final = 10
 MAX_PROBLEM_LENGTH: Final = 1000
-_NO_PROXY_PROTOCOL: Final = (
-    "its release is too old for the PROXY protocol, so those ports are closed: upgrade the node, or exclude it with "
-    "`--route-constraint`"
+_OUTDATED_PROBLEM: Final = (
+    "its release is too old for this swarm, so it may not support the options of routes or the PROXY protocol: upgrade "
+    "the node, or exclude it with `--route-constraint`"
 )
 _WITHOUT_ACME: Final = {
     name: value for name, value in msgspec.structs.asdict(DEFAULT_EDGE).items() if name.startswith("acme_")
@@ -70,7 +70,6 @@ class EdgeSet:
         self._entries: dict[_Key, _Route | _Certificate] = {}
         self._changed_at: dict[_Key, int] = {}  # oldest first, including removed entries
         self._complete_before = 0
-        self._older_node_problems: tuple[str, ...] = ()
         self._excluded_sources: tuple[str, ...] = ()
         self._unknown_addresses_problem = ""
 
@@ -78,11 +77,10 @@ class EdgeSet:
         return bool(self._entries) and node is not None and serves_routes(node, self.settings)
 
     def release_problems(self, node: Node) -> tuple[str, ...]:
-        """Return the routing problems that a node has because it, or another node, runs an old swarmpy version."""
-        problems = () if _knows_route_options(node) else self._older_node_problems
-        if self.settings.proxy_protocol.sources and not node.description.addresses:
-            return (*problems, _NO_PROXY_PROTOCOL)
-        return (*problems, self._unknown_addresses_problem) if self._unknown_addresses_problem else problems
+        """Return the routing problems that a node has because it, or another node, runs an outdated release."""
+        if node.description.is_outdated:
+            return (_OUTDATED_PROBLEM,)
+        return (self._unknown_addresses_problem,) if self._unknown_addresses_problem else ()
 
     @property
     def estimated_bytes(self) -> int:
@@ -107,7 +105,6 @@ class EdgeSet:
             return False
         self.revision += 1
         self._entries, self.settings, self._thumbprint, self._excluded_sources = entries, settings, thumbprint, excluded
-        self._older_node_problems = tuple(_describe_newer_routes(entries.values()))
         for key in changed:
             self._changed_at.pop(key, None)
             self._changed_at[key] = self.revision
@@ -115,7 +112,7 @@ class EdgeSet:
             self._changed_at, self._complete_before = {}, self.revision
         return True
 
-    def update_since(self, view: StoreView, revision: int, *, is_older_node: bool = False) -> pb.EdgeUpdate:
+    def update_since(self, view: StoreView, revision: int, *, ignores_tls: bool = False) -> pb.EdgeUpdate:
         """Return the changes to routes and certificates for a node that is at `revision`; 0 gets a complete update.
 
         `view` must be the view that was last passed to `refresh`.
@@ -131,7 +128,7 @@ class EdgeSet:
         for host, path in self._entries if is_complete else self._keys_changed_since(revision):
             entry = self._entries.get((host, path))
             if isinstance(entry, _Route):
-                if is_older_node and entry.spec.backend_tls:  # an older node would connect to the backend without TLS
+                if ignores_tls and entry.spec.backend_tls:
                     entry = entry._replace(spec=msgspec.structs.replace(entry.spec, maintenance=True))
                 update.routes.append(_route_message(view, entry))
             elif isinstance(entry, _Certificate):
@@ -180,7 +177,7 @@ class EdgeSubscription:
         if node is not None and edge.is_served_by(node):
             if self._sent == edge.revision:
                 return None
-            update = edge.update_since(view, self._sent, is_older_node=not _knows_route_options(node))
+            update = edge.update_since(view, self._sent, ignores_tls=_ignores_backend_tls(node))
             self._sent, self._may_hold_routes = edge.revision, True
             return update
         if not self._may_hold_routes:
@@ -189,18 +186,12 @@ class EdgeSubscription:
         return pb.EdgeUpdate(revision=edge.revision, complete=True)
 
 
-def _knows_route_options(node: Node) -> bool:
-    return Capability.ROUTE_OPTIONS in node.description.capabilities
+def _ignores_backend_tls(node: Node) -> bool:
+    """Return whether a node would send requests in plain text to tasks that speak HTTPS.
 
-
-def _describe_newer_routes(entries: Iterable[_Route | _Certificate]) -> Iterator[str]:
-    """Yield the problem to report for a node whose release is too old for the options that the routes use."""
-    options = {option for entry in entries if isinstance(entry, _Route) for option in entry.spec.level_8_options}
-    if options:
-        yield (
-            f"its release is too old for routes with {', '.join(sorted(options))}; it responds with 503 where tasks "
-            "speak HTTPS, and ignores the other options: upgrade the node, or exclude it with `--route-constraint`"
-        )
+    An outdated node keeps serving routes, so it gets such a route in maintenance mode, unless it supports the option.
+    """
+    return node.description.is_outdated and "route-options" not in node.description.capabilities
 
 
 def _read_entries(view: StoreView) -> Iterator[tuple[_Key, _Route | _Certificate]]:

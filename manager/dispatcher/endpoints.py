@@ -165,7 +165,10 @@ def changed_rollouts(commit: Commit) -> list[str]:
 
 
 def _with_backends(update: EndpointsUpdate, backends: Collection[Backend]) -> EndpointsUpdate:
-    """Return `update` with these backends. All but ordinary backends go in lists that older nodes do not read."""
+    """Return `update` with these backends.
+
+    Each kind has its own list, so a node sends no traffic to a kind that its release does not know.
+    """
     unhealthy = tuple(row for row in backends if row.is_unhealthy)
     backends = [row for row in backends if not row.is_unhealthy]
     return msgspec.structs.replace(

@@ -1,8 +1,8 @@
 """The leader's answer to a hello while a node has seen newer state than the managers have.
 
 No node is welcomed then. Each behaves as it does without managers: it keeps its tasks, networks and routes, and
-restarts crashed tasks in place. That holds for nodes of earlier releases too. A node of this release stays connected
-after the refusal, so that an admin can read its logs and enter its tasks.
+restarts crashed tasks in place. Unless its release is outdated, it stays connected after the refusal, so that an admin
+can read its logs and enter its tasks.
 """
 
 from __future__ import annotations

@@ -35,7 +35,7 @@ class Handshake:
         return message.probe_reply
 
     async def refuse(self, refusal: pb.Refusal, error: SwarmError) -> NoReturn:
-        """Tell the worker what to do without a session, if its release understands that, and raise `error`."""
-        if self.hello.answers_probes:
+        """Tell the worker what to do without a session, and raise `error`."""
+        if self.hello.answers_probes:  # an outdated node does not understand a refusal
             await self.write(pb.ManagerMessage(refusal=refusal))
         raise error

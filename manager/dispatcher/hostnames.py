@@ -8,8 +8,6 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
-from swarmpy.model import features
 from swarmpy.model.node import Node
 
 MAX_FORMER_HOSTNAMES: Final = 8
@@ -23,7 +21,7 @@ def record_hostname(tx: Transaction, node: Node, hostname: str) -> tuple[str, ..
     A hostname belongs only to the node that has it now, so a replacement server inherits its predecessor's tasks.
     """
     before = node.description.hostname
-    if cluster_level(tx) < features.FORMER_HOSTNAMES or (hostname == before and node.boot_id):
+    if hostname == before and node.boot_id:
         return node.former_hostnames
     others = [other for other in tx.all(NODES) if other.id != node.id]
     for other in others:

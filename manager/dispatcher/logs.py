@@ -20,7 +20,6 @@ from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.logs.position import START_OF_LOG, LogCursor
 from swarmpy.model.logs.search import LogQuery, LogSelector
-from swarmpy.model.node import Capability
 
 MAX_QUEUED_CHUNKS: Final = 64
 READER_TIMEOUT_S: Final = 2.0
@@ -87,19 +86,10 @@ class ClientLogSubscription:
                 problems += self._subscribe(node_id, task_ids)
         return problems
 
-    def resume_reconnected(self, has_log: Callable[[str], bool]) -> None:
-        """Resume the logs of nodes that have reconnected.
-
-        Args:
-            has_log: returns whether a task still exists. Older nodes keep no logs of removed tasks.
-        """
+    def resume_reconnected(self) -> None:
+        """Resume the logs of nodes that have reconnected."""
         for node_id in [node_id for node_id in self._disconnected if self._dispatcher.get_session(node_id) is not None]:
             self._disconnected.discard(node_id)
-            node = self._dispatcher.view.get(NODES, node_id)
-            if node is None or Capability.KEPT_LOGS not in node.description.capabilities:
-                self._positions[node_id] = {
-                    task: position for task, position in self._positions[node_id].items() if has_log(task)
-                }
             self._resume(node_id)
 
     def stop_following(self) -> None:

@@ -11,10 +11,9 @@ from swarmpy.manager.dispatcher.heartbeats import HeartbeatTracker, heartbeat_pe
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODE_SILENCES, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.absence import MAX_MISSED_HEARTBEATS
-from swarmpy.model.node import AbsenceCause, Capability, Node, NodeAbsence, NodeSilences, is_reachable
+from swarmpy.model.node import AbsenceCause, Node, NodeAbsence, NodeSilences, is_reachable
 from swarmpy.model.states import NodeState
 
 _NO_SILENCES: Final = NodeSilences(id="silences")
@@ -23,7 +22,7 @@ _NO_SILENCES: Final = NodeSilences(id="silences")
 def mark_down(tx: Transaction, node_id: str, message: str, cause: AbsenceCause, now: float) -> None:
     node = tx.get(NODES, node_id)
     if is_reachable(node):
-        absence = NodeAbsence(since=now, cause=cause) if cluster_level(tx) >= features.NODE_ABSENCES else None
+        absence = NodeAbsence(since=now, cause=cause)
         tx.update(NODES, replace(node, state=NodeState.DOWN, message=message, absence=absence, updated_at=now))
 
 
@@ -56,13 +55,13 @@ def resume_heartbeats(view: StoreView, live: Collection[Node], now_s: float) -> 
 async def store_silences(store: Store, tracker: HeartbeatTracker, now_s: float) -> None:
     """Store how long each node has been silent, for the next leader. Nothing is written while no node is silent.
 
-    Nodes of earlier releases are left out, because they may need all of the grace period to find a new leader.
+    Outdated nodes are left out: they may need all of the grace period to find a new leader, and must keep their tasks.
     """
     view = store.view()
     silent_s = {
         node_id: seconds
         for node_id, seconds in tracker.silences(now_s).items()
-        if (node := view.get(NODES, node_id)) and Capability.BACKUP_HEARTBEATS in node.description.capabilities
+        if (node := view.get(NODES, node_id)) and not node.description.is_outdated
     }
     row = replace(_NO_SILENCES, silent_s=silent_s, partitioned=tuple(sorted(tracker.partitioned)))
 
@@ -73,5 +72,5 @@ async def store_silences(store: Store, tracker: HeartbeatTracker, now_s: float) 
             tx.update(NODE_SILENCES, replace(row, version=before.version))
 
     stored = view.get(NODE_SILENCES, row.id) or _NO_SILENCES
-    if cluster_level(view) >= features.NODE_ABSENCES and replace(stored, version=0) != row:
+    if replace(stored, version=0) != row:
         await store.update(write)

@@ -29,9 +29,8 @@ from swarmpy.manager.policy.halt import halted_error
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level, find_cluster
+from swarmpy.manager.store.view import find_cluster
 from swarmpy.manager.volumes.reports import report_from_proto
-from swarmpy.model import features
 from swarmpy.model.clones import former_boots
 from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
@@ -180,9 +179,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
                 f"the node supports protocol versions {hello.protocol_min} to {hello.protocol_max}, but this manager "
                 f"uses {PROTOCOL}: run the same release on both",
             )
-        description = from_proto(hello.description, NodeDescription)
-        addresses = tuple(filter(None, map(checked_address, description.addresses[:MAX_NODE_ADDRESSES])))
-        description = msgspec.structs.replace(description, addresses=addresses)
+        description = _checked_description(from_proto(hello.description, NodeDescription))
         has_data_plane = Capability.DATA_PLANE in description.capabilities
         row = self._store.view().get(NODES, name.node_id)
         # Trust the node's endpoints revision only if this store knows the node's current boot. Otherwise the revision
@@ -200,8 +197,6 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             supports_tunnels=hello.supports_tunnels,
             is_relayed=self._is_relayed(context),
         )
-        if cluster_level(self._store.view()) < features.PROXY_PROTOCOL:
-            session.unstored_addresses = addresses
         source = "" if session.is_relayed else source_address(context.peer())  # a follower's address is not the node's
         older = self._dispatcher.register(session)
         if older is not None:
@@ -271,24 +266,11 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
                 self._dispatcher.record_heartbeat(session)
                 if not session.is_halted or message.WhichOneof("message") in _REPLIES:
                     await self._handle_message(session, message)
-                if session.unstored_addresses:
-                    await self._store_addresses(session)
             session.end(SwarmError(Code.UNAVAILABLE, "the worker closed its session"))
         except SwarmError as error:
             session.end(error)
         except ValueError as error:
             session.end(invalid(f"invalid message from the worker: {error}"))
-
-    async def _store_addresses(self, session: WorkerSession) -> None:
-        """Store the addresses that a node sent in its hello, once the feature level allows that.
-
-        Finalizing an upgrade opens no new session, so the node would not send them again.
-        """
-        view = self._store.view()
-        if cluster_level(view) >= features.PROXY_PROTOCOL and (node := view.get(NODES, session.node_id)) is not None:
-            description = msgspec.structs.replace(node.description, addresses=session.unstored_addresses)
-            await self._dispatcher.update_node(node.id, features.PROXY_PROTOCOL, description=description)
-            session.unstored_addresses = ()
 
     async def _handle_message(self, session: WorkerSession, message: pb.WorkerMessage) -> None:
         kind = message.WhichOneof("message")
@@ -305,12 +287,12 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             session.log_requests.deliver(message.log_reply)
         elif kind == "unserved_ports":
             ports = tuple(from_proto(port, UnservedPort) for port in message.unserved_ports.ports)
-            await self._dispatcher.update_node(session.node_id, features.UNSERVED_PORTS, unserved_ports=ports)
+            await self._dispatcher.update_node(session.node_id, unserved_ports=ports)
         elif kind == "local_volumes":
             self._dispatcher.claims.set_volumes(session.node_id, report_from_proto(message.local_volumes))
         elif kind == "security":
             security = from_proto(message.security, NodeSecurity)
-            await self._dispatcher.update_node(session.node_id, features.ROOT_ROTATION, security=security)
+            await self._dispatcher.update_node(session.node_id, security=security)
         elif kind == "name_answer":
             session.deliver_dns_response(message.name_answer)
         elif kind == "probe_reply":
@@ -370,6 +352,16 @@ def _updated_manager_status(manager: ManagerStatus | None, hello: pb.Hello) -> M
     return msgspec.structs.replace(manager, addr=hello.manager_addr, feature_level=level)
 
 
+def _checked_description(description: NodeDescription) -> NodeDescription:
+    """Return a node's description without invalid addresses, and with its lists and texts cut to their limits."""
+    return msgspec.structs.replace(
+        description,
+        addresses=tuple(filter(None, map(checked_address, description.addresses[:MAX_NODE_ADDRESSES]))),
+        mesh=checked_report(description.mesh),
+        program_faults=_checked_faults(description.program_faults),
+    )
+
+
 def _checked_faults(faults: Sequence[ProgramFault]) -> tuple[ProgramFault, ...]:
     """Return a bounded number of faults with short, printable texts, since they are copied into tasks and alerts."""
 
@@ -389,19 +381,10 @@ def _register_node(
         node = tx.get(NODES, node_id)
         if node is None:
             raise node_removed()
-        level = cluster_level(tx)
-        stored = msgspec.structs.replace(
-            description,
-            firewall_problems=description.firewall_problems if level >= features.FIREWALL_PROBLEMS else (),
-            mesh=checked_report(description.mesh) if level >= features.MESH else None,
-            firewall=description.firewall if level >= features.MANAGED_FIREWALLS else None,
-            program_faults=_checked_faults(description.program_faults) if level >= features.PROGRAM_FAULTS else (),
-            addresses=description.addresses if level >= features.PROXY_PROTOCOL else (),
-        )
         registered = msgspec.structs.replace(
             node,
-            description=stored,
-            former_hostnames=record_hostname(tx, node, stored.hostname),
+            description=description,
+            former_hostnames=record_hostname(tx, node, description.hostname),
             state=NodeState.READY,
             message="",
             absence=None,
@@ -409,7 +392,7 @@ def _register_node(
             data_addr=hello.data_addr,
             boot_id=hello.boot_id,
             manager=_updated_manager_status(node.manager, hello),
-            former_boot_ids=former_boots(node, hello.boot_id) if level >= features.CLONES else (),
+            former_boot_ids=former_boots(node, hello.boot_id),
         )
         registered = with_mesh_session(find_cluster(tx), node, registered, source)
         if registered != node:

@@ -24,13 +24,12 @@ from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
 from swarmpy.manager.policy.network_requirements import has_container_on_encrypted_network
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, find_cluster
-from swarmpy.model import features
 from swarmpy.model.clones import is_refused
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.firewall import FirewallSettings
 from swarmpy.model.logs.settings import LogSettings
 from swarmpy.model.network_keys import KeyRing
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.node import Node
 from swarmpy.model.rotation import issuing_digest
 from swarmpy.model.states import NodeRole
 from swarmpy.reasons import Reason
@@ -80,8 +79,6 @@ class WorkerSession:
         self.last_heartbeat_s = 0.0
         self.ended: SwarmError | None = None
         self.edge = EdgeSubscription()
-        # The node's addresses, kept here while the feature level is too low to store them.
-        self.unstored_addresses: tuple[str, ...] = ()
         self._assignments = AssignmentTracker(node_id, templates or TaskTemplateCache())
         self._holds_tasks = False
         self._endpoints_sent = endpoints_revision
@@ -304,7 +301,7 @@ class WorkerSession:
             self._ack_sent = self._acknowledged
             yield pb.ManagerMessage(status_ack=pb.StatusAck(sequence=self._ack_sent))
         cluster, node = find_cluster(view), view.get(NODES, self.node_id)
-        yield from self._log_settings_messages(cluster, node)  # first, since new tasks need the default log driver
+        yield from self._log_settings_messages(cluster)  # first, since new tasks need the default log driver
         if not self._holds_tasks:
             for assignments in self._assignments.take_messages(view, endpoints.revision):
                 yield pb.ManagerMessage(assignments=assignments)
@@ -370,14 +367,8 @@ class WorkerSession:
             self._managers_sent = managers
             yield pb.ManagerMessage(managers=pb.ManagerList(managers=managers))
 
-    def _log_settings_messages(self, cluster: Cluster | None, node: Node | None) -> Iterator[pb.ManagerMessage]:
-        """Yield changed log settings, if the node supports them.
-
-        Older nodes are not sent the log driver's credentials.
-        """
-        if cluster is None or node is None or Capability.KEPT_LOGS not in node.description.capabilities:
-            return
-        if cluster.spec.logs != self._log_settings_sent:
+    def _log_settings_messages(self, cluster: Cluster | None) -> Iterator[pb.ManagerMessage]:
+        if cluster is not None and cluster.spec.logs != self._log_settings_sent:
             self._log_settings_sent = cluster.spec.logs
             yield pb.ManagerMessage(log_settings=cast(types_pb2.LogSettings, to_proto(cluster.spec.logs)))
 
@@ -408,7 +399,7 @@ class WorkerSession:
         self, view: StoreView, cluster: Cluster | None, node: Node | None
     ) -> Iterator[pb.ManagerMessage]:
         """Yield changes to the issuing and trusted root certificates and, for a manager, to the unlock key."""
-        if cluster is None or node is None or cluster.feature_level < features.ROOT_ROTATION:
+        if cluster is None or node is None:
             return
         unlock_key = cluster.unlock_key if node.role is NodeRole.MANAGER else ""
         wanted = (issuing_digest(cluster.root_ca), cluster.root_ca.digest, unlock_key)
@@ -444,7 +435,7 @@ class WorkerSession:
 
 def cluster_key_fields(cluster: Cluster) -> tuple[object, ...]:
     """Return the fields of the cluster row whose change may need to be sent to nodes."""
-    return cluster.network_keys, cluster.root_ca, cluster.unlock_key, cluster.feature_level
+    return cluster.network_keys, cluster.root_ca, cluster.unlock_key
 
 
 def role_and_member_id(node: Node) -> tuple[NodeRole, int]:

@@ -17,11 +17,9 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.volumes.image_volumes import record_image_volumes
-from swarmpy.model import features
 from swarmpy.model.failures import record_status
-from swarmpy.model.states import HealthAction, TaskState
+from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
 
 log = structlog.get_logger()
@@ -117,31 +115,8 @@ def _write_status(quotes: QuoteMasker, now: float, tx: Transaction, item: tuple[
     if task is None:
         return
     status = quotes.mask_status(tx, task, status)
-    if status.closed_ports and cluster_level(tx) < features.CLOSED_PORTS:
-        status = msgspec.structs.replace(status, closed_ports=())
-    if status.reason and cluster_level(tx) < features.REASONS:
-        status = msgspec.structs.replace(status, reason="")
     if status.image_volumes:
         status = msgspec.structs.replace(status, image_volumes=())
-    if status.hidden_files and cluster_level(tx) < features.IMAGE_VOLUMES:
-        status = msgspec.structs.replace(status, hidden_files="")
-    is_observed = status.has_listened or status.is_initializing or status.half_initialized
-    if is_observed and cluster_level(tx) < features.OBSERVED_STARTS:
-        status = msgspec.structs.replace(status, has_listened=False, is_initializing=False, half_initialized=())
-    if (status.http_status or status.previous_http_status) and cluster_level(tx) < features.SMOKE_TEST_STATUSES:
-        status = msgspec.structs.replace(status, http_status=0, previous_http_status=0)
-    if status.local_restarts and cluster_level(tx) < features.LOCAL_RESTARTS:
-        status = msgspec.structs.replace(status, local_restarts=None)
-    if status.listening_ports and cluster_level(tx) < features.BASELINES:
-        status = msgspec.structs.replace(status, listening_ports=())
-    has_health_policy = status.health_action or status.is_last_resort or status.missed_deadlines
-    if has_health_policy and cluster_level(tx) < features.HEALTH_POLICIES:
-        status = msgspec.structs.replace(
-            status, health_action=HealthAction.FAIL, is_last_resort=False, missed_deadlines=0
-        )
     has_failed = status.oom_kills or status.local_restarts or status.state is TaskState.FAILED
-    has_history = has_failed and cluster_level(tx) >= features.TASK_FAILURES
-    if status.oom_kills and not has_history:
-        status = msgspec.structs.replace(status, oom_kills=0)
     if should_apply(task, node_id, status):
-        tx.update(TASKS, record_status(task, status, now) if has_history else task.with_status(status))
+        tx.update(TASKS, record_status(task, status, now) if has_failed else task.with_status(status))

@@ -5,12 +5,9 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.manager.images.plan import known_layers
 from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
-from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.required_capabilities import accepts_zstd
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.swarm_image import SwarmImage, is_swarm_image, stored_bytes
-from swarmpy.registry.manifests import LAYERS
 from swarmpy.registry.platforms import Platform, normalize_platform, rank_platform
 from swarmpy.units import human_bytes
 
@@ -31,18 +28,6 @@ def check_stack_limits(view: StoreView, image: SwarmImage, quota_bytes: int) -> 
             Code.PERMISSION_DENIED,
             f"the images of {owner} would take {human_bytes(total_bytes)}, which exceeds the quota "
             f"images={human_bytes(quota_bytes)}: {_HOW_TO_FREE}, or ask an admin for a higher `--quota`",
-        )
-
-
-def check_compression(view: StoreView, image: SwarmImage) -> None:
-    """Raise NOT_SUPPORTED if an image has a new zstd-compressed layer, which some node could not verify."""
-    known = known_layers(view, image)
-    has_zstd = any(LAYERS[layer.media_type] == "zstd" for layer in image.layers if layer.digest not in known)
-    if has_zstd and not accepts_zstd(get_cluster(view).feature_level, view.all(NODES)):
-        raise SwarmError(
-            Code.NOT_SUPPORTED,
-            f"image {image.name} has a layer compressed with zstd, and not all nodes support that: upload it again "
-            "with gzip, or finish `swarmpy swarm upgrade`",
         )
 
 

@@ -49,7 +49,10 @@ def rank_nodes(view: StoreView, image: SwarmImage) -> list[Node]:
         is_resumed = node.id == image.upload_node
         return not is_resumed, is_leaving, -shared_bytes, node.id not in with_stack, is_manager, held[node.id], node.id
 
-    return sorted((node for node in view.all(NODES) if _is_candidate(node)), key=rank)
+    # An outdated node keeps its copies and serves them, but may be unable to verify a new one.
+    return sorted(
+        (node for node in view.all(NODES) if _is_candidate(node) and not node.description.is_outdated), key=rank
+    )
 
 
 def new_holders(view: StoreView, image: SwarmImage) -> list[Node]:

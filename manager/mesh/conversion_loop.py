@@ -12,7 +12,6 @@ from msgspec.structs import replace
 from swarmpy.clock import Clock
 from swarmpy.manager.membership.group import RaftGroup
 from swarmpy.manager.mesh import conversion
-from swarmpy.manager.operations.waits import start_time
 from swarmpy.manager.reboots.loop import POLL_INTERVAL_S
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
@@ -119,7 +118,7 @@ def _start_switching(
     is_unchanged = cluster.spec.mesh == spec and conversion.identities(tx) == tested
     is_hindered = any(conversion.blockers(tx)) or any(conversion.unprepared(tx)) or conversion.is_blocked(tx)
     if is_unchanged and not is_hindered and not cluster.mesh_status.is_canceled:
-        status = replace(cluster.mesh_status, phase=MeshPhase.SWITCHING, problems=(), started_at=start_time(tx, now_s))
+        status = replace(cluster.mesh_status, phase=MeshPhase.SWITCHING, problems=(), started_at=now_s)
         tx.update(CLUSTERS, replace(cluster, mesh_status=status))
 
 

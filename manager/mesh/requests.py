@@ -10,13 +10,12 @@ from swarmpy.errors import InvalidSpecError, precondition
 from swarmpy.manager.membership.restarts import manager_problem, summarize
 from swarmpy.manager.mesh import conversion
 from swarmpy.manager.operations import holds
-from swarmpy.manager.operations.waits import Operations, start_time
+from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots import requests as reboot_requests
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.volumes.data_moves import bounded
-from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.mesh import MeshImpact, MeshNodeImpact, MeshPhase, MeshSpec
@@ -33,7 +32,6 @@ def converting(view: StoreView, requested: MeshSpec, now_s: float, *, force: boo
             the request changes settings that nodes already use.
     """
     cluster = get_cluster(view)
-    require_feature_level(cluster, "a mesh", features.MESH)
     if problems := list(check_mesh(replace(cluster.spec, mesh=requested))):
         raise InvalidSpecError(problems)
     current, status = cluster.spec.mesh, cluster.mesh_status
@@ -42,9 +40,7 @@ def converting(view: StoreView, requested: MeshSpec, now_s: float, *, force: boo
         # If a node is still in the middle of its switch, keep the original start time. The conversion then stays ahead
         # of the reboots that were queued after the cancel.
         has_turn = any(node.mesh and node.mesh.turn for node in view.all(NODES))
-        status = replace(
-            status, is_canceled=False, started_at=status.started_at if has_turn else start_time(view, now_s)
-        )
+        status = replace(status, is_canceled=False, started_at=status.started_at if has_turn else now_s)
     if current is not None:
         requested = replace(requested, address_range=requested.address_range or current.address_range)
         if status.phase is not MeshPhase.PREPARING or any(node.is_on_mesh for node in view.all(NODES)):
@@ -71,7 +67,6 @@ def canceled(view: StoreView) -> Cluster:
     cluster = get_cluster(view)
     if cluster.mesh_status.phase is MeshPhase.ACTIVE:
         raise precondition("no conversion to the mesh is in progress: see `swarmpy operation ls`")
-    require_feature_level(cluster, "a canceled conversion", features.ARBITER)
     return replace(cluster, mesh_status=replace(cluster.mesh_status, is_canceled=True, is_forced=False, problems=()))
 
 

@@ -11,7 +11,7 @@ from swarmpy.manager.policy.pair_advice import (
     explain_unreachable,
 )
 from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.node import Node
 from swarmpy.model.ping import LOSSY_FROM, PathMeasurement, PingResult, PingStatus
 
 
@@ -25,8 +25,8 @@ def tested_address(node: Node, *, on_mesh: bool) -> str:
 
 
 def can_measure(node: Node) -> bool:
-    """Return whether the node is ready and supports ping tests, in which it sends and acknowledges test datagrams."""
-    return node.is_ready and Capability.PING in node.description.capabilities
+    """Return whether the node can send and acknowledge test datagrams: it is ready, and not outdated."""
+    return node.is_ready and not node.description.is_outdated
 
 
 def untested_node(node: Node, *, on_mesh: bool) -> PingResult | None:

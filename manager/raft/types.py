@@ -139,7 +139,7 @@ class Message(msgspec.Struct, frozen=True, gc=False, omit_defaults=True):
     APPEND_RESPONSE: `index` is the last stored entry. With `reject` it is the rejected one, and `reject_index` and
     `log_term` hint at where the logs may match.
     HEARTBEAT: `commit`; the `context` of a read round; `index` and `log_term` of the last entry that the receiver has
-    acknowledged. `log_term` is 0 if that entry is compacted, and releases before 0.8 send neither.
+    acknowledged. `log_term` is 0 if that entry is compacted.
     HEARTBEAT_RESPONSE: the same `context`, or `reject` while the sender lacks entries that it has acknowledged.
     VOTE, PRE_VOTE: `index` and `log_term` of the last entry; `commit` and `commit_term` of a committed entry; `forced`
     for a leadership transfer, which overrides the leader lease.

@@ -14,19 +14,16 @@ from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.reboots import plan
 from swarmpy.manager.reboots.drain_impact import describe_interruption
 from swarmpy.manager.store.tables import MANAGERS, NODES
-from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.volumes.data_moves import bounded
-from swarmpy.model import features
 from swarmpy.model.node import Capability, Node
-from swarmpy.model.operation import OperationKind
 from swarmpy.model.reboot import NodeReboot, RebootStep
 
 
 def check(view: StoreView, nodes: Sequence[Node], *, force: bool) -> None:
     """Raise FAILED_PRECONDITION unless all these nodes can be queued."""
-    require_feature_level(get_cluster(view), "reboots", features.REBOOTS)
     for node in nodes[:1]:  # one node is enough: a cluster operation that blocks one reboot blocks every reboot
-        _admit(view, node)
+        Operations(view).admit(holds.of_reboot(view, node, NodeReboot(since=math.inf)))
     new = [node for node in nodes if _starts_over(node)]
     problems = [f"node {node.name} cannot be rebooted: {why}" for node in new if (why := _problem(view, node, force))]
     if new:
@@ -62,19 +59,6 @@ def interruptions(view: StoreView, nodes: Sequence[Node], verb: str) -> list[str
     return list(dict.fromkeys(filter(None, found)))
 
 
-def _admit(view: StoreView, node: Node) -> None:
-    operations, activity = Operations(view), holds.of_reboot(view, node, NodeReboot(since=math.inf))
-    operations.admit(activity)
-    blocker = operations.blocker(activity)
-    # Do not queue a reboot during the conversion to the WireGuard mesh while a manager may run an earlier release. As
-    # leader, that manager would start the reboot without waiting for the conversion to end.
-    if blocker is not None and blocker.kind is OperationKind.CONVERSION and cluster_level(view) < features.ARBITER:
-        raise precondition(
-            f"cannot reboot the node while {blocker.operation.label} has not ended: wait for it with "
-            "`swarmpy swarm update --mesh`, and try again"
-        )
-
-
 def _starts_over(node: Node) -> bool:
     reboot = node.reboot
     if reboot is None or reboot.step is RebootStep.FAILED:
@@ -86,10 +70,10 @@ def _problem(view: StoreView, node: Node, force: bool) -> str:
     description = node.description
     if node.is_down or not node.boot_id:
         return "it is down"
+    if description.is_outdated:
+        return f"it runs release {description.engine_version}: upgrade it, or drain and reboot it by hand"
     if Capability.REBOOT in description.capabilities:
         return next(plan.conflicts(view, node, NodeReboot(is_forced=force)), "")
-    if description.predates("0.4"):
-        return f"it runs release {description.engine_version}: upgrade it, or drain and reboot it by hand"
     return f"{plan.NOT_ALLOWED}: drain and reboot it by hand"
 
 

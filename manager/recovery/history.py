@@ -18,13 +18,11 @@ from swarmpy.manager.recovery.new_cluster import restored_rows
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NEWER_STATES, NODES, STATE_HISTORY, TASKS, UPGRADES, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.upgrades.plan import after_recovery
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.newer_copies import outdated_claims
 from swarmpy.manager.volumes.users import claim_users
-from swarmpy.model import features
 from swarmpy.model.state_history import HISTORY_ID, Epoch, StateHistory
 from swarmpy.model.states import TaskState
 
@@ -54,9 +52,9 @@ class HistoryMonitor:
         await keep_watching("history", self._store, self._follow, CLUSTERS, NEWER_STATES)
 
     async def _follow(self, watch: Watch) -> None:
+        if not self._has_epoch:
+            await self._begin_epoch()
         while True:
-            if not self._has_epoch and cluster_level(self._store.view()) >= features.STATE_HISTORY:
-                await self._begin_epoch()
             if is_halted(self._store.view()) != self.is_halted:
                 self._restart_loops()
                 await asyncio.get_running_loop().create_future()

@@ -89,10 +89,8 @@ def force_new_cluster(
     own = _sole_manager_row(state.rows(NODES).get(founder.node_id), founder, member_id, now_s)
     revision = state.revision + 1
     workers = [node for node in nodes if not node.manager and node.id != founder.node_id]
-    recovered_at = _recovery_time(cluster, now_s) if founder.feature_level >= features.BACKUP_OWNERS else 0.0
-    targets = (
-        inherited_target(target, cluster) if recovered_at else target for target in state.rows(BACKUP_TARGETS).all()
-    )
+    recovered_at = _recovery_time(cluster, now_s)
+    targets = (inherited_target(target, cluster) for target in state.rows(BACKUP_TARGETS).all())
     if is_restore:  # the original swarm may still be running, and writing to the backup targets
         targets = (msgspec.structs.replace(target, is_read_only=True) for target in targets)
     changes = [

@@ -195,7 +195,7 @@ class NodeStatsTable:
             return "the node is down"
         if node.id in self._invalid:
             return "the node's last sample was invalid: see the leader's log"
-        return "no recent sample (unreachable, just connected, or an older release)"
+        return "no recent sample (unreachable, or just connected)"
 
     def add_node(self, sums: ServiceUsageAggregator, view: StoreView, node_id: str, now_s: float) -> None:
         """Add a node's tasks and the traffic through its load balancer to `sums`."""

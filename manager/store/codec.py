@@ -156,18 +156,15 @@ class StoredRowReference(msgspec.Struct, frozen=True):
     id: str
 
 
-def encode_result(result: object, *, whole: bool = False) -> bytes:
+def encode_result(result: object) -> bytes:
     """Encode a transaction's result: a row, or plain data (None, str, numbers, lists, dicts).
-
-    Args:
-        whole: store a row's full contents, for older managers that do not support `StoredRowReference`.
 
     Raises:
         TypeError: the result is neither a row nor plain data, so it could not be returned to a retry.
     """
     for table in TABLES:
         if isinstance(result, table.row):
-            return _ENCODER.encode((table.number, result) if whole else (-table.number, result.id))
+            return _ENCODER.encode((-table.number, result.id))
     if isinstance(result, msgspec.Struct):
         raise TypeError(
             f"a {type(result).__name__} cannot be the result of a request with an id: return a row or plain data"

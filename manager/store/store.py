@@ -47,10 +47,8 @@ from swarmpy.manager.store.transaction import OverlayTransaction, Transaction
 from swarmpy.manager.store.view import (
     AppliedStateView,
     StoreView,
-    cluster_level,
 )
 from swarmpy.manager.store.watch import CommitHistory, CommitSelector, CompactedError, Watch
-from swarmpy.model import features
 
 HISTORY_CHANGES: Final = 50_000
 HISTORY_BYTES: Final = 64 * 1024 * 1024
@@ -257,7 +255,7 @@ class Store:
             encoded = codec.EncodedTransaction(
                 list(changes.values()),
                 request_id,
-                codec.encode_result(result, whole=cluster_level(self.view()) < features.RESULTS) if request_id else b"",
+                codec.encode_result(result) if request_id else b"",
             )
             pending = PendingTransaction(
                 revision=transaction.revision,

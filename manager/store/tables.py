@@ -12,7 +12,6 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from swarmpy.model import features
 from swarmpy.model.access import Role, Token, TokenUse, User
 from swarmpy.model.adoption import Adoption, AdoptionAttempt
 from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver
@@ -108,13 +107,13 @@ class Table(Generic[T]):
     Attributes:
         number: identifies it in the log and in snapshots.
         noun: names a row in messages and audit records.
-        level: the feature level that introduced it. Below that level, the API creates no rows in the table, and control
-            loops must not create any either.
         owner: overrides `scope` for the rows that name a stack in a field of their own.
         name_field: the field that identifies a row in audit records. If it is missing or empty, the id does.
         is_derived: rows change only as a consequence of another row's change, so the audit log leaves them out.
         shared_texts, shared_values: the fields (strings; other types) whose values repeat across rows and are
             interned; see `state.FieldInterner`.
+        level: for a table that the last release lacks, the feature level that introduces it. Below that level, the API
+            creates no rows in the table, and control loops must not create any either.
     """
 
     number: int
@@ -122,7 +121,6 @@ class Table(Generic[T]):
     noun: str
     row: type[T]
     scope: Scope
-    level: int
     indexes: tuple[IndexDefinition[T], ...] = ()
     multi_indexes: tuple[MultiIndexDefinition[T], ...] = ()
     owner: StackOwner[T] | None = None
@@ -130,6 +128,7 @@ class Table(Generic[T]):
     is_derived: bool = False
     shared_texts: tuple[str, ...] = ()
     shared_values: tuple[str, ...] = ()
+    level: int = 0
 
     def __post_init__(self) -> None:
         assert all(self.number != other.number for other in _defined), f"the number of {self.name} is taken"
@@ -160,15 +159,14 @@ _BY_NAME_AND_STACK: Final[tuple[IndexDefinition[Any], ...]] = (
     IndexDefinition("stack", lambda row: row.spec.labels.get(STACK_LABEL, "").casefold(), normalize=str.casefold),
 )
 
-CLUSTERS: Final[Table[Cluster]] = Table(1, "clusters", "cluster", Cluster, Scope.PUBLIC, 1)
-NODES: Final[Table[Node]] = Table(2, "nodes", "node", Node, Scope.PUBLIC, 1, (_by_name(unique=False), _BY_GROUP))
+CLUSTERS: Final[Table[Cluster]] = Table(1, "clusters", "cluster", Cluster, Scope.PUBLIC)
+NODES: Final[Table[Node]] = Table(2, "nodes", "node", Node, Scope.PUBLIC, (_by_name(unique=False), _BY_GROUP))
 SERVICES: Final[Table[Service]] = Table(
     3,
     "services",
     "service",
     Service,
     Scope.STACK,
-    1,
     _BY_NAME_AND_STACK,
     (MultiIndexDefinition("volume", lambda service: shareable_volumes(service.spec)),),
 )
@@ -178,7 +176,6 @@ SERVICE_VERSIONS: Final[Table[ServiceVersion]] = Table(
     "service version",
     ServiceVersion,
     Scope.SERVICE,
-    1,
     (_by("service_id"),),
     is_derived=True,
     shared_texts=("service_id",),
@@ -189,7 +186,6 @@ TASKS: Final[Table[Task]] = Table(
     "task",
     Task,
     Scope.SERVICE,
-    1,
     (
         IndexDefinition("service_id", attrgetter("service_id"), slot=lambda task: task.slot or task.pinned_to),
         _by("node_id"),
@@ -207,24 +203,19 @@ TASKS: Final[Table[Task]] = Table(
     ),
     shared_values=("slot", "version", "created_at", "host_ports", "closed_ports", "pending_causes"),
 )
-CONFIGS: Final[Table[Config]] = Table(6, "configs", "config", Config, Scope.STACK, features.CONFIGS, _BY_NAME_AND_STACK)
-NETWORKS: Final[Table[Network]] = Table(
-    7, "networks", "network", Network, Scope.STACK, features.NETWORKS, _BY_NAME_AND_STACK
-)
+CONFIGS: Final[Table[Config]] = Table(6, "configs", "config", Config, Scope.STACK, _BY_NAME_AND_STACK)
+NETWORKS: Final[Table[Network]] = Table(7, "networks", "network", Network, Scope.STACK, _BY_NAME_AND_STACK)
 ATTACHMENTS: Final[Table[ContainerAttachment]] = Table(
-    8, "attachments", "attachment", ContainerAttachment, Scope.ADMIN, features.ATTACHMENTS, (_by("node_id"),)
+    8, "attachments", "attachment", ContainerAttachment, Scope.ADMIN, (_by("node_id"),)
 )
-SECRETS: Final[Table[Secret]] = Table(9, "secrets", "secret", Secret, Scope.STACK, features.SECRETS, _BY_NAME_AND_STACK)
-PAYLOADS: Final[Table[Payload]] = Table(
-    10, "payloads", "payload", Payload, Scope.CUSTOM, features.FILES, is_derived=True
-)
+SECRETS: Final[Table[Secret]] = Table(9, "secrets", "secret", Secret, Scope.STACK, _BY_NAME_AND_STACK)
+PAYLOADS: Final[Table[Payload]] = Table(10, "payloads", "payload", Payload, Scope.CUSTOM, is_derived=True)
 VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
     11,
     "volume_claims",
     "volume claim",
     VolumeClaim,
     Scope.CUSTOM,
-    features.VOLUME_AFFINITY,
     (
         IndexDefinition("slot", lambda claim: slot_key(claim.service, claim.slot)),
         IndexDefinition("source", lambda claim: slot_key(claim.source, claim.slot)),
@@ -235,20 +226,17 @@ VOLUME_CLAIMS: Final[Table[VolumeClaim]] = Table(
     shared_texts=("service", "source", "node_id", "node_name", "image"),
 )
 ALERT_RECEIVERS: Final[Table[AlertReceiver]] = Table(
-    12, "alert_receivers", "alert receiver", AlertReceiver, Scope.ADMIN, features.ALERTS, (_by_name(),)
+    12, "alert_receivers", "alert receiver", AlertReceiver, Scope.ADMIN, (_by_name(),)
 )
-ALERTS: Final[Table[Alert]] = Table(13, "alerts", "alert", Alert, Scope.ADMIN, features.ALERTS, (_by("receiver_id"),))
-CERTIFICATES: Final[Table[Certificate]] = Table(
-    14, "certificates", "certificate", Certificate, Scope.CUSTOM, features.ROUTES
-)
-ISSUER_KEYS: Final[Table[IssuerKey]] = Table(15, "issuer_keys", "issuer key", IssuerKey, Scope.ADMIN, features.ROUTES)
+ALERTS: Final[Table[Alert]] = Table(13, "alerts", "alert", Alert, Scope.ADMIN, (_by("receiver_id"),))
+CERTIFICATES: Final[Table[Certificate]] = Table(14, "certificates", "certificate", Certificate, Scope.CUSTOM)
+ISSUER_KEYS: Final[Table[IssuerKey]] = Table(15, "issuer_keys", "issuer key", IssuerKey, Scope.ADMIN)
 SERVICE_HISTORY: Final[Table[HistoryEntry]] = Table(
     16,
     "service_history",
     "earlier version",
     HistoryEntry,
     Scope.SERVICE,
-    features.STAGED_ROLLOUTS,
     (_by("service_id"),),
     is_derived=True,
 )
@@ -258,41 +246,32 @@ DEPLOY_RECORDS: Final[Table[DeployRecord]] = Table(
     "deploy record",
     DeployRecord,
     Scope.CUSTOM,
-    features.STAGED_ROLLOUTS,
     (_by("stack"),),
     is_derived=True,
 )
-USERS: Final[Table[User]] = Table(18, "users", "user", User, Scope.ADMIN, features.USERS, (_by_name(),))
+USERS: Final[Table[User]] = Table(18, "users", "user", User, Scope.ADMIN, (_by_name(),))
 TOKENS: Final[Table[Token]] = Table(
     19,
     "tokens",
     "token",
     Token,
     Scope.CUSTOM,
-    features.USERS,
     (_by_name(unique=False), _by("digest", unique=True), _by("user_id"), _by("issuer_id")),
 )
-JOIN_TOKENS: Final[Table[LimitedJoinToken]] = Table(
-    21, "join_tokens", "join token", LimitedJoinToken, Scope.ADMIN, features.JOIN_TOKEN_LIMITS
-)
-SSO_ISSUERS: Final[Table[Issuer]] = Table(
-    22, "sso_issuers", "issuer", Issuer, Scope.ADMIN, features.USERS, (_by_name(),)
-)
+JOIN_TOKENS: Final[Table[LimitedJoinToken]] = Table(21, "join_tokens", "join token", LimitedJoinToken, Scope.ADMIN)
+SSO_ISSUERS: Final[Table[Issuer]] = Table(22, "sso_issuers", "issuer", Issuer, Scope.ADMIN, (_by_name(),))
 AUDIT_RECORDS: Final[Table[AuditRecord]] = Table(
     20,
     "audit_records",
     "audit record",
     AuditRecord,
     Scope.ADMIN,
-    features.USERS,
     shared_texts=("user", "token_id", "source", "call", "result"),
 )
-AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(
-    23, "audit_log_head", "audit log head", AuditLogHead, Scope.ADMIN, features.USERS
-)
-UPGRADES: Final[Table[Upgrade]] = Table(24, "upgrades", "upgrade", Upgrade, Scope.PUBLIC, features.UPGRADES)
+AUDIT_LOG_HEAD: Final[Table[AuditLogHead]] = Table(23, "audit_log_head", "audit log head", AuditLogHead, Scope.ADMIN)
+UPGRADES: Final[Table[Upgrade]] = Table(24, "upgrades", "upgrade", Upgrade, Scope.PUBLIC)
 BACKUP_TARGETS: Final[Table[BackupTarget]] = Table(
-    25, "backup_targets", "backup target", BackupTarget, Scope.ADMIN, features.BACKUPS, (_by_name(),)
+    25, "backup_targets", "backup target", BackupTarget, Scope.ADMIN, (_by_name(),)
 )
 BACKUPS: Final[Table[BackupStatus]] = Table(
     26,
@@ -300,11 +279,10 @@ BACKUPS: Final[Table[BackupStatus]] = Table(
     "backup",
     BackupStatus,
     Scope.ADMIN,
-    features.BACKUPS,
     owner=StackOwner(lambda backup: backup.stack if backup.volume else None, Role.OPERATOR),
 )
 VOLUME_TRANSFERS: Final[Table[VolumeTransfer]] = Table(
-    27, "volume_transfers", "volume transfer", VolumeTransfer, Scope.ADMIN, features.VOLUME_TRANSFERS
+    27, "volume_transfers", "volume transfer", VolumeTransfer, Scope.ADMIN
 )
 SWARM_IMAGES: Final[Table[SwarmImage]] = Table(
     28,
@@ -312,7 +290,6 @@ SWARM_IMAGES: Final[Table[SwarmImage]] = Table(
     "swarm image",
     SwarmImage,
     Scope.ADMIN,
-    features.SWARM_IMAGES,
     (_by("stack"),),
     owner=StackOwner(attrgetter("stack"), Role.DEPLOYER),
     name_field="id",
@@ -323,36 +300,33 @@ ALERT_MUTES: Final[Table[AlertMute]] = Table(
     "alert mute",
     AlertMute,
     Scope.PUBLIC,  # the mute of a node or of the cluster can affect any stack
-    features.ALERT_MUTES,
     owner=StackOwner(attrgetter("owning_stack"), Role.OPERATOR),
 )
-TOKEN_USES: Final[Table[TokenUse]] = Table(30, "token_uses", "token use", TokenUse, Scope.ADMIN, features.TOKEN_USES)
+TOKEN_USES: Final[Table[TokenUse]] = Table(30, "token_uses", "token use", TokenUse, Scope.ADMIN)
 STACK_DEPLOYS: Final[Table[StackDeploy]] = Table(
     31,
     "stack_deploys",
     "deploy",
     StackDeploy,
     Scope.ADMIN,
-    features.STACK_DEPLOYS,
     (_by("stack"),),
     owner=StackOwner(attrgetter("stack"), Role.DEPLOYER),
     is_derived=True,
 )
-DNS_ZONES: Final[Table[DnsZone]] = Table(32, "dns_zones", "DNS zone", DnsZone, Scope.ADMIN, features.ACME_DNS)
+DNS_ZONES: Final[Table[DnsZone]] = Table(32, "dns_zones", "DNS zone", DnsZone, Scope.ADMIN)
 STAGED_SERVICES: Final[Table[StagedService]] = Table(
     33,
     "staged_services",
     "staged service",
     StagedService,
     Scope.ADMIN,
-    features.LEADER_DEPLOYS,
     (_by("deploy_id"),),
     owner=StackOwner(attrgetter("stack"), Role.DEPLOYER),
     is_derived=True,
 )
-ADOPTIONS: Final[Table[Adoption]] = Table(34, "adoptions", "adoption", Adoption, Scope.ADMIN, features.ADOPTIONS)
+ADOPTIONS: Final[Table[Adoption]] = Table(34, "adoptions", "adoption", Adoption, Scope.ADMIN)
 NODE_SILENCES: Final[Table[NodeSilences]] = Table(
-    35, "node_silences", "record of silent nodes", NodeSilences, Scope.ADMIN, features.NODE_ABSENCES
+    35, "node_silences", "record of silent nodes", NodeSilences, Scope.ADMIN
 )
 ADOPTION_ATTEMPTS: Final[Table[AdoptionAttempt]] = Table(
     36,
@@ -360,12 +334,9 @@ ADOPTION_ATTEMPTS: Final[Table[AdoptionAttempt]] = Table(
     "adoption attempt",
     AdoptionAttempt,
     Scope.ADMIN,
-    features.ADOPTION_ATTEMPTS,
     is_derived=True,
 )
 STATE_HISTORY: Final[Table[StateHistory]] = Table(
-    37, "state_history", "history of the state", StateHistory, Scope.ADMIN, features.STATE_HISTORY
+    37, "state_history", "history of the state", StateHistory, Scope.ADMIN
 )
-NEWER_STATES: Final[Table[NewerState]] = Table(
-    38, "newer_states", "report of newer state", NewerState, Scope.ADMIN, features.STATE_HISTORY
-)
+NEWER_STATES: Final[Table[NewerState]] = Table(38, "newer_states", "report of newer state", NewerState, Scope.ADMIN)

@@ -13,7 +13,7 @@ from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers.claims import affected_claims, affected_users, strays
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.companions import party, tasks_on
@@ -26,12 +26,11 @@ from swarmpy.manager.volumes.users import (
     data_nodes,
     mounted_volumes,
 )
-from swarmpy.model import features
 from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.shared_volumes import covers, shareable_mounts
 from swarmpy.model.spec import Resources
 from swarmpy.model.states import Availability, RestartCondition, enum_name
-from swarmpy.model.volume_transfer import UNSAFE_RECEIVER, TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 
 _MAX_ROWS: Final = MAX_CHANGES - 10
 """How many claims and tasks one step may write. The rest of its transaction is for the transfer itself."""
@@ -44,7 +43,6 @@ def create(tx: Transaction, transfer: VolumeTransfer, now_s: float) -> VolumeTra
 
 def check(view: StoreView, transfer: VolumeTransfer) -> VolumeTransfer:
     """Raise FAILED_PRECONDITION unless a new transfer can start. Return it with its node names filled in."""
-    require_feature_level(get_cluster(view), "volume transfers", features.VOLUME_TRANSFERS)
     Operations(view).admit(holds.of_transfer(view, transfer))
     named = with_node_names(view, transfer)
     if problem := obstacle(view, named):
@@ -77,11 +75,6 @@ def obstacle(view: StoreView, transfer: VolumeTransfer) -> str:
     return next((problem for kind in problems for problem in kind), "")
 
 
-def release_problem(node: Node) -> str:
-    """Return an error message if a node's swarmpy release is too old for transfers and backups; otherwise empty."""
-    return f"node {node.name} runs a release before 0.4.0: upgrade it" if node.description.predates("0.4") else ""
-
-
 def with_node_names(view: StoreView, transfer: VolumeTransfer) -> VolumeTransfer:
     new, old = node_name(view, transfer.node_id), node_name(view, transfer.old_node_id)
     return replace(transfer, node_name=new, old_node_name=old)
@@ -110,11 +103,7 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
         yield "it has not connected since the swarm was restored: wait for it, or add another node"
     if node.spec.availability is not Availability.ACTIVE:
         yield f"its availability is {enum_name(node.spec.availability)}: set it to active"
-    for candidate in nodes:
-        if problem := release_problem(candidate):
-            yield problem
-    if transfer.kind is TransferKind.MOVE and node.description.predates("0.5") and not release_problem(node):
-        yield f"node {node.name} {UNSAFE_RECEIVER}"
+    yield from filter(None, (candidate.outdated_message for candidate in nodes))
 
 
 def missing_sources(view: StoreView, transfer: VolumeTransfer) -> Iterator[str]:

@@ -71,8 +71,6 @@ class Undo(enum.Enum):
 FREE, CHECKED, REFUSED = Deployer
 PUBLIC, PRIVATE, SECRET, PROGRAM, PROBE, ENVIRONMENT, UNCLASSIFIED = Sensitivity
 VERSION, LIVE = Undo
-BY_VALUE: Final = -1
-"""The `level` of a field whose required feature level depends on its value. `required_levels.py` has the conditions."""
 
 
 class Field(NamedTuple):
@@ -85,7 +83,7 @@ class Field(NamedTuple):
         key: the key in a stack file's service. `.delay` is below the parent's key, and `.` is the parent's key itself.
         json: the names below the parent's object in Docker's JSON, separated by spaces.
         undo: also applies to the fields below this one, which leave it out.
-        level: the cluster feature level that is needed to store any value but the default.
+        level: for a field that the last release lacks, the feature level that any value but the default needs.
         extension: Docker's clients do not know the field, so an Engine API update that omits it keeps its value.
     """
 
@@ -108,16 +106,15 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("name", "--name", ".", "Name", CHECKED, PUBLIC, VERSION),
         Field("labels", "--label", "deploy.labels", "Labels", CHECKED, PUBLIC, LIVE),
         Field("mode", "--mode", "deploy.mode", "Mode", FREE, PUBLIC, LIVE),
-        Field("autoscaling", "--scale-on", "x-swarmpy.autoscaling", "Autoscaling", FREE, PRIVATE, LIVE, level=7, extension=True),
+        Field("autoscaling", "--scale-on", "x-swarmpy.autoscaling", "Autoscaling", FREE, PRIVATE, LIVE, extension=True),
         Field("update", "--update-*", "deploy.update_config", "UpdateConfig", FREE, PUBLIC, LIVE),
         Field("rollback", "--rollback-*", "deploy.rollback_config", "RollbackConfig", FREE, PUBLIC, LIVE),
         Field("endpoint", "", "deploy.endpoint_mode", "EndpointSpec", FREE, PUBLIC, LIVE),
-        Field("routes", "--route", "x-swarmpy.routes", "Routes", FREE, PRIVATE, LIVE, level=7, extension=True),
-        Field("release", "", "x-swarmpy.update", "Release", FREE, PRIVATE, level=7, extension=True),
-        Field("backup", "--backup-*", "x-swarmpy.backup", "Backup", FREE, PRIVATE, LIVE, level=8, extension=True),
-        Field("at_most_one", "--at-most-one", "x-swarmpy.at_most_one", "AtMostOne", FREE, PUBLIC, LIVE, level=11, extension=True),
-        Field("kill_unhealthy", "--kill-unhealthy", "x-swarmpy.kill_unhealthy", "KillUnhealthy", FREE, PUBLIC, LIVE, level=12, extension=True),
-        # Below its feature level, the managers drop this field instead of refusing the spec.
+        Field("routes", "--route", "x-swarmpy.routes", "Routes", FREE, PRIVATE, LIVE, extension=True),
+        Field("release", "", "x-swarmpy.update", "Release", FREE, PRIVATE, extension=True),
+        Field("backup", "--backup-*", "x-swarmpy.backup", "Backup", FREE, PRIVATE, LIVE, extension=True),
+        Field("at_most_one", "--at-most-one", "x-swarmpy.at_most_one", "AtMostOne", FREE, PUBLIC, LIVE, extension=True),
+        Field("kill_unhealthy", "--kill-unhealthy", "x-swarmpy.kill_unhealthy", "KillUnhealthy", FREE, PUBLIC, LIVE, extension=True),
         Field("omitted", "", "", "", FREE, PUBLIC, LIVE),
         Field("task", "", ".", "TaskTemplate", FREE, PUBLIC, VERSION),
     ),
@@ -129,7 +126,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("restart", "", "deploy.restart_policy", "RestartPolicy", FREE, PUBLIC),
         Field("placement", "", "deploy.placement", "Placement", FREE, PUBLIC),
         Field("networks", "--network", "networks", "Networks", FREE, PUBLIC),
-        Field("log_driver", "--log-driver", "logging", "LogDriver", FREE, PUBLIC, level=BY_VALUE),
+        Field("log_driver", "--log-driver", "logging", "LogDriver", FREE, PUBLIC),
         Field("force_update", "--force", "", "ForceUpdate", FREE, PUBLIC),
     ),
     spec.ContainerSpec: (
@@ -145,7 +142,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("groups", "--group", "group_add", "Groups", FREE, PUBLIC),
         Field("hostname", "--hostname", "hostname", "Hostname", CHECKED, PUBLIC),
         Field("tty", "--tty", "tty", "TTY", FREE, PUBLIC),
-        Field("open_stdin", "", "stdin_open", "OpenStdin", FREE, PUBLIC, level=6),
+        Field("open_stdin", "", "stdin_open", "OpenStdin", FREE, PUBLIC),
         Field("init", "--init", "init", "Init", FREE, PUBLIC),
         Field("read_only", "--read-only", "read_only", "ReadOnly", FREE, PUBLIC),
         Field("hosts", "--host", "extra_hosts", "Hosts", FREE, PUBLIC),
@@ -153,8 +150,8 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("dns_search", "--dns-search", "dns_search", "DNSConfig.Search", FREE, PUBLIC),
         Field("dns_options", "--dns-option", "dns_opt", "DNSConfig.Options", FREE, PUBLIC),
         Field("mounts", "--mount", "volumes", "Mounts", FREE, PUBLIC),
-        Field("secrets", "--secret", "secrets", "Secrets", FREE, PUBLIC, level=6),
-        Field("configs", "--config", "configs", "Configs", FREE, PUBLIC, level=6),
+        Field("secrets", "--secret", "secrets", "Secrets", FREE, PUBLIC),
+        Field("configs", "--config", "configs", "Configs", FREE, PUBLIC),
         Field("cap_add", "--cap-add", "cap_add", "CapabilityAdd", CHECKED, PUBLIC),
         Field("cap_drop", "--cap-drop", "cap_drop", "CapabilityDrop", FREE, PUBLIC),
         Field("sysctls", "--sysctl", "sysctls", "Sysctls", CHECKED, PUBLIC),
@@ -163,7 +160,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("readiness", "--ready-*", "x-swarmpy.readiness", "Readiness", FREE, PUBLIC, extension=True),
         Field("ulimits", "--ulimit", "ulimits", "Ulimits", CHECKED, PUBLIC),
         Field("oom_score_adj", "--oom-score-adj", "oom_score_adj", "OomScoreAdj", CHECKED, PUBLIC),
-        Field("isolation", "", ".", "Isolation Privileges", FREE, PUBLIC, level=5, extension=True),
+        Field("isolation", "", ".", "Isolation Privileges", FREE, PUBLIC, extension=True),
     ),
     spec.Healthcheck: (
         Field("test", "--*-cmd", ".test", "Test", FREE, PROBE),
@@ -178,10 +175,10 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("source", "--mount source", ".source", "Source", CHECKED, PUBLIC),
         Field("target", "--mount target", ".target", "Target", FREE, PUBLIC),
         Field("read_only", "--mount readonly", ".read_only", "ReadOnly", CHECKED, PUBLIC),
-        Field("options", "--mount", ".", _MOUNT_OPTIONS, CHECKED, PUBLIC, level=BY_VALUE),
+        Field("options", "--mount", ".", _MOUNT_OPTIONS, CHECKED, PUBLIC),
         # In a stack file, these three come from the volume's top-level declaration.
-        Field("driver", "--mount volume-driver", ".", "VolumeOptions.DriverConfig.Name", CHECKED, PUBLIC, level=6),
-        Field("driver_options", "--mount volume-opt", ".", "VolumeOptions.DriverConfig.Options", CHECKED, SECRET, level=5),
+        Field("driver", "--mount volume-driver", ".", "VolumeOptions.DriverConfig.Name", CHECKED, PUBLIC),
+        Field("driver_options", "--mount volume-opt", ".", "VolumeOptions.DriverConfig.Options", CHECKED, SECRET),
         Field("labels", "--mount volume-label", ".", "VolumeOptions.Labels", CHECKED, PUBLIC),
     ),
     spec.FileReference: (  # `--config` has the options of `--secret`
@@ -193,7 +190,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         # The managers set these two, and reject a `payload` that belongs to another object than `source`.
         Field("payload", "", "", "SecretVersion ConfigVersion", FREE, PUBLIC),
         Field("is_template", "", "", "", FREE, PUBLIC),
-        Field("archive_part", "", "", "ArchivePart", FREE, PUBLIC, level=9),  # set by `stack deploy`
+        Field("archive_part", "", "", "ArchivePart", FREE, PUBLIC),  # set by `stack deploy`
     ),
     spec.Ulimit: (
         Field("name", "--ulimit", ".", "Name", CHECKED, PUBLIC),
@@ -212,7 +209,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("ipc", "--ipc", "ipc", "IpcMode", CHECKED, PUBLIC),
         Field("uts", "--uts", "uts", "UTSMode", CHECKED, PUBLIC),
         Field("cgroup", "--cgroupns", "cgroup", "CgroupnsMode", CHECKED, PUBLIC),
-        Field("runtime", "--runtime", "runtime", "Runtime", CHECKED, PUBLIC, level=6),
+        Field("runtime", "--runtime", "runtime", "Runtime", CHECKED, PUBLIC),
     ),
     spec.DeviceMapping: (
         Field("source", "--device", ".source", "PathOnHost", CHECKED, PUBLIC),
@@ -223,7 +220,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("nano_cpus", "--*-cpu", ".cpus", "NanoCPUs", FREE, PUBLIC),
         Field("memory_bytes", "--*-memory", ".memory", "MemoryBytes", FREE, PUBLIC),
         Field("pids", "--*-pids", ".pids", "Pids", FREE, PUBLIC),
-        Field("generic", "--generic-resource", ".generic_resources", "GenericResources", CHECKED, PUBLIC, level=6),
+        Field("generic", "--generic-resource", ".generic_resources", "GenericResources", CHECKED, PUBLIC),
     ),
     spec.RestartPolicy: (
         Field("condition", "--restart-condition", ".condition", "Condition", FREE, PUBLIC),
@@ -232,17 +229,17 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("window_s", "--restart-window", ".window", "Window", FREE, PUBLIC),
     ),
     spec.Placement: (
-        Field("constraints", "--constraint", ".constraints", "Constraints", CHECKED, PUBLIC, level=BY_VALUE),
-        Field("preferences", "--placement-pref", ".preferences", "Preferences", FREE, PUBLIC, level=6),
+        Field("constraints", "--constraint", ".constraints", "Constraints", CHECKED, PUBLIC),
+        Field("preferences", "--placement-pref", ".preferences", "Preferences", FREE, PUBLIC),
         Field("max_replicas", "--replicas-max-per-node", ".max_replicas_per_node", "MaxReplicas", FREE, PUBLIC),
         Field("platforms", "", "", "Platforms", FREE, PUBLIC),  # taken from the image's manifest
-        Field("strategy", "--placement-strategy", "x-swarmpy.placement_strategy", "Strategy", FREE, PUBLIC, level=6, extension=True),
-        Field("volume_affinity", "--volume-affinity", "x-swarmpy.volume_affinity", "VolumeAffinity", FREE, PUBLIC, level=7, extension=True),
+        Field("strategy", "--placement-strategy", "x-swarmpy.placement_strategy", "Strategy", FREE, PUBLIC, extension=True),
+        Field("volume_affinity", "--volume-affinity", "x-swarmpy.volume_affinity", "VolumeAffinity", FREE, PUBLIC, extension=True),
     ),
     spec.NetworkAttachment: (
         Field("target", "--network name", ".", "Target", CHECKED, PUBLIC),
         Field("aliases", "--network alias", ".aliases", "Aliases", CHECKED, PUBLIC),
-        Field("driver_options", "", "", "DriverOpts", FREE, PRIVATE, level=6),  # kept for Docker's clients
+        Field("driver_options", "", "", "DriverOpts", FREE, PRIVATE),  # kept for Docker's clients
         # These three are for standalone containers.
         Field("address", "", "", "", REFUSED, PUBLIC),
         Field("links", "", "", "", REFUSED, PUBLIC),
@@ -253,7 +250,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("options", "--log-opt", ".options", "Options", FREE, SECRET),
     ),
     spec.ServiceMode: (
-        Field("kind", "--mode", ".", "Replicated Global ReplicatedJob GlobalJob", FREE, PUBLIC, level=BY_VALUE),
+        Field("kind", "--mode", ".", "Replicated Global ReplicatedJob GlobalJob", FREE, PUBLIC),
         Field("replicas", "--replicas", "deploy.replicas", "Replicated.Replicas", FREE, PUBLIC),
         Field("max_concurrent", "--max-concurrent", "x-swarmpy.max_concurrent", "ReplicatedJob.MaxConcurrent", FREE, PUBLIC),
         Field("total_completions", "--replicas", "deploy.replicas", "ReplicatedJob.TotalCompletions", FREE, PUBLIC),
@@ -279,11 +276,11 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("update_failure_action", "", "", "", FREE, PUBLIC),
         Field("rollback_order", "", "", "", FREE, PUBLIC),
         Field("is_image_built", "", "", "", FREE, PUBLIC),
-        Field("has_restart_policy", "", "", "", FREE, PUBLIC, level=10),
+        Field("has_restart_policy", "", "", "", FREE, PUBLIC),
     ),
     spec.EndpointSpec: (
         Field("mode", "--endpoint-mode", ".", "Mode", FREE, PUBLIC),
-        Field("ports", "--publish", "ports", "Ports", FREE, PUBLIC, level=BY_VALUE),
+        Field("ports", "--publish", "ports", "Ports", FREE, PUBLIC),
     ),
     spec.PortSpec: (
         Field("target", "--publish target", ".target", "TargetPort", FREE, PUBLIC),
@@ -309,10 +306,10 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("hsts_s", "--route hsts", ".hsts", "HSTS", FREE, PRIVATE),
         Field("timeout_s", "--route timeout", ".timeout", "Timeout", FREE, PRIVATE),
         Field("maintenance", "--route maintenance", ".maintenance", "Maintenance", FREE, PRIVATE),
-        Field("sticky", "--route sticky", ".sticky", "Sticky", FREE, PRIVATE, level=8),
-        Field("backend_tls", "--route scheme=https", ".scheme", "Scheme", FREE, PRIVATE, level=8),
-        Field("http2", "--route http2=false", ".http2", "DisableHTTP2", FREE, PRIVATE, level=8),
-        Field("keep_redirects", "--route keep-redirects", ".keep_redirects", "KeepRedirects", FREE, PRIVATE, level=8),
+        Field("sticky", "--route sticky", ".sticky", "Sticky", FREE, PRIVATE),
+        Field("backend_tls", "--route scheme=https", ".scheme", "Scheme", FREE, PRIVATE),
+        Field("http2", "--route http2=false", ".http2", "DisableHTTP2", FREE, PRIVATE),
+        Field("keep_redirects", "--route keep-redirects", ".keep_redirects", "KeepRedirects", FREE, PRIVATE),
     ),
     RolloutPolicy: (
         Field("deadline_s", "--update-deadline", ".deadline", "Deadline", FREE, PRIVATE, LIVE),

@@ -77,9 +77,8 @@ class VersionVerdict(Model, frozen=True):
         message: the cause of a bad verdict, and the command that the user should run next.
         decided_at: the Unix time since which the verdict has had this state.
         updated_at: the service's `updated_at` when it was judged. Any later change, such as scaling, is judged again.
-        symptoms: for each reason, the oldest symptom that the leader is timing (feature level 11).
-        cause: `message` without the suggested command, for a deploy's result. It is empty if it would equal `message`
-            (feature level 11).
+        symptoms: for each reason, the oldest symptom that the leader is timing.
+        cause: `message` without the suggested command, for a deploy's result. It is empty if it would equal `message`.
     """
 
     spec_version: int

@@ -35,8 +35,8 @@ def current_issuer(root_ca: RootCA, *, takes_chain: bool = True) -> Issuer:
     """Return the current issuer: the new root during a rotation, otherwise the cluster's root.
 
     Args:
-        takes_chain: False for a node of an older release, which accepts only certificates signed directly by its
-            trusted root.
+        takes_chain: False for an outdated node that accepts only certificates signed directly by its trusted root. It
+            must still be able to renew its certificate.
     """
     root = root_ca.next if root_ca.next is not None and takes_chain else root_ca
     return Issuer(RootCaKeyPair(root.cert_pem.encode(), root.key_pem.encode()), root.cross_pem.encode(), root.digest)

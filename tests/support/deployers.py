@@ -13,7 +13,6 @@ from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.model import features
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.allowlist.exceptions import parse_allow
 from swarmpy.model.config import ConfigSpec
@@ -22,7 +21,7 @@ from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Isolation, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeRole
-from tests.support.api import api, set_feature_level
+from tests.support.api import api
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 from tests.support.store import put
@@ -86,7 +85,6 @@ class GuardedApis:
 async def two_stacks(*checks):
     """Yield a swarm with a manager and a worker. `shop` and `bank` each have a network, a secret and a config."""
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         manager = Node(id="manager", spec=NodeSpec(role=NodeRole.MANAGER))
         await put(harness.store, NODES, manager, Node(id="worker", spec=NodeSpec(role=NodeRole.WORKER)))
         apis = GuardedApis(harness.store, *checks)

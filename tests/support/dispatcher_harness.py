@@ -114,6 +114,8 @@ class ScriptedWorker:
         boot_id: str = "",
         welcome: bool = True,
         edge: bool = False,
+        release: str = "",
+        markers: tuple[str, ...] = (),
         firewall_problems: tuple[str, ...] = (),
         program_faults: tuple[ProgramFault, ...] = (),
         **fields: Any,
@@ -122,7 +124,8 @@ class ScriptedWorker:
         capabilities += (Capability.EDGE,) if edge else ()
         description = NodeDescription(
             hostname="host",
-            capabilities=tuple(str(c) for c in capabilities),
+            engine_version=release,
+            capabilities=(*map(str, capabilities), *markers),
             firewall_problems=firewall_problems,
             program_faults=program_faults,
         )

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
-from swarmpy.model import features
 from swarmpy.model.history import HistoryEntry
 from swarmpy.model.service import UpdateStatus
 from swarmpy.model.spec import (
@@ -22,7 +21,7 @@ from swarmpy.model.spec import (
 )
 from swarmpy.model.states import UpdateState
 from swarmpy.rpc.convert import from_proto, to_proto
-from tests.support.api import api, set_feature_level
+from tests.support.api import api
 from tests.support.store import put
 
 COMPLETED = UpdateStatus(state=UpdateState.COMPLETED, completed_at=1.0)
@@ -84,7 +83,6 @@ class Cluster:
 
 
 @asynccontextmanager
-async def cluster(level=features.LEVEL):
+async def cluster():
     async with api() as harness:
-        await set_feature_level(harness, level)
         yield Cluster(harness)

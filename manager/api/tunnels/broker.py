@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 import grpc.aio
 
@@ -13,6 +13,8 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.store.store import Store
+
+_TASK_ACCESS: Final = "/swarmpy.api.v1.TaskAccess/"
 
 
 class NodeSession(Protocol):
@@ -58,8 +60,10 @@ class TunnelBroker(tunnels_pb2_grpc.TunnelBrokerServicer):
         if session is None and node.is_down:
             message = f"node {node.name} is down: start it, or check its connection to the managers"
             raise SwarmError(Code.UNAVAILABLE, message, retryable=False)
-        if session is not None and not session.supports_tunnels:
-            raise precondition(f"node {node.name} runs an older release that managers cannot call: upgrade it")
+        # An outdated node still gets tunnels if it supports them, since it is upgraded through one.
+        is_unsupported = session is not None and not session.supports_tunnels
+        if node.outdated_message and (is_unsupported or request.method.startswith(_TASK_ACCESS)):
+            raise precondition(node.outdated_message)
         result = None if session is None else await session.request_tunnel(request)
         if result is None:
             message = f"node {node.name} is not connected to the leader: it may be restarting or down; try again"

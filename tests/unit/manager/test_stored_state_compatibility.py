@@ -34,7 +34,6 @@ def test_newest_archive_has_every_table_and_every_new_spec_field_of_its_level(tm
     state, level = read_state(tmp_path / NODE, read_unlock_key(tmp_path)), level_of(archive)
     assert [table.name for table in TABLES if table.level <= level and not state.rows(table).all()] == []
     used = {path for service in state.rows(SERVICES).all() for path in paths_in_use(service.spec)}
-    used.add("task.container.configs.archive_part")  # validation allows it only for secrets
     new = tuple(f"{path}." for path, row in fields_by_path().items() if row.level == level)
     assert {path for path, row in fields_by_path().items() if f"{path}.".startswith(new) and row.level <= level} <= used
 

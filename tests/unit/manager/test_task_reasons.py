@@ -18,9 +18,7 @@ from swarmpy.manager.policy.pending_reasons import (
     with_pending_reason,
 )
 from swarmpy.manager.scheduler.placement import format_pending_reason
-from swarmpy.manager.store.tables import CLUSTERS, TASKS
-from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
+from swarmpy.manager.store.tables import TASKS
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
 from swarmpy.reasons import Reason
@@ -28,13 +26,10 @@ from tests.support.clock import FakeClock, settle
 from tests.support.store import put, running_store
 
 TASK = Task(id="a", service_id="s", spec_version=1, slot=1, node_id="n")
-LEVELS = [(features.REASONS - 1, False), (features.REASONS, True)]
 
 
-@pytest.mark.parametrize(("level", "is_stored"), LEVELS)
-async def test_status_reason_is_stored_only_from_its_feature_level_on(level, is_stored):
+async def test_status_reason_is_stored():
     async with running_store() as store, asyncio.TaskGroup() as group:
-        await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
         await put(store, TASKS, TASK)
         writer = TaskStatusWriter(store, FakeClock())
         status = TaskStatus(state=TaskState.FAILED, reason="from_the_future")
@@ -43,16 +38,14 @@ async def test_status_reason_is_stored_only_from_its_feature_level_on(level, is_
         await settle()
         running.cancel()
         task = store.view().get(TASKS, "a")
-    assert (task.state, task.status_reason) == (TaskState.FAILED, "from_the_future" if is_stored else "")
+    assert (task.state, task.status_reason) == (TaskState.FAILED, "from_the_future")
 
 
-@pytest.mark.parametrize(("level", "is_stored"), LEVELS)
 @pytest.mark.parametrize("cause", [RESOURCES, HOST_PORT, MAX_REPLICAS, anti_affinity("web")], ids=str)
-async def test_pending_causes_lead_to_the_same_decisions_at_either_level(level, is_stored, cause):
+async def test_pending_causes_are_stored_and_compared(cause):
     async with running_store() as store:
-        await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
         task = with_pending_reason(store.view(), TASK, format_pending_reason({cause: 1}))
-    assert task.pending_causes == (cause.causes if is_stored else ())
+    assert task.pending_causes == cause.causes
     assert is_blocked_by_predecessor(task, was_offered=False)
     assert not is_blocked_by_predecessor(task, was_offered=True)
     assert has_same_causes(task, format_pending_reason({cause: 7}))

@@ -10,7 +10,7 @@ from swarmpy.gateway.methods import api_methods, forwarded_methods
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.authorization import Authorizer
 from swarmpy.manager.store import tables
-from swarmpy.model.access import User
+from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
 from swarmpy.model.node import Node
@@ -128,12 +128,22 @@ def test_every_table_has_the_fields_that_its_scope_needs():
             assert "service_id" in fields, table.name
 
 
-@pytest.mark.parametrize(("table", "row"), [(tables.CONFIGS, Config(id="r")), (tables.USERS, User(id="r", name="u"))])
-async def test_the_api_creates_no_row_that_a_manager_could_not_apply(table, row):
+@pytest.fixture
+def new_table():
+    """Yield the table of configs as if this release had introduced it."""
+    object.__setattr__(tables.CONFIGS, "level", features.LEVEL)
+    yield tables.CONFIGS
+    object.__setattr__(tables.CONFIGS, "level", 0)
+
+
+async def test_the_api_creates_no_row_that_a_manager_could_not_apply(new_table):
+    def create(tx):
+        return tx.create(new_table, Config(id="r"))
+
     async with running_store() as store:
-        await put(store, tables.CLUSTERS, Cluster(id="c", feature_level=table.level - 1))
-        error = await expect_error(GuardedStore(store, (), ()).update(lambda tx: tx.create(table, row)))
-        assert f"cannot store {table.noun}s yet" in error.message
-        assert not store.view().all(table)
-        await put(store, tables.CLUSTERS, Cluster(id="c", feature_level=table.level))
-        await GuardedStore(store, (), ()).update(lambda tx: tx.create(table, row))
+        await put(store, tables.CLUSTERS, Cluster(id="c", feature_level=features.LAST_LEVEL))
+        error = await expect_error(GuardedStore(store, (), ()).update(create))
+        assert "cannot store configs yet" in error.message
+        assert not store.view().all(new_table)
+        await put(store, tables.CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
+        await GuardedStore(store, (), ()).update(create)

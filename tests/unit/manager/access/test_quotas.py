@@ -9,8 +9,7 @@ from msgspec.structs import replace
 from swarmpy.cli.main import run
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
-from swarmpy.model import features
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model.access import Grant, Quota, Role
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.node import Node, NodeSpec
@@ -155,14 +154,6 @@ def test_a_grant_without_a_quota_does_not_lift_that_of_another():
         Grant(Role.OPERATOR, ("*",)),
     )
     assert (quota_on(grants, "shop"), quota_on(grants, "blog")) == (Quota(replicas=9, memory_bytes=GIB), Quota())
-
-
-async def test_a_quota_needs_all_managers_to_enforce_it(api):
-    (cluster,) = api.store.view().all(CLUSTERS)
-    await put(api.store, CLUSTERS, replace(cluster, feature_level=features.QUOTAS - 1))
-    grants = [Grant(Role.DEPLOYER, ("shop",), quota=Quota(replicas=1))]
-    for call in (api.admin.users.create("anna", grants), api.admin.tokens.create("ci", grants=grants)):
-        assert "upgrade all managers" in (await expect_error(call)).message
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.interceptor import CONTACT_INTERVAL_S, MAX_CUT_OFF_S
 from swarmpy.manager.access.token_reaper import INTERVAL_S, KEEP_EXPIRED_S, TRUST_CLOCK_AFTER_S, TokenReaper
-from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
+from swarmpy.manager.store.tables import NODES, TOKENS
 from swarmpy.model.access import Grant, Role, Token, TokenKind
 from swarmpy.model.node import Node
 from swarmpy.model.states import NodeState
@@ -179,12 +179,6 @@ async def test_a_bad_token_is_not_created(api, name, options, message):
 async def test_no_user_can_be_mistaken_for_the_local_admin_or_a_token(api):
     for name in ("Local", "token:ci"):
         assert (await expect_error(api.admin.users.create(name))).code is Code.INVALID_ARGUMENT
-
-
-async def test_users_and_tokens_wait_until_all_managers_are_upgraded(api):
-    await put(api.store, CLUSTERS, replace(api.store.view().get(CLUSTERS, "c"), feature_level=6))
-    for call in (api.admin.users.create("alice"), api.user(VIEWER)):
-        assert "upgrade all managers first" in (await expect_error(call)).message
 
 
 async def test_the_limit_on_tokens_counts_pending_writes(api):

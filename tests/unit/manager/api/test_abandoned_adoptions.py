@@ -12,8 +12,7 @@ from swarmpy.deploy.adoption.undo import AdoptionUndo
 from swarmpy.errors import Code, precondition
 from swarmpy.manager.alerts.deploys import adoption_issues
 from swarmpy.manager.deploys.adoption_loop import INTERVAL_S, SILENCE_S, AdoptionMonitor
-from swarmpy.manager.store.tables import ADOPTION_ATTEMPTS, ADOPTIONS, CLUSTERS, NODES, STACK_DEPLOYS
-from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.store.tables import ADOPTIONS, NODES, STACK_DEPLOYS
 from swarmpy.model.adoption import Adoption, NodeSurvey, OldContainer, ProjectSummary
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.states import NodeState
@@ -177,13 +176,6 @@ async def test_a_repeat_without_volumes_remembers_which_containers_ran(rig):
     stopped = tuple(replace(container, was_running=False, restart="no") for container in CONTAINERS)
     repeat = await rig.client.adoptions.store(replace(await rig.copied(), containers=stopped, copied_at=0.0))
     assert repeat.containers == CONTAINERS
-
-
-async def test_no_attempt_is_stored_while_a_manager_may_run_the_last_release(rig):
-    await put(rig.api.store, CLUSTERS, replace(get_cluster(rig.api.store.view()), feature_level=10))
-    await rig.copied()
-    await rig.shop.run()
-    assert not rig.api.store.view().all(ADOPTION_ATTEMPTS)
 
 
 async def test_a_client_that_wakes_up_leaves_a_later_attempt_alone(rig):

@@ -8,14 +8,13 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model import features
 from swarmpy.model.node import AbsenceCause, Node, NodeAbsence, NodeSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import ServiceMode
 from swarmpy.model.states import ModeKind, NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.rpc.convert import fill
-from tests.support.api import ControlApiHarness, api, expect_error, set_feature_level, web_spec
+from tests.support.api import ControlApiHarness, api, expect_error, web_spec
 from tests.support.clock import FakeClock
 from tests.support.store import put
 
@@ -30,7 +29,6 @@ SPECS = (
 
 async def lose_node(harness: ControlApiHarness, cause: AbsenceCause) -> Node:
     """Store a node that is down, with a task of each of `SPECS`."""
-    await set_feature_level(harness, features.LEVEL)
     await put(harness.store, SERVICES, *(Service(id=spec.name, spec=spec) for spec in SPECS))
     tasks = (Task(spec.name, spec.name, 1, 1, node_id="w", state=TaskState.RUNNING) for spec in SPECS)
     await put(harness.store, TASKS, *tasks)
@@ -73,9 +71,6 @@ async def test_only_the_cause_changes_and_a_node_that_is_off_stays_so(before, re
 async def test_a_node_that_went_down_before_the_upgrade_can_be_confirmed() -> None:
     async with api() as harness:
         await put(harness.store, NODES, replace(await lose_node(harness, SILENT), absence=None, updated_at=SINCE))
-        await set_feature_level(harness, features.NODE_ABSENCES - 1)
-        assert "upgrade" in (await expect_error(set_cause(harness, OFF))).message
-        await set_feature_level(harness, features.NODE_ABSENCES)
         await set_cause(harness, OFF)
         assert harness.store.view().get(NODES, "w").absence == NodeAbsence(SINCE, OFF)
 

@@ -21,8 +21,7 @@ from swarmpy.model.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import FileReference
 from swarmpy.model.task import Task
-from swarmpy.rpc.convert import to_proto
-from tests.support.api import control_servicer, expect_error, set_feature_level
+from tests.support.api import expect_error
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 from tests.support.deployers import acting, service_spec, two_stacks
@@ -79,11 +78,6 @@ async def test_an_invalid_setting_never_reaches_the_provider(rig, changes, words
     assert not rig.dns.actions
 
 
-async def test_the_setting_needs_its_feature_level(rig):
-    await set_feature_level(rig, 8)
-    assert "upgrade all managers" in (await expect_error(rig.set())).message
-
-
 async def test_a_setting_that_fails_its_test_is_not_stored(rig):
     rig.dns.tokens = set()
     assert "status 401" in (await expect_error(rig.set())).message
@@ -96,15 +90,6 @@ async def test_a_provider_that_is_down_blocks_no_other_change(rig):
     await rig.set(wildcards=("*.example.test",))
     await rig.set(AcmeDnsSpec())
     assert rig.stored == AcmeDnsSpec()
-
-
-async def test_an_older_client_keeps_the_setting(rig):
-    await rig.set()
-    servicer = control_servicer(rig.store, FakeClock(), random_source(), rig.store, run_dns=rig.dns)
-    version = get_cluster(rig.store.view()).version
-    request = pb.UpdateClusterRequest(request_id="r", version=version, spec=to_proto(ClusterSpec()))
-    await servicer.UpdateCluster(request, None)
-    assert rig.stored == SETTING
 
 
 async def test_the_secret_can_be_rotated_to_working_credentials_but_not_removed(rig):

@@ -11,7 +11,6 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model import features
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.restrictions import describe_undo, keep_restrictions
 from swarmpy.model.rollout import RolloutPolicy
@@ -20,7 +19,7 @@ from swarmpy.model.spec import OmittedSettings, PortSpec, Schedule, ServiceMode,
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, UpdateOrder
 from swarmpy.model.validate import validate_service
 from swarmpy.rpc.convert import fill
-from tests.support.api import ControlApiHarness, api, expect_error, set_feature_level, web_spec
+from tests.support.api import ControlApiHarness, api, expect_error, web_spec
 
 PLAIN = web_spec("beat", replicas=1, ports=(PortSpec(target=80, published=8080),))
 BEAT = replace(PLAIN, at_most_one=True)
@@ -46,8 +45,8 @@ SECOND_TASKS = [
 ]
 
 
-async def update(harness: ControlApiHarness, spec: ServiceSpec, *, is_old_client: bool = False) -> list[str]:
-    request = pb.UpdateServiceRequest(request_id=harness.new_id(), knows_at_most_one=not is_old_client)
+async def update(harness: ControlApiHarness, spec: ServiceSpec) -> list[str]:
+    request = pb.UpdateServiceRequest(request_id=harness.new_id())
     request.service_id, request.version = stored(harness).id, stored(harness).version
     fill(request.spec, spec)
     return list((await harness.servicer.UpdateService(request, None)).warnings)
@@ -105,24 +104,18 @@ def test_an_update_from_dockers_cli_keeps_the_key_unless_it_names_it() -> None:
         assert preserve_extension_fields(parse_service_request(body), BEAT, body).at_most_one == expected.at_most_one
 
 
-async def test_an_older_client_neither_drops_the_key_nor_scales_past_it() -> None:
+async def test_scaling_needs_the_removal_of_the_key() -> None:
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         await harness.create(BEAT)
-        assert await update(harness, replace(PLAIN, labels={"a": "b"}), is_old_client=True) == []
-        assert stored(harness).spec == replace(BEAT, labels={"a": "b"})
         scaled = replace(PLAIN, mode=ServiceMode(replicas=2))
-        assert "at most one task" in (await expect_error(update(harness, scaled, is_old_client=True))).message
+        assert "at most one task" in (await expect_error(update(harness, replace(scaled, at_most_one=True)))).message
         (warning,) = await update(harness, scaled)
         assert "two copies can run" in warning and stored(harness).spec == scaled
 
 
-async def test_the_key_needs_upgraded_managers_and_replaces_no_task() -> None:
+async def test_the_key_replaces_no_task() -> None:
     async with api() as harness:
-        await set_feature_level(harness, features.NODE_ABSENCES - 1)
         await harness.create(PLAIN)
-        assert "services with --at-most-one" in (await expect_error(update(harness, BEAT))).message
-        await set_feature_level(harness, features.LEVEL)
         await update(harness, BEAT)
         assert (stored(harness).spec, stored(harness).spec_version) == (BEAT, 1)
         assert "only in at-most-one" in (await expect_error(harness.roll_back(stored(harness)))).message

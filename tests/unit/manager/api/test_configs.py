@@ -2,7 +2,6 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable
 
-import msgspec
 import pytest
 
 from swarmpy.api.v1 import control_pb2 as pb
@@ -86,17 +85,6 @@ async def test_invalid_config_is_rejected(configs: Configs, bad: ConfigSpec, sen
 async def test_the_largest_config_is_stored(configs: Configs) -> None:
     created = await configs.create(spec(data=bytes(MAX_CONFIG_BYTES)), "r1")
     assert len(configs.get(created.id).spec.data) == MAX_CONFIG_BYTES
-
-
-async def test_create_is_rejected_until_all_managers_are_upgraded(configs: Configs, store: Store) -> None:
-    def older(cluster: Cluster) -> Cluster:
-        return msgspec.structs.replace(cluster, feature_level=1)
-
-    await store.update(lambda tx: tx.update(CLUSTERS, older(next(iter(tx.all(CLUSTERS))))).id)
-    assert await refused(configs.create(spec(), "r1")) == (
-        Code.FAILED_PRECONDITION,
-        "a manager of this cluster cannot store configs yet (feature level 1, 2 is needed): upgrade all managers first",
-    )
 
 
 async def test_list_filters_by_name_and_label(configs: Configs) -> None:

@@ -62,10 +62,10 @@ def network(name: str, subnet: str = "", **spec: Any) -> Network:
 
 
 @asynccontextmanager
-async def harness(level: int = features.LEVEL) -> AsyncIterator[ContainersHarness]:
+async def harness() -> AsyncIterator[ContainersHarness]:
     clock = FakeClock()
     async with running_store() as store, run_control_loops(Allocator(store, clock)):
-        await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
+        await put(store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
         await put(store, NODES, Node(id="n1"), Node(id="n2"))
         await put(store, NETWORKS, network("front", "10.1.0.0/24"), network("back", "10.2.0.0/24"))
         await settle()
@@ -163,11 +163,6 @@ async def test_container_cannot_use_a_service_or_task_id() -> None:
         await put(at.store, TASKS, Task(id="t1", service_id="s1", spec_version=1, slot=1, state=TaskState.RUNNING))
         for taken in ("s1", "t1", ""):
             assert "not the id of a standalone container" in (await expect_error(at.attach(taken, "front"))).message
-
-
-async def test_attach_is_rejected_until_all_managers_are_upgraded() -> None:
-    async with harness(features.ATTACHMENTS - 1) as at:
-        assert "upgrade all managers first" in (await expect_error(at.attach("a", "front"))).message
 
 
 async def test_full_network_is_reported_and_unused_addresses_are_reclaimed() -> None:

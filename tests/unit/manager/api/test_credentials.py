@@ -2,31 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
-from swarmpy.model import features
 from swarmpy.model.service import RegistryAuth, Service
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.task import Task
-from tests.support.api import ControlApiHarness, api, expect_error, set_feature_level, web_spec
+from tests.support.api import api, expect_error, web_spec
 from tests.support.store import put
 
 ANNA = RegistryAuth(registry="hub.example:5000", username="anna", password="secret")
 RENEWED = RegistryAuth(registry="hub.example:5000", username="anna", password="new secret")
 BOB = RegistryAuth(registry="other.example", username="bob", password="word")
-
-
-@asynccontextmanager
-async def upgraded() -> AsyncIterator[ControlApiHarness]:
-    """An API of managers that can all store credentials."""
-    async with api() as a:
-        await set_feature_level(a, features.CREDENTIALS)
-        yield a
 
 
 def shop(image: str = "hub.example:5000/shop:1") -> ServiceSpec:
@@ -41,7 +29,7 @@ def kept(store: Store, service: Service) -> RegistryAuth | None:
 
 
 async def test_credentials_are_stored_and_inherited_by_updates() -> None:
-    async with upgraded() as a:
+    async with api() as a:
         service = await a.create(shop(), auth=ANNA)
         assert kept(a.store, service) == ANNA
         service = await a.update(service, shop("hub.example:5000/shop:2"))
@@ -51,7 +39,7 @@ async def test_credentials_are_stored_and_inherited_by_updates() -> None:
 
 
 async def test_credentials_apply_to_one_registry() -> None:
-    async with upgraded() as a:
+    async with api() as a:
         service = await a.create(shop(), auth=ANNA)
         service = await a.update(service, shop("other.example/shop:1"))
         assert kept(a.store, service) is None
@@ -62,7 +50,7 @@ async def test_credentials_apply_to_one_registry() -> None:
 
 
 async def test_changing_only_credentials_creates_no_version() -> None:
-    async with upgraded() as a:
+    async with api() as a:
         service = await a.create(shop(), auth=ANNA)
         service = await a.update(service, shop(), auth=RENEWED)
         assert (service.spec_version, kept(a.store, service)) == (1, RENEWED)
@@ -72,7 +60,7 @@ async def test_changing_only_credentials_creates_no_version() -> None:
 
 async def test_new_credentials_apply_to_all_versions_in_that_registry() -> None:
     """An update that fails goes back to the version before, whose tasks pull as well."""
-    async with upgraded() as a:
+    async with api() as a:
         service = await a.create(shop())
         service = await a.update(service, shop("other.example/shop:2"), auth=BOB)
         service = await a.update(service, shop("hub.example:5000/shop:3"), auth=ANNA)
@@ -82,7 +70,7 @@ async def test_new_credentials_apply_to_all_versions_in_that_registry() -> None:
 
 
 async def test_responses_omit_credentials() -> None:
-    async with upgraded() as a:
+    async with api() as a:
         service = await a.create(shop(), auth=ANNA)
         await put(a.store, TASKS, Task(id="t1", service_id=service.id, spec_version=1, slot=1))
         answer = await a.servicer.GetTask(pb.GetTaskRequest(ref="t1"), None)
@@ -93,7 +81,7 @@ async def test_responses_omit_credentials() -> None:
 
 
 async def test_invalid_credentials_and_images_are_rejected() -> None:
-    async with upgraded() as a:
+    async with api() as a:
         error = await expect_error(a.create(shop(), auth=BOB))
         assert error.message == (
             "the image of service shop is in hub.example:5000, but the credentials are for other.example"
@@ -102,7 +90,4 @@ async def test_invalid_credentials_and_images_are_rejected() -> None:
         assert (error.code, "repository name must be lowercase" in error.message) == (Code.INVALID_ARGUMENT, True)
         error = await expect_error(a.create(web_spec(), auth=ANNA))
         assert (error.code, "service web has no image" in error.message) == (Code.INVALID_ARGUMENT, True)
-        await set_feature_level(a, features.CREDENTIALS - 1)
-        error = await expect_error(a.create(shop(), auth=ANNA))
-        assert (error.code, "upgrade all managers first" in error.message) == (Code.FAILED_PRECONDITION, True)
         assert not list(a.store.view().all(SERVICE_VERSIONS))

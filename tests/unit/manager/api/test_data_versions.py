@@ -18,9 +18,9 @@ from swarmpy.model.spec import ContainerSpec, FileReference, Schedule, ServiceMo
 from swarmpy.model.states import ModeKind, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.rpc.convert import from_proto
-from tests.support.api import ControlApiHarness, expect_error
+from tests.support.api import ControlApiHarness, api, expect_error
 from tests.support.store import put
-from tests.unit.manager.api.test_payloads import add_config, add_secret, remove_config, seeing, upgraded
+from tests.unit.manager.api.test_payloads import add_config, add_secret, remove_config, seeing
 
 LARGEST = 1000 * 1024
 
@@ -45,7 +45,7 @@ def numbers(service: Service) -> list[int]:
 
 
 async def test_new_version_updates_services_and_can_be_rolled_back() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         config = await add_config(made, "a", b"x" * LARGEST)
         web = await made.create(seeing(FileReference(source="a")))
         other = await made.create(seeing(name="other"))
@@ -65,7 +65,7 @@ async def test_new_version_updates_services_and_can_be_rolled_back() -> None:
 
 
 async def test_secret_update_compares_plaintext() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         secret = await add_secret(made, "key", b"hunter2")
         container = ContainerSpec(image="web", secrets=(FileReference(source="key"),))
         await made.create(ServiceSpec(name="web", task=TaskSpec(container=container)))
@@ -89,7 +89,7 @@ async def test_secret_update_compares_plaintext() -> None:
 
 
 async def test_dry_run_reports_the_resulting_version() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         await add_config(made, "a", b"x")
         revision = made.store.revision
         assert await change_config(made, b"x", dry_run=True) == (1, [])
@@ -98,7 +98,7 @@ async def test_dry_run_reports_the_resulting_version() -> None:
 
 
 async def test_jobs_and_excluded_services_are_not_updated() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         await add_config(made, "a", b"x")
         for name in ("job", "mine"):
             await made.create(seeing(FileReference(source="a"), name=name))
@@ -116,7 +116,7 @@ async def test_jobs_and_excluded_services_are_not_updated() -> None:
 
 
 async def test_a_scheduled_job_takes_a_new_version_without_running():
-    async with upgraded() as made:
+    async with api() as made:
         await add_config(made, "a", b"x")
         mode = ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1, schedule=Schedule(cron="@daily"))
         job = await made.create(msgspec.structs.replace(seeing(FileReference(source="a")), mode=mode))
@@ -126,7 +126,7 @@ async def test_a_scheduled_job_takes_a_new_version_without_running():
 
 
 async def test_labels_change_without_a_new_version() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         await add_config(made, "a", b"x")
         request = pb.UpdateConfigRequest(request_id="r", ref="a")
         request.spec.name, request.spec.data, request.spec.labels["tier"] = "a", b"x", "web"
@@ -143,7 +143,7 @@ async def test_labels_change_without_a_new_version() -> None:
 
 
 async def test_secret_labels_can_be_changed_without_its_data() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         await add_secret(made, "key", b"hunter2")
         request = pb.UpdateSecretRequest(request_id="r", ref="key", options=pb.DataUpdate(labels_only=True))
         request.spec.name, request.spec.labels["tier"] = "key", "web"
@@ -160,7 +160,7 @@ async def test_secret_labels_can_be_changed_without_its_data() -> None:
 
 
 async def test_unused_payloads_are_found() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         config = await add_config(made, "a", b"1")
         web = await made.create(seeing(FileReference(source="a")))
         for data in (b"2", b"3", b"4"):

@@ -10,7 +10,6 @@ from swarmpy.manager.policy.probation import MAX_PROBATION_S, with_probation
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.model.endpoints import HostPort, PortHistory, RedirectScope, SmokeTest, TargetPort
 from swarmpy.model.node import Node
 from swarmpy.model.rollout import RolloutPolicy
@@ -21,7 +20,7 @@ from swarmpy.model.states import Defaults, MountType, Runtime, TaskState, Update
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import Baseline, VerdictState, VersionVerdict
 from swarmpy.rpc.convert import to_proto
-from tests.support.api import api, expect_error, set_feature_level, web_spec
+from tests.support.api import api, web_spec
 from tests.support.store import put
 
 WEB = replace(web_spec(ports=(PortSpec(target=80, published=8080),)), omitted=OmittedSettings())
@@ -36,7 +35,6 @@ async def choose(harness, defaults):
 
 async def test_switching_applies_to_every_service_and_starts_no_update():
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         created = [await harness.create(WEB)]
         created += [await harness.create(web_spec(f"other{number}")) for number in range(MAX_CHANGES + 5)]
         assert created[0].update_policy.order is UpdateOrder.STOP_FIRST
@@ -48,21 +46,11 @@ async def test_switching_applies_to_every_service_and_starts_no_update():
         ]
 
 
-async def test_an_older_client_does_not_reset_the_choice():
+async def test_a_spec_without_a_choice_keeps_the_stored_one():
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         await choose(harness, Defaults.SAFE)
         await choose(harness, Defaults.UNSPECIFIED)
         assert (await harness.create(WEB)).has_safe_defaults
-
-
-async def test_a_swarm_with_older_managers_stores_nothing_new():
-    async with api() as harness:
-        await set_feature_level(harness, features.SAFE_DEFAULTS - 1)
-        service = await harness.create(WEB)
-        assert service.spec.omitted is None
-        assert (await harness.update(service, WEB)).spec.omitted is None
-        assert "a choice of defaults" in (await expect_error(choose(harness, Defaults.SAFE))).message
 
 
 ROUTE = RouteSpec("*.shop.example", 80, "/api", TlsMode.INTERNAL)
@@ -108,7 +96,6 @@ def publishing(target, published):
 )
 async def test_only_the_first_new_task_has_a_probation(changes, expected):
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         await choose(harness, Defaults.SAFE)
         service = await harness.create(WEB)
         service = await harness.update(service, replace(WEB, task=web_spec(command="new").task, **changes))
@@ -174,7 +161,6 @@ async def test_a_first_version_has_a_smoke_test_until_a_task_has_been_ready(spec
 
 async def test_a_restarted_task_inherits_the_status_of_the_stopped_version():
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         await choose(harness, Defaults.SAFE)
         service = await harness.update(await harness.create(WEB), replace(WEB, task=web_spec(command="new").task))
         new = Task(id="new", service_id=service.id, spec_version=2, slot=1, created_at=3.0)

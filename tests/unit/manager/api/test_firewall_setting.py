@@ -5,11 +5,9 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.errors import Code
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.rpc.convert import to_proto
-from tests.support.api import api, expect_error, set_feature_level
+from tests.support.api import api
 
 
 async def update(harness, firewall):
@@ -20,9 +18,6 @@ async def update(harness, firewall):
     return get_cluster(harness.store.view()).spec.firewall
 
 
-async def test_it_needs_its_feature_level_and_survives_an_older_client():
+async def test_a_spec_without_the_setting_keeps_the_stored_one():
     async with api() as harness:
-        await set_feature_level(harness, features.MANAGED_FIREWALLS - 1)
-        assert (await expect_error(update(harness, True))).code is Code.FAILED_PRECONDITION
-        await set_feature_level(harness, features.MANAGED_FIREWALLS)
         assert [await update(harness, value) for value in (True, None, False, None)] == [True, True, False, False]

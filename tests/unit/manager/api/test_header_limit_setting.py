@@ -4,9 +4,8 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.rpc.convert import to_proto
-from tests.support.api import api, set_feature_level
+from tests.support.api import api
 
 
 async def update(harness, large_headers):
@@ -17,7 +16,6 @@ async def update(harness, large_headers):
     return get_cluster(harness.store.view()).spec.edge.has_large_headers
 
 
-async def test_an_older_client_does_not_change_it():
+async def test_a_spec_without_the_setting_keeps_the_stored_one():
     async with api() as harness:
-        await set_feature_level(harness, features.HEADER_LIMITS)
         assert [await update(harness, value) for value in (False, None, True, None)] == [False, False, True, True]

@@ -10,7 +10,6 @@ from swarmpy.errors import Code
 from swarmpy.manager.dispatcher.service_images import service_images
 from swarmpy.manager.orchestrator.payloads import unused_payloads
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
-from swarmpy.model import features
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.history import VersionOutcome
 from swarmpy.model.rollout import RolloutPolicy
@@ -21,7 +20,7 @@ from swarmpy.model.spec import (
     ServiceMode,
 )
 from swarmpy.model.states import ModeKind, UpdateState
-from tests.support.api import expect_error, set_feature_level
+from tests.support.api import expect_error
 from tests.support.history import cluster, spec
 from tests.support.store import put
 
@@ -66,12 +65,6 @@ async def test_a_version_has_its_git_commit_and_a_rollback_restores_it():
         error = await expect_error(c.apply(spec("app:4"), source=SourceRevision(commit="main")))
         assert error.code is Code.INVALID_ARGUMENT
     assert (first.short, second.short) == ("aaaaaaa", "bbbbbbb-dirty")
-
-
-async def test_the_git_commit_is_dropped_while_a_manager_cannot_store_it():
-    async with cluster(features.SOURCE_REVISIONS - 1) as c:
-        await c.apply(spec("app:1"), source=SourceRevision(commit="a" * 40))
-        assert c.get().origin.source is None
 
 
 async def test_outcomes():
@@ -127,16 +120,6 @@ async def test_history_keeps_old_secret_data_without_preventing_the_secrets_remo
         await c.call("RemoveSecret", ref="key")
         assert len(unused_payloads(c.view())) == 1
         assert "because secret key was removed" in (await expect_error(c.roll_back(1))).message
-
-
-async def test_nothing_is_stored_until_all_managers_are_upgraded():
-    async with cluster(features.STAGED_ROLLOUTS - 1) as c:
-        await c.apply(spec("app:1"), spec("app:2"), deploy_id="a")
-        assert (c.get().origin, len(c.view().all(SERVICE_HISTORY)), len(c.view().all(DEPLOY_RECORDS))) == (None, 0, 0)
-        assert "upgrade all managers" in (await expect_error(c.roll_back(1))).message
-        await set_feature_level(c.api, features.STAGED_ROLLOUTS)
-        await c.apply(spec("app:3"))
-        assert [(entry.number, entry.user) for entry in await c.history()] == [(3, "local"), (2, "")]
 
 
 async def test_restart_creates_a_version_with_the_same_settings():

@@ -9,8 +9,9 @@ import msgspec
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.api.log_results import NodeResult, last_entries, merge
 from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
+from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.logs.search import FoundLine, LoggedTask, LogPage
-from swarmpy.model.node import Capability, Node, NodeDescription
+from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.states import NodeState
 from tests.support.clock import FakeClock
 
@@ -25,8 +26,8 @@ def page(*times):
 class ScriptedNode:
     """Sends one of `replies` for each step, and then nothing."""
 
-    def __init__(self, name, *replies, state=NodeState.READY, capabilities=(Capability.KEPT_LOGS,)):
-        self.row = Node(id=name, state=state, description=NodeDescription(capabilities=capabilities))
+    def __init__(self, name, *replies, state=NodeState.READY, release=LAST_RELEASE):
+        self.row = Node(id=name, state=state, description=NodeDescription(engine_version=release))
         self.replies = list(replies)
         self.requests = SessionLogRequests(self._respond)
         self.is_cancelled = False
@@ -56,7 +57,7 @@ async def test_lines_come_in_time_order_and_failed_nodes_are_named():
         ScriptedNode("corrupt", page(5), pb.LogReply(page=b"\xc1")),
         ScriptedNode("down", state=NodeState.DOWN),
         ScriptedNode("away"),
-        ScriptedNode("old", page(8), capabilities=()),
+        ScriptedNode("old", page(8), release="0.7.0"),
     ]
 
     async def search():
@@ -73,7 +74,7 @@ async def test_lines_come_in_time_order_and_failed_nodes_are_named():
         "sent an invalid reply",
         "is down",
         "is not connected",
-        "runs a release that cannot search or keep logs",
+        "runs a release that is too old for this swarm",
     ]
     assert nodes[1].is_cancelled
 

@@ -6,7 +6,6 @@ import asyncio
 from contextlib import aclosing, asynccontextmanager
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1.control_pb2 import LogsRequest
@@ -14,8 +13,7 @@ from swarmpy.api.v1.logs_pb2 import SearchLogsRequest
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.log_search import LogsServicer
 from swarmpy.manager.store import watch
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.node import Capability
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from tests.support.clock import FakeClock
@@ -24,16 +22,9 @@ from tests.support.dispatcher_harness import random_source, run_dispatcher
 SHORT_LIVED = Task(id="t2", service_id="s", spec_version=1, slot=2, node_id="n1", state=TaskState.ASSIGNED)
 
 
-async def keep_logs(harness):
-    node = harness.node()
-    node = replace(node, description=replace(node.description, capabilities=(Capability.KEPT_LOGS,)))
-    await harness.store.update(lambda tx: tx.update(NODES, node).id)
-
-
 @asynccontextmanager
 async def paused_search(harness, worker, **request):
     """Yield the responses of a search of `web` that its reader has paused after the stored lines."""
-    await keep_logs(harness)
     servicer = LogsServicer(harness.store, harness.broker, harness.broker.requests, FakeClock(), random_source(3))
     async with aclosing(servicer.SearchLogs(SearchLogsRequest(ref="web", **request), None)) as responses:
         await anext(responses)
@@ -88,16 +79,6 @@ async def test_reader_that_fell_behind_the_store_is_told_to_search_again(tmp_pat
         assert raised.value.retryable
 
 
-async def test_node_that_ignores_context_is_named(tmp_path):
-    async with (
-        run_dispatcher(tmp_path) as harness,
-        harness.worker() as worker,
-        paused_search(harness, worker, grep="x", after=1) as responses,
-    ):
-        (warning,) = (warning for response in await collect(responses) for warning in response.warnings)
-        assert warning.startswith("node host runs a release that cannot show the lines around a match")
-
-
 async def test_node_that_returns_is_asked_for_the_tasks_that_were_removed_meanwhile(tmp_path):
     async with (
         run_dispatcher(tmp_path) as harness,
@@ -105,6 +86,5 @@ async def test_node_that_returns_is_asked_for_the_tasks_that_were_removed_meanwh
     ):
         reader.add({"n1": ["t1"]})
         async with harness.worker() as worker:
-            await keep_logs(harness)
-            reader.resume_reconnected(has_log=lambda task_id: False)
+            reader.resume_reconnected()
             assert (await worker.next("log_subscription")).task_ids == ["t1"]

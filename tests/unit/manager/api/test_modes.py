@@ -5,9 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model import features
 from swarmpy.model.job import ScheduleStatus
 from swarmpy.model.node import Node, NodeDescription, NodeSpec
 from swarmpy.model.service import UpdateStatus
@@ -15,7 +13,7 @@ from swarmpy.model.spec import ContainerSpec, Placement, Schedule, ServiceMode, 
 from swarmpy.model.states import Availability, ModeKind, NodeState, RunState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.rpc.convert import fill
-from tests.support.api import ControlApiHarness, api, expect_error, set_feature_level, web_spec
+from tests.support.api import ControlApiHarness, api, expect_error, web_spec
 from tests.support.store import put
 
 
@@ -35,14 +33,8 @@ async def status(made: ControlApiHarness) -> tuple[int, int]:
     return answer.status.running, answer.status.desired
 
 
-async def test_global_mode_requires_upgraded_managers() -> None:
+async def test_the_mode_cannot_change() -> None:
     async with api() as a:
-        error = await expect_error(a.create(agent()))
-        assert (error.code, "cannot store services in global mode yet" in error.message) == (
-            Code.FAILED_PRECONDITION,
-            True,
-        )
-        await set_feature_level(a, features.MODES)
         service = await a.create(agent())
         error = await expect_error(a.update(service, web_spec("agent")))
         assert error.message == "the mode of service agent cannot be changed: create a new service instead"
@@ -50,7 +42,6 @@ async def test_global_mode_requires_upgraded_managers() -> None:
 
 async def test_global_service_desires_one_task_per_eligible_node() -> None:
     async with api() as a:
-        await set_feature_level(a, features.MODES)
         paused = node("b", availability=int(Availability.PAUSE))
         await put(a.store, NODES, node("a"), paused, node("c", labels={"zone": "x"}))
         service = await a.create(agent())
@@ -64,7 +55,6 @@ async def test_global_service_desires_one_task_per_eligible_node() -> None:
 
 async def test_service_without_an_eligible_node_gets_a_warning() -> None:
     async with api() as a:
-        await set_feature_level(a, features.MODES)
         await put(a.store, NODES, node("a"))
         request = pb.CreateServiceRequest(request_id="r")
         fill(request.spec, agent("node.labels.zone==x"))
@@ -92,7 +82,6 @@ def job(command: str = "serve", **mode: int) -> ServiceSpec:
 
 async def test_each_job_change_starts_a_new_run() -> None:
     async with api() as a:
-        await set_feature_level(a, features.MODES)
         service = await a.create(job())
         assert [(run.iteration, run.spec_version, run.state) for run in service.runs] == [(1, 1, RunState.ACTIVE)]
         same = await a.update(service, job())
@@ -108,7 +97,6 @@ async def test_each_job_change_starts_a_new_run() -> None:
 
 async def test_job_status_counts_only_the_latest_run() -> None:
     async with api() as a:
-        await set_feature_level(a, features.MODES)
         service = await a.create(job(total_completions=9, max_concurrent=4))
         done = Task(id="t1", service_id=service.id, spec_version=1, slot=1, iteration=1, state=TaskState.COMPLETE)
         runs = msgspec.structs.replace(done, id="t2", slot=2, state=TaskState.RUNNING)
@@ -122,7 +110,6 @@ async def test_job_status_counts_only_the_latest_run() -> None:
 
 async def test_scheduled_job_waits_for_its_schedule_unless_forced() -> None:
     async with api() as a:
-        await set_feature_level(a, features.MODES)
         mode = msgspec.structs.replace(job().mode, schedule=Schedule(cron="0 2 * * *"))
         nightly = msgspec.structs.replace(job(), mode=mode)
         service = await a.create(nightly)
@@ -141,7 +128,6 @@ async def test_scheduled_job_waits_for_its_schedule_unless_forced() -> None:
 
 async def test_a_schedule_that_never_fires_is_refused() -> None:
     async with api() as a:
-        await set_feature_level(a, features.MODES)
         never = msgspec.structs.replace(job().mode, schedule=Schedule(cron="0 0 30 2 *"))
         error = await expect_error(a.create(msgspec.structs.replace(job(), mode=never)))
         assert "the schedule '0 0 30 2 *' never runs" in error.message
@@ -149,7 +135,6 @@ async def test_a_schedule_that_never_fires_is_refused() -> None:
 
 async def test_an_unchanged_update_runs_a_job_again_only_if_it_failed():
     async with api() as a:
-        await set_feature_level(a, features.MODES)
         service = await a.create(job())
         for state, iteration in ((RunState.FAILED, 2), (RunState.COMPLETE, 2)):
             runs = (msgspec.structs.replace(service.runs[-1], state=state),)

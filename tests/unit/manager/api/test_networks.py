@@ -11,7 +11,6 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model import features
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.service import Service, UpdateStatus
@@ -19,7 +18,7 @@ from swarmpy.model.spec import NetworkAttachment, ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, NetworkDriver, TaskState, UpdateState
 from swarmpy.model.task import Task
 from swarmpy.rpc.convert import from_proto, to_proto
-from tests.support.api import ControlApiHarness, api, expect_error, set_feature_level, web_spec
+from tests.support.api import ControlApiHarness, api, expect_error, web_spec
 from tests.support.store import put
 
 
@@ -46,7 +45,6 @@ def joining(*targets: str, name: str = "web") -> ServiceSpec:
 
 async def test_network_is_found_by_id_name_or_id_prefix() -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         created = await create(made, "front", labels={"tier": "web"})
         for ref in (created.id, "front", "FRONT", created.id[:8]):
             assert (await get(made, ref)).spec == NetworkSpec(name="front", labels={"tier": "web"})
@@ -63,7 +61,6 @@ async def test_network_is_found_by_id_name_or_id_prefix() -> None:
 
 async def test_list_filters_by_name_label_and_driver() -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         await create(made, "a", labels={"tier": "web"})
         await create(made, "ab", driver=NetworkDriver.BRIDGE)
 
@@ -79,7 +76,6 @@ async def test_list_filters_by_name_label_and_driver() -> None:
 
 async def test_overlapping_subnet_is_rejected() -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         await create(made, "a", subnet="10.1.0.0/24")
         error = await expect_error(create(made, "b", subnet="10.1.0.128/25"))
         assert (error.code, error.message) == (
@@ -103,7 +99,6 @@ async def test_overlapping_subnet_is_rejected() -> None:
 
 async def test_service_networks_are_resolved_to_ids() -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         front, back = await create(made, "front"), await create(made, "back")
         service = await made.create(joining("front", back.id))
         assert [n.target for n in service.spec.task.networks] == [front.id, back.id]
@@ -131,7 +126,6 @@ async def test_service_networks_are_resolved_to_ids() -> None:
 )
 async def test_invalid_network_attachments_are_rejected(targets: tuple[str, ...], code: Code, sentence: str) -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         await create(made, "front")
         bare = msgspec.structs.replace(
             web_spec(),
@@ -143,7 +137,6 @@ async def test_invalid_network_attachments_are_rejected(targets: tuple[str, ...]
 
 async def test_network_in_use_cannot_be_removed() -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         front = await create(made, "front")
         service = await made.create(joining("front"))
         error = await expect_error(remove(made, "front"))
@@ -165,7 +158,6 @@ async def test_network_in_use_cannot_be_removed() -> None:
 
 async def test_network_needed_for_a_rollback_cannot_be_removed() -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         front = await create(made, "front")
         update = UpdateConfig(failure_action=FailureAction.ROLLBACK)
         service = await made.create(joining("front"))
@@ -187,7 +179,6 @@ async def in_update(made: ControlApiHarness, service: Service, state: UpdateStat
 
 async def test_tasks_of_a_removed_service_do_not_block_removal() -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         await create(made, "front")
         service = await made.create(joining("front"))
         await put(
@@ -196,18 +187,6 @@ async def test_tasks_of_a_removed_service_do_not_block_removal() -> None:
         await made.remove("web")
         assert not made.store.view().all(SERVICES)
         await remove(made, "front")
-
-
-async def test_create_is_rejected_until_all_managers_are_upgraded() -> None:
-    async with api() as made:
-        await set_feature_level(made, features.NETWORKS - 1)
-        wanted = f"yet (feature level {features.NETWORKS - 1}, {features.NETWORKS} is needed): upgrade all managers"
-        error = await expect_error(create(made, "front"))
-        assert error.code is Code.FAILED_PRECONDITION
-        assert f"cannot store networks {wanted}" in error.message
-        error = await expect_error(made.create(joining("front")))
-        assert f"cannot store services attached to networks {wanted}" in error.message
-        assert await made.create(web_spec()) is not None
 
 
 async def test_all_validation_errors_are_reported_together() -> None:
@@ -222,24 +201,16 @@ async def test_all_validation_errors_are_reported_together() -> None:
 async def test_lan_network_reserves_node_addresses() -> None:
     lan: dict[str, Any] = {"driver": NetworkDriver.MACVLAN, "options": {"parent": "eth0"}}
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         description = NodeDescription(hostname="w1", subnets=("192.168.1.0/24",))
         await put(made.store, NODES, Node(id="n", description=description, addr="h.example", data_addr="192.168.1.9"))
         created = await create(made, "lan", subnet="192.168.1.0/24", aux_addresses={"nas": "192.168.1.8"}, **lan)
         assert created.spec.aux_addresses == {"w1 192.168.1.9": "192.168.1.9", "nas": "192.168.1.8"}
         assert "overlaps" in (await expect_error(create(made, "other", subnet="192.168.1.128/25", **lan))).message
-        await set_feature_level(made, features.MACVLAN - 1)
-        error = await expect_error(create(made, "late", subnet="192.168.2.0/24", **lan))
-        assert "cannot store macvlan networks yet" in error.message
 
 
-async def test_ipv6_can_change_once_all_managers_know_it() -> None:
+async def test_ipv6_can_change() -> None:
     async with api() as made:
-        await set_feature_level(made, features.IPV6 - 1)
         created = await create(made, "front", subnet="10.1.0.0/24")
-        early = pb.SetNetworkIpv6Request(request_id="early", ref="front", ipv6=True)
-        assert (await expect_error(made.servicer.SetNetworkIpv6(early, None))).code is Code.FAILED_PRECONDITION
-        await set_feature_level(made, features.IPV6)
         for number, ipv6 in enumerate((True, False, None)):
             request = pb.SetNetworkIpv6Request(request_id=f"set-{number}", ref="front", ipv6=ipv6)
             await made.servicer.SetNetworkIpv6(request, None)

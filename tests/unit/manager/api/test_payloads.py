@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-
 import msgspec
 import pytest
 from google.protobuf.message import Message
@@ -13,7 +10,6 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NETWORKS, SERVICE_VERSIONS, TASKS
-from swarmpy.model import features
 from swarmpy.model.config import Config, ConfigSpec
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.secret import SecretSpec
@@ -22,14 +18,6 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 from tests.support.api import ControlApiHarness, api, expect_error
 from tests.support.store import put
-
-
-@asynccontextmanager
-async def upgraded(level: int = features.LEVEL) -> AsyncIterator[ControlApiHarness]:
-    async with api() as made:
-        (cluster,) = made.store.view().all(CLUSTERS)
-        await put(made.store, CLUSTERS, msgspec.structs.replace(cluster, feature_level=level))
-        yield made
 
 
 async def add_config(made: ControlApiHarness, name: str, data: bytes = b"listen 80") -> str:
@@ -47,7 +35,7 @@ def seeing(*configs: FileReference, name: str = "web") -> ServiceSpec:
 
 
 async def test_reference_is_pinned_to_a_version() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         config = await add_config(made, "Site.conf")
         for number, ref in enumerate(("site.CONF", config, config[:8])):
             service = await made.create(seeing(FileReference(source=ref), name=f"web{number}"))
@@ -61,7 +49,7 @@ async def test_reference_is_pinned_to_a_version() -> None:
 
 
 async def test_short_missing_name_does_not_match_an_id_prefix() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         await put(made.store, CONFIGS, Config(id="pw4t9zq1c7x0", spec=ConfigSpec(name="other")))
         await put(made.store, NETWORKS, Network(id="db4t9zq1c7x0", spec=NetworkSpec(name="other")))
         error = await expect_error(made.create(seeing(FileReference(source="pw"))))
@@ -72,21 +60,17 @@ async def test_short_missing_name_does_not_match_an_id_prefix() -> None:
 
 
 async def test_missing_config_or_version_is_rejected() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         error = await expect_error(made.create(seeing(FileReference(source="nothing"))))
         assert (error.code, error.message) == (Code.NOT_FOUND, "no such config: nothing")
         await add_config(made, "a")
         error = await expect_error(made.create(seeing(FileReference(source="a", payload="other.1"))))
         assert error.code is Code.FAILED_PRECONDITION
         assert error.message.startswith("the requested version of config a was removed: ")
-    async with upgraded(features.FILES - 1) as made:
-        await add_config(made, "a")
-        error = await expect_error(made.create(seeing(FileReference(source="a"))))
-        assert "cannot store services with secrets or configs yet (feature level 5, 6 is needed)" in error.message
 
 
 async def test_config_in_use_cannot_be_removed() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         config = await add_config(made, "a")
         first = await made.create(seeing(FileReference(source="a")))
         await made.create(seeing(FileReference(source="a"), name="api"))
@@ -103,7 +87,7 @@ async def test_config_in_use_cannot_be_removed() -> None:
 
 
 async def test_payload_is_served_only_to_nodes_that_need_it() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         config = await add_config(made, "a", b"\x00data")
         service = await made.create(seeing(FileReference(source="a")))
         await made.create(seeing(name="other"))
@@ -129,7 +113,7 @@ async def add_secret(made: ControlApiHarness, name: str, data: bytes) -> str:
 
 
 async def test_secret_data_appears_in_no_response_or_row() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         seen: list[Message] = []
         watch = aiter(made.servicer.Watch(pb.WatchRequest(kinds=[pb.OBJECT_KIND_SECRET]), None))
         await anext(watch)
@@ -148,7 +132,7 @@ async def test_secret_data_appears_in_no_response_or_row() -> None:
 
 
 async def test_secret_is_served_only_to_nodes_that_need_it() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         secrets = {name: await add_secret(made, name, name.encode()) for name in ("one", "two")}
         container = ContainerSpec(image="web", secrets=(FileReference(source="one"), FileReference(source="two")))
         service = await made.create(ServiceSpec(name="web", task=TaskSpec(container=container)))
@@ -170,6 +154,6 @@ async def test_secret_is_served_only_to_nodes_that_need_it() -> None:
 
 
 async def test_oversized_secret_is_rejected_with_its_size() -> None:
-    async with upgraded() as made:
+    async with api() as made:
         error = await expect_error(add_secret(made, "key", bytes(512_001)))
         assert error.message == "data: has 512001 bytes: the maximum is 512000 (500 KiB)"

@@ -12,7 +12,6 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.policy.port_moves import aliases_by_version, port_aliases
 from swarmpy.manager.policy.route_tasks import with_ready_tasks
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model import features
 from swarmpy.model.endpoints import HostPort, TargetPort, Transport, decoder
 from swarmpy.model.history import MAX_VERSIONS
 from swarmpy.model.node import Node
@@ -22,7 +21,7 @@ from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.task_counts import count_tasks
 from swarmpy.model.template import target_ports
-from tests.support.api import api, set_feature_level, web_spec
+from tests.support.api import api, web_spec
 from tests.support.releases import with_canary
 from tests.support.store import put
 
@@ -52,7 +51,6 @@ async def start_task(harness, service, task_id, **fields):
 
 
 async def create(harness, spec):
-    await set_feature_level(harness, features.LEVEL)
     await put(harness.store, NODES, NODE)
     service = await harness.create(spec)
     await start_task(harness, service, "old")

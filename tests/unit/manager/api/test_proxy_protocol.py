@@ -8,13 +8,12 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.route import DEFAULT_EDGE, EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
+from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
 from swarmpy.model.spec import EndpointSpec, PortSpec
 from swarmpy.rpc.convert import to_proto
-from tests.support.api import api, control_servicer, expect_error, set_feature_level
+from tests.support.api import api, control_servicer, expect_error
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 from tests.support.store import put
@@ -26,7 +25,6 @@ ON = ProxyProtocolSpec(("10.0.0.2/32",))
 @pytest.fixture
 async def harness():
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         yield harness
 
 
@@ -43,12 +41,8 @@ def publishing(name, port):
     return replace(WEB, name=name, endpoint=EndpointSpec(ports=(PortSpec(target=80, published=port),)))
 
 
-async def test_it_needs_upgraded_managers_and_an_older_client_keeps_it(harness):
-    await set_feature_level(harness, features.PROXY_PROTOCOL - 1)
-    assert "the PROXY protocol" in (await expect_error(update(harness, ON))).message
-    await set_feature_level(harness, features.LEVEL)
+async def test_it_can_be_turned_on_and_off(harness):
     assert await update(harness, ON) == ON
-    assert await update(harness, DEFAULT_EDGE.proxy_protocol) == ON  # the request then lacks the field
     assert await update(harness, replace(ON, sources=())) == ProxyProtocolSpec()
 
 

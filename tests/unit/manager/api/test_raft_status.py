@@ -11,6 +11,7 @@ from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.raft.types import ConfState, PeerStatus, RaftRole, RaftStatus, ReplicationMode, SnapshotMark
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import ManagerStatus, Node, NodeSpec
 from tests.support.store import put, running_store
@@ -19,7 +20,7 @@ from tests.support.store import put, running_store
 @pytest.fixture
 async def store() -> AsyncIterator[Store]:
     async with running_store() as store:
-        await put(store, CLUSTERS, Cluster(id="c", feature_level=2))
+        await put(store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
         for number in (1, 2, 3):
             manager = ManagerStatus(raft_id=number, addr=f"10.0.0.{number}:2377")
             await put(store, NODES, Node(id=f"n{number}", spec=NodeSpec(name=f"m{number}"), manager=manager))

@@ -8,10 +8,9 @@ from swarmpy.errors import Code
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model import features
 from swarmpy.model.service import Move, Service, UpdateStatus
 from swarmpy.model.states import UpdateState
-from tests.support.api import api, expect_error, set_feature_level, web_spec
+from tests.support.api import api, expect_error, web_spec
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 from tests.support.store import put
@@ -29,7 +28,6 @@ def settled(_service: Service) -> RebalancePlan:
 
 async def test_rebalance_starts_an_update_without_changing_the_spec() -> None:
     async with api() as a:
-        await set_feature_level(a, features.MOVES)
         before = await a.create(web_spec())
         services = ServicesApi(a.store, FakeClock(), random_source())
         assert await services.rebalance("web", settled, "r1") == before
@@ -44,9 +42,8 @@ async def test_rebalance_starts_an_update_without_changing_the_spec() -> None:
         assert (await a.update(again, web_spec(command="other"))).moves == (), "all tasks are placed anew"
 
 
-async def test_rebalance_is_rejected_during_an_update_or_with_an_old_manager() -> None:
+async def test_rebalance_is_rejected_during_an_update() -> None:
     async with api() as a:
-        await set_feature_level(a, features.MOVES)
         service = await a.create(web_spec())
         services = ServicesApi(a.store, FakeClock(), random_source())
         for state, words in [(UpdateState.UPDATING, "an update is in progress"), (UpdateState.PAUSED, "is paused")]:
@@ -58,5 +55,3 @@ async def test_rebalance_is_rejected_during_an_update_or_with_an_old_manager() -
         assert (await services.rebalance("web", moving, "anew")).update_status == UpdateStatus()
         error = await expect_error(services.rebalance("web", moving, "twice"))
         assert "tasks are being moved" in error.message
-        await set_feature_level(a, features.MOVES - 1)
-        assert "upgrade all managers" in (await expect_error(services.rebalance("web", moving, "old"))).message

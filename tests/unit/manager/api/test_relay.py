@@ -14,9 +14,7 @@ from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed
 from swarmpy.manager.api.authorization import Authorizer, caller_name, is_relayed
 from swarmpy.manager.api.forwarding import CALLER_KEY, FORWARDED_KEY, LeaderForwarder
 from swarmpy.manager.api.relay import NodeRelayInterceptor
-from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
+from swarmpy.manager.store.tables import NODES
 from swarmpy.model.node import ManagerStatus, Node
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import unix_channel
@@ -57,11 +55,10 @@ async def serve(path, servicer, *interceptors):
 
 
 @asynccontextmanager
-async def managers(tmp_path, level=features.RELAYED_SESSIONS):
+async def managers(tmp_path):
     """Yield a stub for the follower of the leader `m1`, that leader, and the follower's consensus."""
     leader, consensus = Leader(), FakeConsensus(leader_addr="m1")
     async with running_store() as store, serve(tmp_path / "1", leader) as to_leader:
-        await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
         forwarder = LeaderForwarder(consensus, lambda _: to_leader, FakeClock())
         relay = NodeRelayInterceptor(forwarder, store, "follower", lambda _: "worker")
         async with serve(tmp_path / "2", Follower(), relay) as channel:
@@ -82,16 +79,15 @@ async def test_follower_names_the_caller_and_passes_on_none_of_its_claims(tmp_pa
 
 
 @pytest.mark.parametrize(
-    ("metadata", "level"),
+    "metadata",
     [
-        pytest.param((), features.RELAYED_SESSIONS, id="not requested"),
-        pytest.param(((RELAY_KEY, "m3"),), features.RELAYED_SESSIONS, id="for another leader"),
-        pytest.param((*TO_ANY_LEADER, (FORWARDED_KEY, "m3")), features.RELAYED_SESSIONS, id="already relayed"),
-        pytest.param(TO_ANY_LEADER, features.RELAYED_SESSIONS - 1, id="the leader may be older"),
+        pytest.param((), id="not requested"),
+        pytest.param(((RELAY_KEY, "m3"),), id="for another leader"),
+        pytest.param((*TO_ANY_LEADER, (FORWARDED_KEY, "m3")), id="already relayed"),
     ],
 )
-async def test_call_is_not_relayed(tmp_path, metadata, level):
-    async with managers(tmp_path, level) as (stub, _, _):
+async def test_call_is_not_relayed(tmp_path, metadata):
+    async with managers(tmp_path) as (stub, _, _):
         assert (await error_of(stub.Beat(pb.BeatRequest(), metadata=metadata))).code is Code.NOT_LEADER
 
 

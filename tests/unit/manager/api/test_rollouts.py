@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model import features
 from swarmpy.model.detailed_events import service_events
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.rollout_progress import requested_action
@@ -16,7 +15,7 @@ from swarmpy.model.rollout_status import RolloutAction, RolloutStage, RolloutSta
 from swarmpy.model.service import Service, UpdateStatus
 from swarmpy.model.spec import PortSpec
 from swarmpy.model.states import UpdateState
-from tests.support.api import api, expect_error, set_feature_level, web_spec
+from tests.support.api import api, expect_error, web_spec
 from tests.support.store import put
 
 
@@ -26,8 +25,7 @@ async def control(harness, action, request_id=None):
     return harness.store.view().get(SERVICES, response.service.id)
 
 
-async def start_update(harness, level=features.STAGED_ROLLOUTS):
-    await set_feature_level(harness, level)
+async def start_update(harness):
     service = await harness.update(await harness.create(web_spec()), web_spec(command="new"))
     return harness.store.view().get(SERVICES, service.id)
 
@@ -52,17 +50,16 @@ async def test_a_retried_request_is_not_refused():
 
 
 @pytest.mark.parametrize(
-    ("level", "action", "code"),
+    ("action", "code"),
     [
-        (features.STAGED_ROLLOUTS - 1, RolloutAction.PAUSE, Code.FAILED_PRECONDITION),
-        (features.STAGED_ROLLOUTS, RolloutAction.PROMOTE, Code.FAILED_PRECONDITION),
-        (features.STAGED_ROLLOUTS, RolloutAction.NONE, Code.INVALID_ARGUMENT),
-        (features.STAGED_ROLLOUTS, 99, Code.INVALID_ARGUMENT),
+        (RolloutAction.PROMOTE, Code.FAILED_PRECONDITION),
+        (RolloutAction.NONE, Code.INVALID_ARGUMENT),
+        (99, Code.INVALID_ARGUMENT),
     ],
 )
-async def test_a_refused_request_leaves_the_service_unchanged(level, action, code):
+async def test_a_refused_request_leaves_the_service_unchanged(action, code):
     async with api() as harness:
-        service = await start_update(harness, level)
+        service = await start_update(harness)
         assert (await expect_error(control(harness, action))).code is code
         assert harness.store.view().get(SERVICES, service.id) == service
 
@@ -73,7 +70,6 @@ async def test_a_canary_may_add_a_port_but_not_move_to_another():
         return replace(web_spec(ports=ports), release=RolloutPolicy(canary_tasks=1))
 
     async with api() as harness:
-        await set_feature_level(harness, features.STAGED_ROLLOUTS)
         service = await harness.update(await harness.create(spec(80)), spec(80, 81))
         error = await expect_error(harness.update(service, spec(81)))
         assert "a canary cannot move from port 80 to port 81" in error.message

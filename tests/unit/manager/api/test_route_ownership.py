@@ -7,12 +7,11 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.allocator.endpoints import EndpointPools, allocate_endpoint
 from swarmpy.manager.api.configs_secrets import SECRET, ConfigOrSecretApi
 from swarmpy.manager.api.routes import check_new_secret_data, route_warnings
-from swarmpy.model import features
 from swarmpy.model.endpoints import AppProtocol, ServicePort, Transport
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.spec import PortSpec
 from swarmpy.parsing.routes import merge_routes, parse_route
-from tests.support.api import api, expect_error, set_feature_level, web_spec
+from tests.support.api import api, expect_error, web_spec
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 
@@ -24,20 +23,7 @@ def routed(name, *routes):
 @pytest.fixture
 async def a():
     async with api() as harness:
-        await set_feature_level(harness, features.ROUTES)
         yield harness
-
-
-async def test_routes_need_their_feature_level(a):
-    await set_feature_level(a, features.ROUTES - 1)
-    assert "upgrade all managers" in (await expect_error(a.create(routed("web", "a:80")))).message
-
-
-@pytest.mark.parametrize("option", ["sticky", "scheme=https", "http2=false", "keep-redirects"])
-async def test_newer_options_need_their_feature_level(a, option):
-    assert f"routes with {option}" in (await expect_error(a.create(routed("web", f"a:80,{option}")))).message
-    await set_feature_level(a, 8)
-    await a.create(routed("web", f"a:80,{option}"))
 
 
 @pytest.mark.parametrize(

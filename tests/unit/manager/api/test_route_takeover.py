@@ -6,11 +6,10 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model import features
 from swarmpy.model.route import RouteSpec, TlsMode
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.rpc.convert import to_proto
-from tests.support.api import api, expect_error, set_feature_level, web_spec
+from tests.support.api import api, expect_error, web_spec
 
 SHOP, ADMIN = (RouteSpec(host=host, port=80, tls=TlsMode.OFF) for host in ("shop.test", "admin.test"))
 
@@ -26,7 +25,6 @@ def create(harness, spec):
 
 async def test_a_route_moves_within_a_stack_in_one_revision_and_replaces_no_task():
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         await harness.create(in_stack("old", "s", SHOP, ADMIN))
         await create(harness, in_stack("new", "s", SHOP))
         new, old = sorted(harness.store.view().all(SERVICES), key=lambda one: one.name)
@@ -36,6 +34,5 @@ async def test_a_route_moves_within_a_stack_in_one_revision_and_replaces_no_task
 @pytest.mark.parametrize(("holder", "taker"), [("s", "other"), ("", "")])
 async def test_a_route_is_not_taken_from_outside_the_stack(holder, taker):
     async with api() as harness:
-        await set_feature_level(harness, features.LEVEL)
         await harness.create(in_stack("old", holder, SHOP))
         assert (await expect_error(create(harness, in_stack("new", taker, SHOP)))).code is Code.ALREADY_EXISTS

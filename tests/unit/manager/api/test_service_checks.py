@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.errors import Code
-from swarmpy.model import features
 from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
-from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, TaskSpec
+from swarmpy.model.spec import PortSpec
 from swarmpy.model.template import target_ports
-from tests.support.api import api, expect_error, set_feature_level, web_spec
+from tests.support.api import api, expect_error, web_spec
 
 HOST = PublishMode.HOST
 PLAIN = PortSpec(target=80, published=8080)
@@ -38,7 +36,6 @@ PLAIN = PortSpec(target=80, published=8080)
 )
 async def test_two_services_cannot_publish_the_same_port(first: PortSpec, second: PortSpec, words: str) -> None:
     async with api() as made:
-        await set_feature_level(made, features.LEVEL)
         await made.create(web_spec(ports=(first,)))
         other = made.create(web_spec("other", ports=(second,)))
         if words:
@@ -46,27 +43,6 @@ async def test_two_services_cannot_publish_the_same_port(first: PortSpec, second
             assert (error.code, words in error.message) == (Code.ALREADY_EXISTS, True), error.message
         else:
             await other
-
-
-@pytest.mark.parametrize(
-    "port",
-    [
-        PortSpec(target=80, mode=HOST),
-        PortSpec(target=80, address="10.0.0.5"),
-        PortSpec(target=80, mode=HOST, transport=Transport.UDP),
-    ],
-)
-async def test_newer_port_options_require_upgraded_managers(port: PortSpec) -> None:
-    async with api() as made:
-        await set_feature_level(made, features.PORTS - 1)
-        error = await expect_error(made.create(web_spec(ports=(port,))))
-        assert error.code is Code.FAILED_PRECONDITION
-        assert error.message == (
-            "a manager of this cluster cannot store services with these port options yet "
-            "(feature level 3, 4 is needed): "
-            "upgrade all managers first"
-        )
-        await made.create(web_spec(ports=(PLAIN,)))
 
 
 def test_tasks_get_published_ports_only_in_host_mode() -> None:
@@ -82,15 +58,3 @@ def test_tasks_get_every_host_mode_port() -> None:
     made = [ServicePort(target=80, published=number, mode=HOST) for number in (0, 80, 81)]
     asked = (PortSpec(target=80, published=8080), *on_host, PortSpec(target=80, transport=Transport.UDP, publish=False))
     assert target_ports(web_spec(ports=asked)) == (*made, ServicePort(target=80, transport=Transport.UDP))
-
-
-async def test_several_host_ports_for_one_target_require_upgraded_managers() -> None:
-    on_host = tuple(PortSpec(target=80, published=number, mode=HOST) for number in (80, 81))
-    service = replace(web_spec(), task=TaskSpec(container=ContainerSpec(image="a")))
-    async with api() as made:
-        await set_feature_level(made, features.HOST_PORTS - 1)
-        assert (
-            "several host-mode ports for one target"
-            in (await expect_error(made.create(replace(service, endpoint=EndpointSpec(ports=on_host))))).message
-        )
-        await made.create(replace(service, endpoint=EndpointSpec(ports=on_host[:1])))

@@ -12,13 +12,12 @@ from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model import features
 from swarmpy.model.endpoints import ServicePort
 from swarmpy.model.service import Endpoint, Service, UpdateStatus
 from swarmpy.model.spec import ContainerSpec, Placement, PortSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.task import Task
-from tests.support.api import api, expect_error, set_feature_level, web_spec
+from tests.support.api import api, expect_error, web_spec
 from tests.support.store import put
 
 
@@ -181,17 +180,12 @@ async def test_services_are_filtered_and_counted() -> None:
         assert (status.desired, status.running, status.ready) == (3, 2, 1)
 
 
-async def test_mixed_case_constraint_keys_require_upgraded_managers() -> None:
+async def test_mixed_case_constraint_keys_are_accepted() -> None:
     def placed(name: str, constraint: str) -> ServiceSpec:
         placement = Placement(constraints=(constraint,))
         return ServiceSpec(name=name, task=TaskSpec(container=ContainerSpec(image="box"), placement=placement))
 
     async with api() as made:
-        await set_feature_level(made, features.PLACEMENT - 1)
-        assert (
-            await expect_error(made.create(placed("east", "node.Labels.zone==east")))
-        ).code is Code.FAILED_PRECONDITION
         west = placed("west", "node.labels.Zone==west")
         assert (await made.create(west)).spec == west
-        await set_feature_level(made, features.PLACEMENT)
         assert (await made.create(placed("east", "node.Labels.zone==east"))).name == "east"

@@ -15,11 +15,13 @@ from swarmpy.api.v1 import dispatcher_pb2, tunnels_pb2, tunnels_pb2_grpc
 from swarmpy.errors import Code, not_found
 from swarmpy.manager.api.tunnels.opener import NODE_CHECK_INTERVAL_S
 from swarmpy.manager.store.tables import NODES
+from swarmpy.model.node import NodeDescription
 from swarmpy.model.states import NodeState
 from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import WINDOW_BYTES, manager_channel
 from swarmpy.rpc.status import NODE_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY
+from tests.support.store import put
 from tests.support.tunnels import METHOD, tunnel_rig
 
 CHUNK = bytes(256 * 1024)
@@ -228,16 +230,27 @@ async def test_unavailable_nodes_are_explained():
         errors = [await error_of(rig.call("w3").read()), await error_of(rig.call("w2", timeout_s=0.8).read())]
         await mark_down(rig, "w2")
         errors.append(await error_of(rig.call("w2").read()))
-        rig.session.supports_tunnels = False
-        errors.append(await error_of(rig.call().read()))
         await rig.until_closed()
     assert [(error.code, error.message.partition(":")[0]) for error in errors] == [
         (Code.INVALID_ARGUMENT, "no such node"),
         (Code.UNAVAILABLE, "node w2 is not connected to the leader"),
         (Code.UNAVAILABLE, "node w2 is down"),
-        (Code.FAILED_PRECONDITION, "node w1 runs an older release that managers cannot call"),
     ]
     assert not any(error.retryable for error in errors)
+
+
+async def test_outdated_node_can_be_upgraded_but_its_tasks_cannot_be_entered():
+    upgrade = "/swarmpy.api.v1.NodeReleases/UploadArchive"
+    async with tunnel_rig() as rig:
+        description = NodeDescription(hostname="w1", engine_version="0.5.0")
+        await put(rig.store, NODES, msgspec.structs.replace(rig.store.view().get(NODES, "w1"), description=description))
+        await round_trip(rig.call(method=upgrade))
+        errors = [await error_of(rig.call().read())]
+        rig.session.supports_tunnels = False
+        errors.append(await error_of(rig.call(method=upgrade).read()))
+    for error in errors:
+        assert error.code is Code.FAILED_PRECONDITION
+        assert error.message.startswith("node w1 runs release 0.5.0, which is too old")
 
 
 async def test_node_that_cannot_reach_the_manager_says_so():

@@ -333,8 +333,8 @@ async def test_only_existing_nodes_can_renew_certificates() -> None:
             door.authority.renew(name, new_csr_pem(new_key_pem()))
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.5.0"])
-async def test_node_certificate_does_not_depend_on_a_clock_unless_the_node_is_old(release: str) -> None:
+@pytest.mark.parametrize("release", ["0.4.0", "0.8.0"])
+async def test_node_certificate_does_not_depend_on_a_clock_unless_the_node_is_outdated(release: str) -> None:
     async with open_door() as door:
         admission = await join(door.address, door.worker_token)
         assert admission.valid_from == 0.0

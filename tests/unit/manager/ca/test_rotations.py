@@ -135,17 +135,6 @@ async def test_passing_the_current_root_cancels_a_rotation() -> None:
         assert made.cluster.root_ca.next is None
 
 
-async def test_rotation_requires_upgraded_managers() -> None:
-    async with harness() as made:
-        cluster = msgspec.structs.replace(made.cluster, feature_level=5)
-        await made.store.update(lambda tx: tx.update(CLUSTERS, cluster))
-        with pytest.raises(SwarmError, match="upgrade all managers first"):
-            await made.rotate()
-        spec = msgspec.structs.replace(cluster.spec, autolock=True)
-        with pytest.raises(SwarmError, match="upgrade all managers first"):
-            await made.settings.update(made.cluster.version, spec, "r")
-
-
 async def test_former_unlock_key_is_kept_while_a_manager_needs_it() -> None:
     async with harness() as made:
         with pytest.raises(SwarmError, match="autolock is not turned on"):

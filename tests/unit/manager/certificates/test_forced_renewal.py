@@ -18,8 +18,7 @@ from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.routes_servicer import RoutesServicer
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES
-from swarmpy.model import features
+from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
 from swarmpy.model.service import Service
@@ -77,12 +76,6 @@ async def test_requests_are_numbered_audited_and_idempotent(api):
 async def test_only_certificates_that_the_swarm_issues_are_renewed(api, route, words):
     await set_routes(api.store, route)
     assert words in (await api.renew("a.test")).message
-
-
-async def test_all_managers_must_know_the_request(api):
-    await set_routes(api.store, ROUTE)
-    await put(api.store, CLUSTERS, replace(api.store.view().get(CLUSTERS, "c"), feature_level=features.ROUTES))
-    assert "upgrade all managers" in (await api.renew("a.test")).message
 
 
 @pytest.mark.parametrize(

@@ -17,8 +17,7 @@ from swarmpy.manager.certificates.loop import CertificateLoop
 from swarmpy.manager.certificates.rows import unseal_key, update_row
 from swarmpy.manager.certificates.schedule import DAY_S, HOUR_S, MAX_UNUSED, obsolete_rows, retry_delay_s
 from swarmpy.manager.certificates.status import route_statuses
-from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS, NODES
-from swarmpy.model import features
+from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS, NODES
 from swarmpy.model.certificate import Certificate
 from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
@@ -221,14 +220,15 @@ async def test_a_polling_hint_of_a_day_is_not_a_rate_limit(rig):
     assert (rig.status().state, rig.placed) == ("valid", [HOST])
 
 
-@pytest.mark.parametrize("level", [features.ROUTES, features.CERTIFICATE_RENEWAL])
-async def test_an_order_that_stays_open_for_hours_is_replaced(rig, level):
-    await put(rig.store, CLUSTERS, replace(rig.store.view().get(CLUSTERS, "c"), feature_level=level))
+@pytest.mark.parametrize("is_dated", [True, False], ids=["placed now", "stored without a time"])
+async def test_an_order_that_stays_open_for_hours_is_replaced(rig, is_dated):
     rig.failures = [IssuanceError("connection refused", "open the port", is_transient=True)] * 3
     async with rig.leading():
         await rig.route(ROUTE)
         await rig.wait(HOUR_S)
-        assert bool(rig.row().order.placed_at) == (level == features.CERTIFICATE_RENEWAL)
+        assert rig.row().order.placed_at
+        if not is_dated:
+            await put(rig.store, CERTIFICATES, replace(rig.row(), order=replace(rig.row().order, placed_at=0.0)))
         await rig.wait(4 * HOUR_S)
         assert (rig.placed, rig.row().order) == ([HOST], None)
         await rig.wait(60)

@@ -28,7 +28,7 @@ CLONED = Node("n1", addr="10.0.0.1", boot_id="a", clones=(NodeClone("b", "10.0.0
 @pytest.fixture
 async def harness(tmp_path: Path) -> AsyncIterator[DispatcherHarness]:
     async with run_dispatcher(tmp_path) as harness:
-        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.CLONES))
+        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
         yield harness
 
 
@@ -114,13 +114,6 @@ async def test_kept_clone_waits_until_the_original_has_stopped(harness: Dispatch
     await (await connect(harness, "c", clone_id="b")).next("welcome")
 
 
-async def test_nothing_is_stored_before_the_upgrade_is_finalized(tmp_path: Path) -> None:
-    async with run_dispatcher(tmp_path) as harness, harness.worker(boot_id="a"):
-        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.CLONES - 1))
-        assert (await (await connect(harness, "b")).wait_for_end()).reason is Reason.NODE_CLONED
-        assert refused(harness) == []
-
-
 @pytest.mark.parametrize(
     ("node", "ref", "code"),
     [
@@ -165,7 +158,7 @@ async def test_return_to_an_earlier_boot_makes_no_clone_of_a_machine_that_stays_
 
 async def test_clone_of_the_leader_is_refused_even_if_it_connects_before_the_original(tmp_path: Path) -> None:
     async with run_dispatcher(tmp_path, leader=LeaderMachine("n1", "a")) as harness:
-        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.CLONES))
+        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
         clone = await connect(harness, "b")
         await reply(clone)
         assert (await clone.next("refusal")).clone_id == "b"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.output.summaries import task_status_reason
@@ -12,9 +11,7 @@ from swarmpy.client.convergence import Convergence
 from swarmpy.manager.dispatcher.assignments import port_history
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, TASKS
-from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS
 from swarmpy.model.endpoints import HostPort, PortHistory, ServicePort, TargetPort, decoder
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
@@ -49,10 +46,8 @@ async def test_starting_tasks_are_sent_apart_from_ready_ones():
     assert [(row.task_id, row.starting) for row in update.starting_backends] == [("a", True)]
 
 
-@pytest.mark.parametrize(("level", "stored"), [(features.CLOSED_PORTS - 1, ()), (features.CLOSED_PORTS, (HTTPS,))])
-async def test_closed_ports_are_stored_only_at_their_feature_level(level, stored):
+async def test_closed_ports_are_stored():
     async with running_store() as store, asyncio.TaskGroup() as group:
-        await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
         await put(store, TASKS, replace(STARTING, state=TaskState.STARTING, closed_ports=()))
         writer = TaskStatusWriter(store, FakeClock())
         await writer.put(TaskStatusBatch("n", (TaskStatusReport("a", STARTING.status),), lambda: None))
@@ -60,7 +55,7 @@ async def test_closed_ports_are_stored_only_at_their_feature_level(level, stored
         await settle()
         running.cancel()
         task = store.view().get(TASKS, "a")
-    assert (task.state, task.closed_ports) == (TaskState.RUNNING, stored)
+    assert (task.state, task.closed_ports) == (TaskState.RUNNING, (HTTPS,))
 
 
 def test_port_history_is_that_of_the_newest_task_that_became_ready():

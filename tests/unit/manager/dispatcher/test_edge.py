@@ -9,11 +9,12 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.manager.certificates.rows import store_certificate
-from swarmpy.manager.dispatcher.edge import MAX_REMOVALS, EdgeSet, EdgeSubscription
+from swarmpy.manager.dispatcher.edge import MAX_REMOVALS, EdgeSet
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES
 from swarmpy.model.attachment import ContainerAttachment
+from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.network import Network, NetworkAddress, NetworkSpec
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
+from swarmpy.model.node import Node, NodeDescription, NodeSpec
 from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec, RouteSpec
 from swarmpy.model.states import NetworkDriver
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
@@ -111,20 +112,18 @@ async def test_a_node_is_current_once_it_reports_the_revision(leader):
     assert (node.is_current, node.problems) == (True, ("port 80 is in use",))
 
 
-async def test_an_older_node_refuses_what_it_cannot_encrypt_and_is_reported(leader):
+@pytest.mark.parametrize(
+    ("release", "markers", "is_refused", "is_reported"),
+    [("0.3.0", (), True, True), ("0.7.0", ("route-options",), False, True), (LAST_RELEASE, (), False, False)],
+)
+async def test_an_outdated_node_is_reported_and_serves_what_it_can_encrypt(
+    leader, release, markers, is_refused, is_reported
+):
     await set_routes(leader.store, replace(A, backend_tls=True), replace(B, sticky=True))
-    async with leader.worker(edge=True) as worker:
-        assert [route.spec.maintenance for route in (await worker.next("edge")).routes] == [True, False]
+    async with leader.worker(edge=True, release=release, markers=markers) as worker:
+        assert [route.spec.maintenance for route in (await worker.next("edge")).routes] == [is_refused, False]
         (status,) = leader.dispatcher.edge_nodes(0)
-        assert "too old for routes with scheme=https, sticky" in status.problems[0]
-
-    node, edge = leader.store.view().get(NODES, status.node_id), EdgeSet()
-    upgraded = replace(
-        node, description=replace(node.description, capabilities=(Capability.EDGE, Capability.ROUTE_OPTIONS))
-    )
-    edge.refresh(leader.store.view())
-    update = EdgeSubscription().take_update(leader.store.view(), edge, upgraded)
-    assert ([route.spec.maintenance for route in update.routes], edge.release_problems(upgraded)) == ([False] * 2, ())
+        assert ["too old for this swarm" in problem for problem in status.problems] == [True] * is_reported
 
 
 async def test_the_listed_addresses_of_nodes_and_of_containers_on_the_lan_are_excluded(leader):

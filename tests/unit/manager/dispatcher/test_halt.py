@@ -35,7 +35,7 @@ LOST = StateMark("a", 3)
 @pytest.fixture
 async def harness(tmp_path: Path) -> AsyncIterator[DispatcherHarness]:
     async with run_dispatcher(tmp_path) as harness:
-        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.STATE_HISTORY))
+        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
         await put(harness.store, STATE_HISTORY, HISTORY)
         yield harness
 
@@ -91,7 +91,7 @@ async def test_assignments_carry_a_mark_that_the_history_contains(harness: Dispa
     assert HISTORY.verify(message.state_mark, "n1") == StateMark("c", harness.store.revision)
 
 
-async def test_halt_refuses_nodes_of_earlier_releases_too(harness: DispatcherHarness) -> None:
+async def test_halt_refuses_outdated_nodes_too(harness: DispatcherHarness) -> None:
     await report_newer_state(harness, "n2")
     older = await connect(harness, "n1")
     assert (await older.wait_for_end()).reason is Reason.STATE_OUTDATED
@@ -176,7 +176,7 @@ async def test_node_with_a_newer_root_halts_the_swarm_and_never_gets_a_session(h
 
 async def test_state_that_the_leaders_clone_has_written_halts_nothing(tmp_path: Path) -> None:
     async with run_dispatcher(tmp_path, leader=LeaderMachine("n1", "a")) as harness:
-        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.STATE_HISTORY))
+        await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
         await put(harness.store, STATE_HISTORY, HISTORY)
         clone = await connect(harness, "n1", boot_id="b", answers_probes=True, state_mark=HISTORY.sign(LOST, "n1"))
         await clone.next("probe")

@@ -35,8 +35,8 @@ def service(image="web", volume="", networks=(), **fields) -> Service:
     return Service(id="s", spec=ServiceSpec(name="web", task=task, **fields), has_safe_defaults=True, verdict=GOOD)
 
 
-async def store_service(store, row: Service, level: int = features.HEALTH_POLICIES) -> None:
-    await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
+async def store_service(store, row: Service) -> None:
+    await put(store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
     await put(store, SERVICES, row)
     await put(store, SERVICE_VERSIONS, ServiceVersion("s.1", "s", 1, "web", row.spec.task))
 
@@ -84,13 +84,11 @@ def test_version_is_judged_only_until_its_first_verdict():
     assert {state for state, row in updates.items() if is_being_judged(row)} == {UpdateState.NONE, UpdateState.UPDATING}
 
 
-async def test_policy_is_sent_again_after_an_upgrade_and_a_verdict(tmp_path):
+async def test_policy_is_sent_again_after_a_verdict(tmp_path):
     async with run_dispatcher(tmp_path) as harness:
         store = harness.store
-        await store_service(store, replace(service(), verdict=None), features.HEALTH_POLICIES - 1)
+        await store_service(store, replace(service(), verdict=None))
         async with harness.worker() as worker:
-            assert not (await worker.next("assignments")).tasks[0].HasField("health")
-            await put(store, CLUSTERS, replace(store.view().get(CLUSTERS, "c"), feature_level=features.HEALTH_POLICIES))
             assert (await worker.next("assignments")).tasks[0].health.is_judged
             await put(store, SERVICES, replace(store.view().get(SERVICES, "s"), verdict=GOOD))
             health = (await worker.next("assignments")).tasks[0].health

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
-from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.service import Service
 from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, TaskState
@@ -20,12 +17,10 @@ from tests.support.dispatcher_harness import run_dispatcher
 from tests.support.store import put, running_store
 
 
-@pytest.mark.parametrize(("level", "counted"), [(features.LOCAL_RESTARTS - 1, 0), (features.LOCAL_RESTARTS, 2)])
-async def test_restarts_are_stored_only_at_their_feature_level(level, counted):
+async def test_restarts_are_stored():
     task = Task(id="a", service_id="web", spec_version=1, slot=1, node_id="n", state=TaskState.RUNNING)
     status = replace(task.status, pid=7, local_restarts=LocalRestarts(count=2))
     async with running_store() as store, asyncio.TaskGroup() as group:
-        await put(store, CLUSTERS, Cluster(id="c", feature_level=level))
         await put(store, TASKS, task)
         writer = TaskStatusWriter(store, FakeClock())
         await writer.put(TaskStatusBatch("n", (TaskStatusReport("a", status),), lambda: None))
@@ -33,7 +28,7 @@ async def test_restarts_are_stored_only_at_their_feature_level(level, counted):
         await settle()
         running.cancel()
         stored = store.view().get(TASKS, "a")
-    assert (stored.pid, stored.total_restarts, stored.local_restarts is not None) == (7, counted, bool(counted))
+    assert (stored.pid, stored.total_restarts, stored.local_restarts is not None) == (7, 2, True)
 
 
 async def test_policy_is_sent_with_the_task_and_again_when_it_changes(tmp_path):

@@ -10,6 +10,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.cluster import Cluster
+from swarmpy.model.features import LAST_LEVEL, LEVEL
 from swarmpy.model.node import ManagerStatus, Node
 from swarmpy.model.states import NodeRole
 from tests.support.clock import settle
@@ -74,14 +75,16 @@ async def test_all_sessions_receive_the_manager_addresses(tmp_path: Path) -> Non
 
 async def test_hello_updates_a_managers_address(tmp_path: Path) -> None:
     async with run_dispatcher(tmp_path) as harness:
-        await change_node(harness, NodeRole.MANAGER, ManagerStatus(raft_id=2, addr="old:2377", feature_level=1))
-        async with harness.worker(manager_addr="new:9000", feature_level=2):
-            assert harness.node().manager == ManagerStatus(raft_id=2, addr="new:9000", feature_level=2)
+        await change_node(
+            harness, NodeRole.MANAGER, ManagerStatus(raft_id=2, addr="old:2377", feature_level=LAST_LEVEL)
+        )
+        async with harness.worker(manager_addr="new:9000", feature_level=LEVEL):
+            assert harness.node().manager == ManagerStatus(raft_id=2, addr="new:9000", feature_level=LEVEL)
         async with harness.worker():
-            assert harness.node().manager == ManagerStatus(raft_id=2, addr="new:9000", feature_level=2)
+            assert harness.node().manager == ManagerStatus(raft_id=2, addr="new:9000", feature_level=LEVEL)
         await settle()
 
 
 async def test_hello_cannot_make_a_node_a_manager(tmp_path: Path) -> None:
-    async with run_dispatcher(tmp_path) as harness, harness.worker(manager_addr="m1:2377", feature_level=2):
+    async with run_dispatcher(tmp_path) as harness, harness.worker(manager_addr="m1:2377", feature_level=LEVEL):
         assert harness.node().manager is None

@@ -11,9 +11,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.returns import RETURN_WAIT_S
 from swarmpy.manager.dispatcher.session import WorkerSession
-from swarmpy.manager.store.tables import CLUSTERS, NODE_SILENCES, NODES, SERVICES, TASKS
-from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.endpoints import HostPort, decoder
 from swarmpy.model.node import AbsenceCause, Capability, Node, NodeAbsence, NodeDescription
 from swarmpy.model.service import Service
@@ -26,7 +24,7 @@ from tests.support.dispatcher_harness import fill_store, run_dispatcher
 from tests.support.store import put, running_store
 
 CURRENT = NodeDescription(capabilities=tuple(Capability))
-OLDER = NodeDescription(capabilities=(Capability.DATA_PLANE,))
+OUTDATED = NodeDescription(engine_version="0.6.0", capabilities=(Capability.DATA_PLANE,))
 
 
 class Swarm:
@@ -138,8 +136,8 @@ async def test_nothing_is_written_while_all_nodes_are_heard(swarm):
     assert swarm.store.view().revision == before
 
 
-async def test_node_of_an_earlier_release_gets_the_whole_grace_period_from_each_leader(swarm):
-    await swarm.add("a", description=OLDER)
+async def test_outdated_node_gets_the_whole_grace_period_from_each_leader(swarm):
+    await swarm.add("a", description=OUTDATED)
     for _ in range(3):
         await swarm.lead(11)
     assert swarm.causes() == {}
@@ -158,14 +156,6 @@ async def test_nodes_of_a_restored_swarm_are_not_blamed_on_the_network(swarm):
     await swarm.add("ab", state=NodeState.UNKNOWN, boot_id="")
     await swarm.lead(30)
     assert swarm.causes() == dict.fromkeys("ab", AbsenceCause.SILENT)
-
-
-async def test_nothing_new_is_stored_while_a_manager_runs_an_earlier_release(swarm):
-    await put(swarm.store, CLUSTERS, Cluster(id="c", feature_level=features.NODE_ABSENCES - 1))
-    await swarm.add("a")
-    await swarm.lead(12)
-    assert swarm.causes() == {"a": None}
-    assert not swarm.store.view().all(NODE_SILENCES)
 
 
 async def test_leader_without_a_quorum_proposes_to_mark_no_node_down(swarm):

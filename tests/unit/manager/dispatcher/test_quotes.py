@@ -26,7 +26,7 @@ from tests.support.store import running_store
 FAILED = {"state": TaskState.FAILED, "exit_code": 1}
 
 
-async def stored(status, *, payload="key.2", level=features.LEVEL):
+async def stored(status, *, payload="key.2"):
     """Return the task after its worker has reported `status`. `payload` is the version of the secret that it uses."""
     container = ContainerSpec(
         env=("PW=topsecret", "N=1", "KIND=memory"), secrets=(FileReference("key", payload=payload),)
@@ -40,7 +40,7 @@ async def stored(status, *, payload="key.2", level=features.LEVEL):
         tx.create(TASKS, Task(id="t", service_id="s", spec_version=1, slot=1, node_id="n", state=TaskState.STARTING))
 
     async with running_store() as store:
-        await store.update(lambda tx: tx.create(CLUSTERS, Cluster(id="c", feature_level=level)))
+        await store.update(lambda tx: tx.create(CLUSTERS, Cluster(id="c", feature_level=features.LEVEL)))
         await store.update(set_up)
         writer = TaskStatusWriter(store, FakeClock())
         async with run_control_loops(writer):
@@ -63,11 +63,6 @@ async def test_the_output_of_a_check_is_masked_and_a_nodes_own_message_is_not():
     assert checked.not_ready_reason == "unhealthy: -p <hidden>"
     killed = TaskStatus(**FAILED, error="out of memory: killed at limit 1 GiB", reason=Reason.OUT_OF_MEMORY)
     assert (await stored(killed)).error == killed.error
-
-
-async def test_below_the_feature_level_quotes_are_masked_but_no_history_is_stored():
-    task = await stored(TaskStatus(**FAILED, error="exited with code 1: topsecret", oom_kills=1), level=7)
-    assert (task.error, task.oom_kills, task.crash_times, task.oom_times) == ("exited with code 1: <hidden>", 0, (), ())
 
 
 @pytest.mark.parametrize("reason", [Reason.NOT_HEALTHY_YET, Reason.UNHEALTHY])

@@ -45,16 +45,3 @@ async def test_all_nodes_get_the_root_and_only_managers_the_unlock_key(tmp_path:
             await worker.send(security=types_pb2.NodeSecurity(issuer="new", trusted="old", expires_at=7.0))
             await until(lambda: harness.node("n1").security is not None)
             assert harness.node("n1").security == NodeSecurity(issuer="new", trusted="old", expires_at=7.0)
-
-
-async def test_security_state_is_not_sent_or_stored_below_its_feature_level(tmp_path: Path) -> None:
-    async with run_dispatcher(tmp_path) as harness:
-        await change_cluster(harness, OLD, feature_level=5)
-        async with harness.worker("n1") as worker:
-            await worker.next("node")
-            await worker.send(security=types_pb2.NodeSecurity(issuer="old", trusted="old"))
-            await worker.report(1)
-            await worker.sync(1)
-            assert harness.node("n1").security is None
-            await change_cluster(harness, OLD)
-            assert (await worker.next("security")).issuer == "old"

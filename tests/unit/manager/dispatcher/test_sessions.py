@@ -17,10 +17,8 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code
 from swarmpy.manager.dispatcher.servicer import MAX_FAULT_USES, MAX_PROGRAM_FAULTS
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
 from swarmpy.model.endpoints import decoder
 from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.node import Node, NodeSpec, UnservedPort
@@ -130,33 +128,24 @@ async def test_the_newest_status_wins_while_an_older_one_is_in_flight(tmp_path: 
         assert not harness.task().ready
 
 
-async def test_unserved_ports_are_stored_only_at_their_feature_level(tmp_path: Path) -> None:
+async def test_unserved_ports_are_stored(tmp_path: Path) -> None:
     taken = UnservedPort(port=80, reason="port 80 is used by another program")
     row = types_pb2.UnservedPort(port=80, transport=types_pb2.TRANSPORT_TCP, reason=taken.reason)
     async with run_dispatcher(tmp_path) as harness, harness.worker() as worker:
-        for level, stored in ((features.UNSERVED_PORTS - 1, ()), (features.UNSERVED_PORTS, (taken,))):
-            await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=level))
-            await worker.send(unserved_ports=pb.UnservedPorts(ports=[row]))
-            await worker.report(level, report("t1", TaskState.RUNNING))  # answered after that
-            await worker.next("status_ack")
-            assert harness.node().unserved_ports == stored
+        await worker.send(unserved_ports=pb.UnservedPorts(ports=[row]))
+        await worker.report(1, report("t1", TaskState.RUNNING))  # answered after that
+        await worker.next("status_ack")
+        assert harness.node().unserved_ports == (taken,)
 
 
-async def test_firewall_problems_are_stored_only_at_their_feature_level(tmp_path: Path) -> None:
-    async with run_dispatcher(tmp_path) as harness:
-        for level, stored in ((features.FIREWALL_PROBLEMS - 1, ()), (features.FIREWALL_PROBLEMS, ("it drops",))):
-            await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=level))
-            async with harness.worker(firewall_problems=("it drops",)):
-                assert harness.node().description.firewall_problems == stored
-
-
-async def test_program_faults_are_stored_only_at_their_feature_level(tmp_path: Path) -> None:
+async def test_firewall_problems_and_program_faults_are_stored(tmp_path: Path) -> None:
     faults = (ProgramFault("runc", "is missing", ("runtime:",), "runc", "unmask it"),)
-    async with run_dispatcher(tmp_path) as harness:
-        for level, stored in ((features.PROGRAM_FAULTS - 1, ()), (features.PROGRAM_FAULTS, faults)):
-            await put(harness.store, CLUSTERS, Cluster(id="c", feature_level=level))
-            async with harness.worker(program_faults=faults):
-                assert harness.node().description.program_faults == stored
+    async with (
+        run_dispatcher(tmp_path) as harness,
+        harness.worker(firewall_problems=("it drops",), program_faults=faults),
+    ):
+        description = harness.node().description
+        assert (description.firewall_problems, description.program_faults) == (("it drops",), faults)
 
 
 async def test_program_faults_are_bounded_and_printable(tmp_path: Path) -> None:

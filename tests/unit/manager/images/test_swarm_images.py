@@ -28,7 +28,7 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SWARM_IMAGES, TASKS
 from swarmpy.model import features
 from swarmpy.model.access import Grant, Quota, Role
 from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Capability, Platform
+from swarmpy.model.node import Platform
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, NodeRole, NodeState, Runtime, TaskState
 from swarmpy.model.swarm_image import SwarmImage
@@ -126,14 +126,16 @@ class ImageSwarm(FakeCluster):
 
 
 @asynccontextmanager
-async def image_swarm(names="abc", *, old="", level=features.LEVEL):
+async def image_swarm(names="abc", *, portless="", outdated=""):
     async with running_store() as store:
         swarm = ImageSwarm(store)
-        await put(store, CLUSTERS, Cluster(id="cluster", feature_level=level))
+        await put(store, CLUSTERS, Cluster(id="cluster", feature_level=features.LEVEL))
         await swarm.add_nodes(*names)
         for node in list(store.view().all(NODES)):
             described = replace(node.description, hostname=node.id, platform=Platform(os="linux", arch="amd64"))
-            described = replace(described, image_port=0 if node.id in old else 29999)
+            described = replace(described, image_port=0 if node.id in portless else 29999)
+            if node.id in outdated:
+                described = replace(described, engine_version="0.6.0")
             await put(store, NODES, replace(node, description=described, data_addr="10.0.0.1"))
         async with run_control_loops(ImageReplicator(store, swarm.clock, swarm.hold)):
             yield swarm
@@ -222,26 +224,11 @@ async def test_a_node_unpacks_a_part_only_if_the_uploader_could_run_a_task_there
         assert swarm.has_unpacked is expected
 
 
-async def test_new_zstd_layers_need_all_nodes_even_those_that_are_down():
-    def with_zstd(*layers):
-        image = ImageBuilder()
-        for layer in layers:
-            image.raw_layer(layer, "zstd")
-        return image.build()
-
-    async def describe(name, *capabilities):
-        node = swarm.store.view().get(NODES, name)
-        await put(swarm.store, NODES, replace(node, description=replace(node.description, capabilities=capabilities)))
-
-    async with image_swarm() as swarm:
-        for name in "abc":
-            await describe(name, Capability.CONTAINER, Capability.ZSTD_LAYERS)
-        await swarm.push(with_zstd(BASE))
-        await describe("c", Capability.CONTAINER)
-        await swarm.set_node("c", state=NodeState.DOWN)
-        with pytest.raises(SwarmError, match="not all nodes support that"):
-            await swarm.push(with_zstd(BASE, b"1" * 1024))
-        await swarm.push(ImageBuilder().raw_layer(BASE, "zstd").raw_layer(b"1" * 1024).build())
+async def test_an_outdated_node_gets_no_copy():
+    async with image_swarm(outdated="a") as swarm:
+        await swarm.push(ImageBuilder().raw_layer(BASE, "zstd").build())
+        (image,) = swarm.store.view().all(SWARM_IMAGES)
+        assert sorted(image.holders) == ["b", "c"]
 
 
 async def test_a_known_layer_under_another_diff_id_is_verified_again():
@@ -305,8 +292,8 @@ async def test_a_swarm_of_one_node_keeps_one_copy_without_complaint():
 @pytest.mark.parametrize(
     ("options", "image", "message"),
     [
-        ({"old": "abc"}, built(), "upgrade older nodes"),
-        ({"level": 7}, built(), "upgrade"),
+        ({"portless": "abc"}, built(), "no node can hold"),
+        ({"outdated": "abc"}, built(), "has a supported release"),
         ({}, built(platform="linux/arm64"), "is built for linux/arm64, but the nodes are linux/amd64"),
         ({}, built(platform="linux/"), "names no architecture"),
         ({}, index(index(built())), "a nested image index"),

@@ -57,7 +57,7 @@ def test_an_admitted_node_keeps_its_address_with_a_new_key_and_its_key_with_a_pr
 
 
 def test_a_node_that_is_shutting_down_has_no_mesh_problem() -> None:
-    running = NodeDescription(hostname="a", engine_version="0.4.0", capabilities=(Capability.PROCESS,))
+    running = NodeDescription(hostname="a", engine_version="0.8.0", capabilities=(Capability.PROCESS,))
     assert "wireguard-tools" in Node("a", description=running).mesh_problem
     assert not Node("a", description=replace(running, capabilities=(Capability.DATA_PLANE,))).mesh_problem
 

@@ -392,8 +392,8 @@ def test_failed_forced_recovery_changes_nothing(directory: Path, entries: list[b
     assert refused(directory, FORCE, identity(cluster_id="other")) == (
         f"{lead}{directory}/raft belongs to cluster cluster1, not to other"
     )
-    assert refused(directory, FORCE, identity(), level=1) == (
-        f"{lead}the state has feature level {features.LEVEL}, but this release supports 1: "
+    assert refused(directory, FORCE, identity(), level=features.LAST_LEVEL) == (
+        f"{lead}the state has feature level {features.LEVEL}, but this release supports {features.LAST_LEVEL}: "
         "install a newer release of swarmpy on this node"
     )
 

@@ -13,14 +13,12 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store import codec
 from swarmpy.manager.store.state import MAX_RESULTS, RequestResultCache
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
 from swarmpy.model.service import Service
 from swarmpy.model.spec import Healthcheck, ServiceSpec
 from tests.support.clock import settle
-from tests.support.store import FakeProposer, put, running_store
+from tests.support.store import FakeProposer, running_store
 
 
 def create(tx: Transaction) -> Service:
@@ -121,13 +119,9 @@ async def test_row_result_is_stored_by_id_and_returned_in_its_current_state() ->
         assert caught.value.code is Code.NOT_FOUND
 
 
-async def test_row_results_are_stored_whole_until_all_managers_are_upgraded() -> None:
-    log = FakeProposer()
-    async with running_store(log) as store:
-        await put(store, CLUSTERS, Cluster(id="c", feature_level=features.RESULTS - 1))
-        first = await store.update(create, request_id="r")
-        (_, result), *_ = store._state.requests.dump()
-        assert codec.decode_result(result) == first
+def test_a_result_that_an_early_release_stored_as_a_whole_row_is_read() -> None:
+    service = Service(id="1", spec=ServiceSpec(name="web"))
+    assert codec.decode_result(msgspec.msgpack.encode((SERVICES.number, service))) == service
 
 
 def test_oldest_results_are_evicted_first() -> None:
