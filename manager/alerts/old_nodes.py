@@ -1,0 +1,34 @@
+"""The advice for a node whose release is too old for the swarm. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from swarmpy import __version__
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.policy import remedies
+from swarmpy.manager.store.tables import UPGRADES
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.issues import Remedy
+from swarmpy.model.node import Capability, Node
+from swarmpy.model.upgrade import UPGRADE_ID, UpgradeState
+from swarmpy.model.upgrade_path import MANUAL
+
+_UPGRADE: Final = Remedy(("swarm", "upgrade", "--assemble"), "upgrade the nodes that do not run the CLI's release")
+
+
+def for_outdated_node(view: StoreView, node: Node) -> IssueAdvice:
+    """Return the commands that upgrade an outdated node directly to this release."""
+    cause = f"it runs release {node.description.engine_version}, so it keeps its running tasks but gets no new ones"
+    if node.manager is not None:
+        cause += ", and its manager has stopped"
+    by_hand = f"install release {__version__} on {node.name} and restart swarmpyd there (see {MANUAL})"
+    if Capability.UPGRADE not in node.description.capabilities:
+        return IssueAdvice(cause, by_hand)
+    upgrade = view.get(UPGRADES, UPGRADE_ID)
+    if upgrade is not None and upgrade.state in (UpgradeState.UPGRADING, UpgradeState.UPGRADED):
+        remedy, fix = remedies.RESUME_UPGRADE, f"run {remedies.RESUME_UPGRADE.quoted}"
+    else:
+        remedy = _UPGRADE
+        fix = f"with the CLI of {__version__}, run {_UPGRADE.quoted} and then {remedies.FINALIZE_UPGRADE.quoted}"
+    return IssueAdvice(cause, f"{fix}. If that skips the node, {by_hand}", (remedy,))
