@@ -21,7 +21,14 @@ from swarmpy.registry.manifests import (
     decode,
 )
 from swarmpy.shipping.images import ImageConfig, PackedImage, parse_config
-from swarmpy.shipping.layers import DAMAGED_ARCHIVE_ERRORS, GZIP, PackedLayer, Packing, decompressed, pack_layer
+from swarmpy.shipping.layers import (
+    DAMAGED_ARCHIVE_ERRORS,
+    DEFAULT_PACKING,
+    PackedLayer,
+    Packing,
+    decompressed,
+    pack_layer,
+)
 
 _OCI_INDEX: Final = "index.json"
 _DOCKER_INDEX: Final = "manifest.json"
@@ -39,7 +46,7 @@ class _DockerEntry(msgspec.Struct, rename="pascal"):
 
 
 def read_archive(
-    path: Path, directory: Path, skip: Collection[str], packing: Packing = GZIP, *, is_fresh: bool = False
+    path: Path, directory: Path, skip: Collection[str], packing: Packing = DEFAULT_PACKING, *, is_fresh: bool = False
 ) -> tuple[PackedImage, str]:
     """Return the image in an archive, and its name if it has one.
 

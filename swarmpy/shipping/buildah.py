@@ -18,7 +18,7 @@ from swarmpy.registry.platforms import Platform, parse_platform, rank_platform
 from swarmpy.registry.reference import parse_reference
 from swarmpy.shipping.builders import BuildRequest, StoredImage, common_options, write_dockerfile, write_secrets
 from swarmpy.shipping.images import parse_config
-from swarmpy.shipping.layers import GZIP, PackedLayer, Packing, describe_layer
+from swarmpy.shipping.layers import DEFAULT_PACKING, PackedLayer, Packing, pack_layer_file
 from swarmpy.stack.builds import ComposeBuild
 
 
@@ -66,12 +66,12 @@ class BuildahBuilder:
         return [] if found is None else [found]
 
     async def export(
-        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = DEFAULT_PACKING
     ) -> Mapping[str, PackedLayer]:
         exported = await export_image(self._buildah, image.id, directory, set(image.config.diff_ids) - set(diff_ids))
         layers = {}
         for diff_id, (_, path) in exported.layers.items():
-            layers[diff_id] = await asyncio.to_thread(describe_layer, path, packing)
+            layers[diff_id] = await asyncio.to_thread(pack_layer_file, path, packing)
             if packing.on_packed is not None:
                 packing.on_packed(layers[diff_id], image.config.diff_ids)
         return layers

@@ -13,7 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.platforms import Platform
 from swarmpy.shipping.images import ImageConfig, PackedImage
-from swarmpy.shipping.layers import GZIP, PackedLayer, Packing
+from swarmpy.shipping.layers import DEFAULT_PACKING, PackedLayer, Packing
 from swarmpy.stack.builds import ComposeBuild
 from swarmpy.stack.files.paths import is_remote_context
 
@@ -70,7 +70,7 @@ class Builder(Protocol):
         """Return the stored image `name`, or its variants for `platforms` if it is multi-platform; empty if missing."""
 
     async def export(
-        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = DEFAULT_PACKING
     ) -> Mapping[str, PackedLayer]:
         """Pack at least the layers with the given diff IDs into the empty `directory`, and return them by diff ID."""
 

@@ -20,7 +20,7 @@ from swarmpy.registry.reference import is_same_reference
 from swarmpy.shipping.archives import read_archive
 from swarmpy.shipping.builders import BuildRequest, StoredImage, common_options, write_dockerfile, write_secrets
 from swarmpy.shipping.images import parse_config
-from swarmpy.shipping.layers import GZIP, PackedLayer, Packing
+from swarmpy.shipping.layers import DEFAULT_PACKING, PackedLayer, Packing
 from swarmpy.shipping.push_receiver import receive_pushes
 from swarmpy.stack.builds import ComposeBuild
 
@@ -82,7 +82,7 @@ class DockerBuilder:
         return list(found.values())
 
     async def export(
-        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = DEFAULT_PACKING
     ) -> Mapping[str, PackedLayer]:
         # Only push an image that already has a tag. A push needs a temporary tag, and Docker would delete an otherwise
         # untagged image when that tag is removed.

@@ -21,14 +21,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import IO, Final, cast
 
-from isal import igzip_threaded
-
 from swarmpy.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
 from swarmpy.archive.tar import clear_member_cache
 from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import ImageBlob
-from swarmpy.registry.manifests import OCI_LAYER_GZIP, OCI_LAYER_ZSTD
+from swarmpy.registry.manifests import OCI_LAYER_ZSTD
 
 DAMAGED_ARCHIVE_ERRORS: Final = (
     tarfile.TarError,
@@ -67,16 +65,17 @@ class Packing:
             with these layers. If false, a layer's diff ID may be used as its content digest.
     """
 
-    uses_zstd: bool = False
     on_packed: Callable[[PackedLayer, Sequence[str]], None] | None = None
     needs_content_digests: bool = True
 
 
-GZIP: Final = Packing()
+DEFAULT_PACKING: Final = Packing()
 
 
-def pack_layer(source: IO[bytes], directory: Path, packing: Packing = GZIP, diff_id: str = "") -> PackedLayer:
-    """Store a compressed layer in `directory`. The same input gives the same file, so that an upload can resume.
+def pack_layer(
+    source: IO[bytes], directory: Path, packing: Packing = DEFAULT_PACKING, diff_id: str = ""
+) -> PackedLayer:
+    """Store a layer in `directory`, compressed with zstd. The same input gives the same file, so an upload can resume.
 
     Args:
         source: seekable; a tar archive that is plain, or compressed with gzip or zstd.
@@ -85,41 +84,31 @@ def pack_layer(source: IO[bytes], directory: Path, packing: Packing = GZIP, diff
     Raises:
         SwarmError: CORRUPT.
     """
-    if _magic(source).startswith(GZIP_MAGIC) and not packing.uses_zstd:
-        with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file:
-            shutil.copyfileobj(source, file, _CHUNK_BYTES)
-        return describe_layer(Path(file.name))
     with decompressed(source) as archive:
         return _compress(archive, directory, packing, diff_id)
 
 
-def describe_layer(path: Path, packing: Packing = GZIP) -> PackedLayer:
-    """Like `pack_layer`, but reuse the file as it is if it is gzipped and zstd is not required."""
+def pack_layer_file(path: Path, packing: Packing = DEFAULT_PACKING) -> PackedLayer:
+    """Like `pack_layer`, but read the layer from a file, and store the result beside it."""
     with path.open("rb") as file:
-        if packing.uses_zstd or not _magic(file).startswith(GZIP_MAGIC):
-            return pack_layer(file, path.parent, packing)
-        with decompressed(file) as archive:
-            return _packed(path, OCI_LAYER_GZIP, *_archive_digests(archive, packing))
+        return pack_layer(file, path.parent, packing)
 
 
-def receive_layer(source: IO[bytes], path: Path, packing: Packing = GZIP) -> PackedLayer | None:
+def receive_layer(source: IO[bytes], path: Path, packing: Packing = DEFAULT_PACKING) -> PackedLayer | None:
     """Append a stream to the file at `path`, and pack the stream as a layer while it arrives.
 
     Return None if the file was not empty before, or if the stream is not a complete gzipped layer.
     """
-    packed, digests = None, None
+    packed = None
     with path.open("ab") as file:
         if file.tell() == 0:
             stream = cast(IO[bytes], _TeeReader(source, (file.write,)))
-            # Ignore errors: the stream may be an image config or only a part of a layer. `describe_layer` later reports
-            # a layer that is really corrupt.
+            # Ignore errors: the stream may be an image config or only a part of a layer. `pack_layer_file` later
+            # reports a layer that is really corrupt.
             with contextlib.suppress(SwarmError), gzip.GzipFile(fileobj=stream, mode="rb") as archive:
-                if packing.uses_zstd:
-                    packed = _compress(cast(IO[bytes], archive), path.parent, packing)
-                else:
-                    digests = _archive_digests(cast(IO[bytes], archive), packing)
+                packed = _compress(cast(IO[bytes], archive), path.parent, packing)
         shutil.copyfileobj(source, file, _CHUNK_BYTES)
-    return _packed(path, OCI_LAYER_GZIP, *digests) if digests else packed
+    return packed
 
 
 def decompressed(source: IO[bytes]) -> contextlib.AbstractContextManager[IO[bytes]]:
@@ -148,34 +137,24 @@ def _magic(source: IO[bytes]) -> bytes:
 
 
 def _compress(archive: IO[bytes], directory: Path, packing: Packing, diff_id: str = "") -> PackedLayer:
-    with tempfile.NamedTemporaryFile(dir=directory, delete=False) as file, _compressor(file, packing) as write:
-        digests = _archive_digests(archive, packing, write, diff_id=diff_id)
-    return _packed(Path(file.name), OCI_LAYER_ZSTD if packing.uses_zstd else OCI_LAYER_GZIP, *digests)
-
-
-@contextlib.contextmanager
-def _compressor(file: IO[bytes], packing: Packing) -> Iterator[Callable[[bytes], object]]:
-    """Yield a function that compresses bytes into `file`.
-
-    Compression runs in other threads, so the caller can hash the data at the same time.
-    """
-    if not packing.uses_zstd:
-        with igzip_threaded.open(file, "wb") as gzip_file:  # type: ignore[no-untyped-call]  # it has no annotations
-            yield gzip_file.write
-        return
+    """Compress an archive in other threads, while this thread hashes it."""
     parameter = zstd.CompressionParameter.nb_workers  # the output is the same for any number above 0
     threads = min(os.cpu_count() or 1, _MAX_ZSTD_THREADS, parameter.bounds()[1])
-    with zstd.ZstdFile(file, "wb", options={parameter: threads}) as zstd_file:
-        yield zstd_file.write
+    with (
+        tempfile.NamedTemporaryFile(dir=directory, delete=False) as file,
+        zstd.ZstdFile(file, "wb", options={parameter: threads}) as compressed,
+    ):
+        digests = _archive_digests(archive, packing, compressed.write, diff_id=diff_id)
+    return _packed(Path(file.name), *digests)
 
 
-def _packed(path: Path, media_type: str, diff_id: str, content_digest: str) -> PackedLayer:
+def _packed(path: Path, diff_id: str, content_digest: str) -> PackedLayer:
     with path.open("rb") as file:
         digest = hashlib.file_digest(file, "sha256").hexdigest()
     blob = ImageBlob(
         digest=f"sha256:{digest}",
         size_bytes=path.stat().st_size,
-        media_type=media_type,
+        media_type=OCI_LAYER_ZSTD,
         diff_id=diff_id,
         content_digest=content_digest,
     )

@@ -13,7 +13,7 @@ from swarmpy.registry.platforms import Platform, rank_platform
 from swarmpy.shipping.archives import read_archive
 from swarmpy.shipping.builders import BuildRequest, StoredImage, common_options, write_dockerfile, write_secrets
 from swarmpy.shipping.images import parse_config
-from swarmpy.shipping.layers import GZIP, PackedLayer, Packing
+from swarmpy.shipping.layers import DEFAULT_PACKING, PackedLayer, Packing
 from swarmpy.stack.builds import ComposeBuild
 
 
@@ -62,7 +62,7 @@ class PodmanBuilder:
             return []
 
     async def export(
-        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = GZIP
+        self, image: StoredImage, diff_ids: Collection[str], directory: Path, packing: Packing = DEFAULT_PACKING
     ) -> Mapping[str, PackedLayer]:
         archive = directory / "image.tar"
         await self._podman.capture("save", f"--output={archive}", image.id)

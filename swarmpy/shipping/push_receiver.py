@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn
 from aiohttp import StreamReader, web
 
 from swarmpy.registry.manifests import LAYERS, MAX_MANIFEST_BYTES, digest_of
-from swarmpy.shipping.layers import GZIP, PackedLayer, Packing, describe_layer, receive_layer
+from swarmpy.shipping.layers import DEFAULT_PACKING, PackedLayer, Packing, pack_layer_file, receive_layer
 
 _HOST: Final = "127.0.0.1"
 _CHUNK_BYTES: Final = 1 << 20
@@ -54,7 +54,7 @@ class PushReceiver:
         path = self.files[digest]
         if described := self._described[path]:
             return described
-        return await asyncio.to_thread(describe_layer, path, self._packing)
+        return await asyncio.to_thread(pack_layer_file, path, self._packing)
 
     def routes(self) -> list[web.RouteDef]:
         root = f"/v2/{self.repository}"
@@ -134,7 +134,7 @@ class _BlockingBody(io.RawIOBase):
 
 
 @contextlib.asynccontextmanager
-async def receive_pushes(directory: Path, packing: Packing = GZIP) -> AsyncIterator[PushReceiver]:
+async def receive_pushes(directory: Path, packing: Packing = DEFAULT_PACKING) -> AsyncIterator[PushReceiver]:
     """Run a receiver that stores blobs in `directory`."""
     receiver = PushReceiver(directory, packing)
     application = web.Application(client_max_size=MAX_MANIFEST_BYTES)

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from swarmpy.model import features
-from swarmpy.model.required_capabilities import accepts_zstd
 from swarmpy.model.swarm_image import ImageBlob, SwarmImageStatus
-from swarmpy.registry.manifests import LAYERS
 from swarmpy.shipping.images import ImageDocuments, PackedImage, assemble, reuse_layers
-from swarmpy.shipping.layers import GZIP, Packing, describe_layer
+from swarmpy.shipping.layers import Packing
 from swarmpy.shipping.parts import send_parts
 
 if TYPE_CHECKING:
@@ -31,15 +27,10 @@ class Shipment:
         known: the layers of the available images, by diff ID.
     """
 
-    def __init__(
-        self, upload: ImageUpload, stored: Sequence[SwarmImageStatus], *, uses_zstd: bool, uses_parts: bool
-    ) -> None:
-        self._upload, self._uses_zstd, self._uses_parts = upload, uses_zstd, uses_parts
+    def __init__(self, upload: ImageUpload, stored: Sequence[SwarmImageStatus], *, is_dry_run: bool = False) -> None:
+        self._upload, self._is_dry_run = upload, is_dry_run
         self.available = [status.image for status in stored if status.is_available]
         self.known = {layer.diff_id: layer for image in reversed(self.available) for layer in image.layers}
-        layers = (layer for status in stored if status.image.is_complete for layer in status.image.layers)
-        gzipped = {layer.diff_id for layer in layers if LAYERS.get(layer.media_type) == "gzip"}
-        self._lost_gzip_layers = gzipped - self.known.keys()
 
     async def pack(
         self, name: str, read: ImageReader, *, reuse: bool = False, is_from_build: bool = True
@@ -50,27 +41,13 @@ class Shipment:
             reuse: replace a new layer with a known one that differs from it only in timestamps.
             is_from_build: the stack file builds this image, so later builds will be compared with its layers.
         """
-        packing = Packing(self._uses_zstd, needs_content_digests=is_from_build)
-        if self._uses_zstd and self._lost_gzip_layers:
-            image = await self._pack_lost_image(read)
-        elif self._uses_parts:
+        packing = Packing(needs_content_digests=is_from_build)
+        if self._is_dry_run:
+            image = await read(packing)
+        else:
             async with send_parts(self._upload, name, self.known, reuse=reuse) as on_packed:
                 image = await read(replace(packing, on_packed=on_packed))
-        else:
-            image = await read(packing)
         return reuse_layers(image, self.known) if reuse else image
-
-    async def _pack_lost_image(self, read: ImageReader) -> PackedImage:
-        """Pack an image with layers that the swarm once stored with gzip compression, but no longer has.
-
-        The lost layers are compressed with gzip again, so that the image gets its original digest. All other layers are
-        compressed with zstd.
-        """
-        image = await read(GZIP)
-        layers = dict(image.layers)
-        for diff_id in layers.keys() - self._lost_gzip_layers:
-            layers[diff_id] = await asyncio.to_thread(describe_layer, layers[diff_id].path, Packing(uses_zstd=True))
-        return PackedImage(image.configs, layers)
 
     def documents(self, image: PackedImage) -> ImageDocuments:
         return assemble(image.configs, self.known | {diff_id: layer.blob for diff_id, layer in image.layers.items()})
@@ -91,16 +68,11 @@ class Shipment:
 async def start_shipment(
     client: Client, stack: str, on_progress: Callable[[ImageBlob, int], None] | None = None, *, is_dry_run: bool = False
 ) -> Shipment:
-    """Return a `Shipment`, after querying the swarm for the stack's images and for the upload formats it accepts.
+    """Return a `Shipment`, after querying the swarm for the stack's images.
 
     Args:
         on_progress: called with a layer and the number of its bytes that have been sent.
         is_dry_run: `Shipment.pack` sends nothing.
     """
-    level = (await client.cluster.get()).cluster.feature_level
-    return Shipment(
-        client.swarm_images.start_upload(stack, on_progress=on_progress),
-        await client.swarm_images.list(stack),
-        uses_zstd=accepts_zstd(level, await client.nodes.list()),
-        uses_parts=level >= features.FAST_UPLOADS and not is_dry_run,
-    )
+    upload = client.swarm_images.start_upload(stack, on_progress=on_progress)
+    return Shipment(upload, await client.swarm_images.list(stack), is_dry_run=is_dry_run)

@@ -9,20 +9,21 @@ import json
 import random
 import tarfile
 import tracemalloc
-import zlib
 
 import pytest
 
+from swarmpy.archive.compression import GZIP_MAGIC
 from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import Node, NodeDescription, NodeSpec
 from swarmpy.model.node import Platform as NodePlatform
 from swarmpy.model.spec import Placement, ServiceSpec, TaskSpec
+from swarmpy.registry.manifests import digest_of
 from swarmpy.registry.platforms import parse_platform
 from swarmpy.shipping.archives import read_archive
 from swarmpy.shipping.copied_secrets import find_copies
 from swarmpy.shipping.images import PackedImage, assemble, parse_config, reuse_layers
-from swarmpy.shipping.layers import Packing, describe_layer, pack_layer, read_members
+from swarmpy.shipping.layers import Packing, pack_layer, pack_layer_file, read_members
 from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
 from tests.support.images import Entry, ImageBuilder, index, tar_bytes, write_docker_tar, write_layout_tar
 
@@ -52,16 +53,15 @@ def test_the_same_layer_is_packed_to_the_same_file(tmp_path):
 
 
 @pytest.mark.parametrize("size_bytes", [0, 1, 1 << 20, (5 << 20) + 1])
-def test_a_layer_is_packed_to_one_gzip_member_that_never_varies(tmp_path, size_bytes):
+def test_a_layer_is_packed_to_one_file_that_never_varies(tmp_path, size_bytes):
     data = tar_bytes([Entry("file", (bytes(range(251)) * (size_bytes // 251 + 1))[:size_bytes])])
     (compressed,) = {pack_layer(io.BytesIO(data), tmp_path).path.read_bytes() for _ in range(3)}
-    member = zlib.decompressobj(16 + zlib.MAX_WBITS)
-    assert (member.decompress(compressed) == data, member.eof, member.unused_data) == (True, True, b"")
+    assert zstd.decompress(compressed) == data
 
 
 def test_a_layer_has_the_same_digests_before_and_after_compression(tmp_path):
     one = layer(tmp_path, bytes(range(251)) * 10_000)
-    assert describe_layer(one.path) == one
+    assert pack_layer_file(one.path).blob == one.blob
 
 
 def test_only_timestamps_and_history_leave_the_fingerprint_unchanged(tmp_path):
@@ -102,10 +102,10 @@ def test_an_archive_may_lack_the_layers_that_the_swarm_has(tmp_path):
     image = built()
     base, top = image.diff_ids
     write_layout_tar(tmp_path / "whole.tar", {"shop:1": image})
-    omitted = read_archive(tmp_path / "whole.tar", tmp_path, ())[0].layers[base].blob.digest.partition(":")[2]
     with tarfile.open(tmp_path / "whole.tar") as whole, tarfile.open(tmp_path / "a.tar", "w") as partial:
         for member in whole:
-            if not member.name.endswith(omitted):
+            data = whole.extractfile(member).read() if member.isreg() else b""
+            if not data.startswith(GZIP_MAGIC) or digest_of(gzip.decompress(data)) != base:
                 partial.addfile(member, whole.extractfile(member))
     assert list(read_archive(tmp_path / "a.tar", tmp_path, {base})[0].layers) == [top]
     with pytest.raises(SwarmError, match="can omit layers"):
@@ -129,24 +129,21 @@ def test_a_zstd_layer_is_packed_like_its_contents(tmp_path):
 def test_a_layer_is_packed_to_the_same_zstd_file_from_any_source(tmp_path):
     plain = tar_bytes([Entry("a", random.Random(0).randbytes(1 << 20) * 20)])
     sources = (plain, gzip.compress(plain, 0), zstd.compress(plain, 1))
-    layers = [pack_layer(io.BytesIO(source), tmp_path, Packing(uses_zstd=True)) for source in sources]
+    layers = [pack_layer(io.BytesIO(source), tmp_path) for source in sources]
     (blob,) = {layer.blob for layer in layers}
-    gzipped = pack_layer(io.BytesIO(plain), tmp_path).blob
-    assert (blob.diff_id, blob.content_digest) == (gzipped.diff_id, gzipped.content_digest)
     assert blob.media_type.endswith("+zstd") and zstd.decompress(layers[0].path.read_bytes()) == plain
 
 
-@pytest.mark.parametrize("uses_zstd", [False, True])
-def test_a_layer_without_a_content_digest_is_packed_to_the_same_file(tmp_path, uses_zstd):
+def test_a_layer_without_a_content_digest_is_packed_to_the_same_file(tmp_path):
     plain = tar_bytes([Entry(str(number), random.Random(number).randbytes(1000) * 900) for number in range(12)])
-    whole = pack_layer(io.BytesIO(plain), tmp_path, Packing(uses_zstd)).blob
-    blob = pack_layer(io.BytesIO(plain), tmp_path, Packing(uses_zstd, needs_content_digests=False)).blob
+    whole = pack_layer(io.BytesIO(plain), tmp_path).blob
+    blob = pack_layer(io.BytesIO(plain), tmp_path, Packing(needs_content_digests=False)).blob
     assert (blob.digest, blob.diff_id, blob.content_digest) == (whole.digest, whole.diff_id, whole.diff_id)
 
 
 @pytest.mark.parametrize("plain", [b"", tar_bytes([Entry("a", b"abc")])[:515]], ids=["empty", "unpadded"])
 def test_a_layer_that_only_docker_can_read_is_compared_by_its_diff_id(tmp_path, plain):
-    packed = pack_layer(io.BytesIO(plain), tmp_path, Packing(uses_zstd=True))
+    packed = pack_layer(io.BytesIO(plain), tmp_path)
     assert packed.blob.content_digest == packed.blob.diff_id == f"sha256:{hashlib.sha256(plain).hexdigest()}"
     assert zstd.decompress(packed.path.read_bytes()) == plain
 
@@ -177,13 +174,12 @@ def test_the_memory_for_reading_a_layer_does_not_grow_with_its_files():
     assert peak_bytes(2000) < 1.5 * peak_bytes(400)
 
 
-@pytest.mark.parametrize("uses_zstd", [False, True])
-def test_a_secret_is_found_in_a_layer_by_its_name_and_content(tmp_path, uses_zstd):
+def test_a_secret_is_found_in_a_layer_by_its_name_and_content(tmp_path):
     files = {name: tmp_path / name for name in ("pw.txt", "token", "other")}
     for file in files.values():
         file.write_text("hunter2")
     entries = [Entry("app/pw.txt", b"hunter2"), Entry("app/token", b"example"), Entry("app/word", b"hunter2")]
-    packed = pack_layer(io.BytesIO(tar_bytes(entries)), tmp_path, Packing(uses_zstd))
+    packed = pack_layer(io.BytesIO(tar_bytes(entries)), tmp_path)
     assert find_copies(files.values(), [packed.path]) == {files["pw.txt"]: "/app/pw.txt"}
 
 

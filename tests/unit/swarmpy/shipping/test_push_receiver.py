@@ -11,7 +11,7 @@ import aiohttp
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.shipping.layers import Packing, pack_layer, receive_layer
+from swarmpy.shipping.layers import pack_layer, receive_layer
 from swarmpy.shipping.push_receiver import receive_pushes
 from tests.support.images import Entry, digest_of, tar_bytes
 
@@ -50,10 +50,9 @@ async def test_an_upload_logs_nothing(tmp_path, caplog, size_bytes):
     assert caplog.messages == []
 
 
-@pytest.mark.parametrize("packing", [Packing(), Packing(uses_zstd=True)])
-def test_a_whole_layer_needs_no_second_pass(tmp_path, packing):
-    received = receive_layer(io.BytesIO(LAYER), tmp_path / "a", packing)
-    assert received.blob == pack_layer(io.BytesIO(LAYER), tmp_path, packing).blob
+def test_a_whole_layer_needs_no_second_pass(tmp_path):
+    received = receive_layer(io.BytesIO(LAYER), tmp_path / "a")
+    assert received.blob == pack_layer(io.BytesIO(LAYER), tmp_path).blob
 
 
 @pytest.mark.parametrize("data", [LAYER[:-10], b"{}" * 1000, b"{}"], ids=["truncated", "config", "short"])

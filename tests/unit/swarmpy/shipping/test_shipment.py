@@ -5,9 +5,11 @@ import io
 import json
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import ImageBlob, SwarmImage, SwarmImageStatus
+from swarmpy.registry.manifests import OCI_LAYER_GZIP, OCI_LAYER_ZSTD
 from swarmpy.shipping.images import PackedImage, parse_config
 from swarmpy.shipping.layers import PackedLayer, pack_layer
 from swarmpy.shipping.parts import MIN_PART_BYTES, send_parts, split_parts
@@ -83,9 +85,9 @@ async def test_a_failure_to_pack_ends_the_parts():
             raise SwarmError(Code.CORRUPT, "corrupt")
 
 
-async def test_a_lost_image_with_a_gzipped_base_gets_its_digest_back(tmp_path):
-    async def ship(names, stored, *, uses_zstd):
-        shipment = Shipment(FakeUpload(), stored, uses_zstd=uses_zstd, uses_parts=True)
+async def test_an_image_keeps_a_stored_gzipped_layer_and_a_lost_image_gets_its_digest_back(tmp_path):
+    async def ship(names, stored):
+        shipment = Shipment(FakeUpload(), stored)
 
         async def read(packing):
             layers = [pack_layer(io.BytesIO(tar_bytes([Entry(name)])), tmp_path, packing) for name in names]
@@ -97,7 +99,8 @@ async def test_a_lost_image_with_a_gzipped_base_gets_its_digest_back(tmp_path):
         blobs = (*shipment.known.values(), *(layer.blob for layer in image.layers.values()))
         return SwarmImage(shipment.documents(image).digest, blobs=blobs, pushed_at=1.0)
 
-    base = await ship("a", [], uses_zstd=False)
-    image = await ship("ab", [SwarmImageStatus(base, ready_holders=("n",))], uses_zstd=True)
-    assert [layer.media_type.partition("+")[2] for layer in image.layers] == ["gzip", "zstd"]
-    assert await ship("ab", [SwarmImageStatus(image)], uses_zstd=True) == image
+    base = await ship("a", [])
+    assert await ship("a", [SwarmImageStatus(base)]) == base
+    gzipped = replace(base.blobs[0], media_type=OCI_LAYER_GZIP, digest="sha256:" + "1" * 64)
+    image = await ship("ab", [SwarmImageStatus(replace(base, blobs=(gzipped,)), ready_holders=("n",))])
+    assert image.layers[0] == gzipped and image.layers[1].media_type == OCI_LAYER_ZSTD
