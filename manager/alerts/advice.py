@@ -170,7 +170,7 @@ def for_user_port(node: Node) -> IssueAdvice:
 def for_missing_stats(node: Node) -> IssueAdvice:
     return IssueAdvice(
         "the traffic through it or the CPU use of its tasks is unknown, so autoscaled services keep their replicas",
-        f"upgrade {node.name} if it runs an older release; otherwise read `journalctl -u swarmpyd` there",
+        f"read `journalctl -u swarmpyd` on {node.name}",
     )
 
 

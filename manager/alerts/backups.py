@@ -8,7 +8,7 @@ from typing import Any
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, Table
-from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data
 from swarmpy.manager.volumes.users import claimed_mount
 from swarmpy.model.backup import DIRECTORY_ADVICE, BackupStatus, BackupWork
@@ -51,7 +51,7 @@ def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
 
 def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
     """Yield an issue for each database whose data is in a node's directory, which no backup can cover."""
-    for service in view.all(SERVICES) if cluster_spec(view).has_safe_defaults else ():
+    for service in view.all(SERVICES):
         has_binds = any(mount.type is MountType.BIND for mount in service.spec.task.container.mounts)
         if not has_binds or service.spec.mode.kind.is_job or not is_database(service.spec):
             continue

@@ -304,7 +304,7 @@ def _record_unsaved_files(findings: DetectedIssues, view: StoreView, reports: Ma
         if own and (found := for_unsaved_files(view, service, own)):
             details = _IssueDetails(Condition.UNSAVED_FILES, Severity.WARNING, "has data outside its volumes", found)
             _record(findings, "service", service, iter([details]))
-        elif service.has_safe_defaults and not is_complete:
+        elif not is_complete:
             findings.undecided.add(issue_key(Condition.UNSAVED_FILES, service.id))
 
 

@@ -21,8 +21,6 @@ from swarmpy.manager.alerts.undelivered import DeliveryFailure
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
-from swarmpy.model import features
 from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver, ReceiverKind
 from swarmpy.model.issues import ClusterIssue
 from swarmpy.model.stats_report import StatsReport
@@ -132,12 +130,7 @@ class AlertLoop:
 
 
 def _start(tx: Transaction, alert: Alert) -> None:
-    issue = alert.issue
-    if cluster_level(tx) < features.RECEIVER_OPTIONS:
-        issue = msgspec.structs.replace(issue, stack="", services=())
-    if cluster_level(tx) < features.REMEDIES:
-        issue = msgspec.structs.replace(issue, remedies=())
-    tx.create(ALERTS, msgspec.structs.replace(alert, issue=issue, start_revision=tx.revision))
+    tx.create(ALERTS, msgspec.structs.replace(alert, start_revision=tx.revision))
 
 
 def _end(tx: Transaction, alert: Alert, now: float) -> None:

@@ -14,12 +14,12 @@ from swarmpy.manager.api.routes import check_proxy_protocol
 from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.policy.halt import accept_older_state
+from swarmpy.manager.policy.remedies import FINALIZE_UPGRADE
 from swarmpy.manager.policy.update_policy import with_cluster_defaults
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster, require_feature_level
-from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
 from swarmpy.model.required_levels import Spec, required_levels
 from swarmpy.model.states import NodeRole
@@ -89,8 +89,8 @@ class ClusterSettingsApi:
     async def update(self, version: int, spec: ClusterSpec, request_id: str) -> Cluster:
         """Replace the settings. Raises OUT_OF_SEQUENCE if they changed since `version`.
 
-        The data path port, the mesh, the defaults, `firewall` and `large_headers` are preserved if an older client does
-        not send them.
+        The data path port, the mesh, the defaults, `firewall` and `large_headers` are preserved if the client leaves
+        them out.
         """
         problems = validate_cluster_spec(spec)
         if problems:
@@ -124,6 +124,11 @@ class ClusterSettingsApi:
                 edge = msgspec.structs.replace(spec.edge, large_headers=cluster.spec.edge.large_headers)
                 kept = msgspec.structs.replace(kept, edge=edge)
             changed = msgspec.structs.replace(cluster, version=version, spec=kept, updated_at=now_s)
+            if changed.awaits_protections and not cluster.awaits_protections:  # COMPAT(0.10.0)
+                raise precondition(
+                    "until the upgrade is finalized, Docker's defaults would also turn off the rules for data and "
+                    f"health: run {FINALIZE_UPGRADE.quoted} first"
+                )
             if spec.autolock != bool(cluster.unlock_key):
                 changed = replace_unlock_key(changed, fresh_key if spec.autolock else "")
             return tx.update(CLUSTERS, changed).id
@@ -144,7 +149,6 @@ class ClusterSettingsApi:
 
         def change(tx: Transaction) -> None:
             cluster = get_cluster(tx)
-            require_feature_level(cluster, "join tokens with limits", features.JOIN_TOKEN_LIMITS)
             add_join_token(tx, cluster, sha256, role, ttl_s=ttl_s, uses=uses, now=self._clock.now())
 
         await self._store.update(change, request_id=request_id)

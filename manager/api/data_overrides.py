@@ -9,7 +9,6 @@ import msgspec
 from swarmpy.errors import precondition
 from swarmpy.manager.alerts.unsaved_files import reported_by_service, unacknowledged_paths
 from swarmpy.manager.api.resolve import find_service
-from swarmpy.manager.api.service_checks import check_feature_level
 from swarmpy.manager.operations.waits import Operations, start_time
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
@@ -17,7 +16,6 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.groups import group_of_service, is_held_by_other, placement_affinity, required_directories
 from swarmpy.manager.volumes.location import data_left_behind
-from swarmpy.model import features
 from swarmpy.model.first_start import half_initialized_tasks
 from swarmpy.model.service import MemberOverride, Service
 from swarmpy.model.states import TaskState
@@ -36,10 +34,9 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
         slot: the slot to release; 0 for all waiting slots.
 
     Raises:
-        SwarmError: NOT_FOUND; FAILED_PRECONDITION if no such task waits, or a manager is of an earlier release.
+        SwarmError: NOT_FOUND; FAILED_PRECONDITION if no such task waits.
     """
     service = find_service(tx, ref)
-    check_feature_level(tx, "released volume claims", features.VOLUME_AFFINITY)
     tasks = tx.find(TASKS, "service_id", service.id)
     pending = [task for task in tasks if slot in (0, task.slot) and (_is_waiting(tx, task) or _is_rejected(tx, task))]
     released: list[int] = []
@@ -93,7 +90,6 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
     for claim in claims:
         transitions.acknowledge(tx, claim)
     if paths := paths[:MAX_ACKNOWLEDGED]:
-        check_feature_level(tx, "acknowledged files", features.WRITABLE_FILES)
         acknowledged = (*service.acknowledged_files, *paths)[-MAX_ACKNOWLEDGED:]
         tx.update(SERVICES, msgspec.structs.replace(service, acknowledged_files=acknowledged))
     return [*dict.fromkeys(claim.location for claim in claims), *paths, *accepted]

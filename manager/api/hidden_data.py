@@ -17,10 +17,9 @@ from swarmpy.manager.access.admission import may_bind
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.policy.history import earlier_versions
 from swarmpy.manager.store.tables import TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
 from swarmpy.manager.volumes.location import claims_by, newest_first
-from swarmpy.model import features, renames
 from swarmpy.model.engines import is_scratch
 from swarmpy.model.image_volumes import is_image_volume, volume_name
 from swarmpy.model.mounts import is_on_one_node, node_directory
@@ -42,7 +41,7 @@ def hidden_data_problems(
     Args:
         empty_directories: the paths in which no node has files. Any other directory may have been filled by hand.
     """
-    if STACK_LABEL not in spec.labels or not cluster_spec(view).has_safe_defaults:
+    if STACK_LABEL not in spec.labels:
         return []
     replaced = [] if before is None else list(_replaced_data(view, spec, before, empty_directories))
     return replaced or list(_unmounted_data(view, spec, before))
@@ -53,8 +52,7 @@ def _replaced_data(
 ) -> Iterator[Problem]:
     before = service.effective_spec
     for old, new in replaced_mounts(before, spec):
-        is_renamed_volume = old in renames.kept_volumes(before) and new.mount in renames.kept_volumes(spec)
-        if _is_undo(view, service, new) or not (is_renamed_volume or cluster_level(view) >= features.PROJECT_VOLUMES):
+        if _is_undo(view, service, new):
             continue
         what = _describe_if_empty(view, spec, before, old, new.mount, empty_directories)
         if what and (location := _data_location(view, service, old)):

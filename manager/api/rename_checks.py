@@ -1,6 +1,6 @@
 """Checks that refuse a spec if data would be hidden (see `hidden_data.py`) or get a second writer.
 
-The checks apply only if the cluster has safe defaults turned on. They look at one spec at a time, so they also cover
+The checks look at one spec at a time, so they also cover
 `docker stack deploy`. The checks in `swarmpy/stack/renames.py` look at the whole stack file.
 """
 
@@ -13,8 +13,8 @@ from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.hidden_data import hidden_data_problems
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
-from swarmpy.model import features, renames
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model import renames
 from swarmpy.model.access import Role
 from swarmpy.model.engines import database_mounts
 from swarmpy.model.service import Service
@@ -50,16 +50,11 @@ def rename_conflicts(
         empty_directories: see `hidden_data_problems`.
     """
     yield from hidden_data_problems(view, spec, before, empty_directories)
-    if (
-        before is None
-        and STACK_LABEL in spec.labels
-        and spec.task.container.mounts
-        and cluster_spec(view).has_safe_defaults
-    ):
-        yield from (Problem(_PATH, message) for message in _second_writers(view, spec, others))
+    if before is None and STACK_LABEL in spec.labels and spec.task.container.mounts:
+        yield from (Problem(_PATH, message) for message in _second_writers(spec, others))
 
 
-def _second_writers(view: StoreView, spec: ServiceSpec, others: Iterable[Service]) -> Iterator[str]:
+def _second_writers(spec: ServiceSpec, others: Iterable[Service]) -> Iterator[str]:
     caller = current_caller()
     # Compare only with stacks that the caller may deploy. Otherwise the error would let the caller confirm a guess
     # about another stack's environment variables.
@@ -72,7 +67,7 @@ def _second_writers(view: StoreView, spec: ServiceSpec, others: Iterable[Service
                 f"{spec.name} would be a second writer of volume {volume}, beside {other.name}, which has the same "
                 f"image and settings: {fix}; if both are meant to run, tell them apart with an environment variable"
             )
-        elif (volume := _database_volume(other.spec, spec)) and cluster_level(view) >= features.LOCAL_DIRECTORIES:
+        elif volume := _database_volume(other.spec, spec):
             yield (
                 f"{spec.name} would be a second database server on volume {volume}, beside {other.name}, and could "
                 "corrupt its data: give the volume another `name`; if the two run on different nodes, set "

@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from swarmpy.errors import precondition
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model import features
 from swarmpy.model.engines import database_mounts
 from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.mounts import is_single_replica, normalize_source
@@ -22,9 +21,8 @@ def check_database_replicas(view: StoreView, service: Service, spec: ServiceSpec
     A volume for each replica, one replica per node, or an explicit volume affinity shows that the user means it.
     """
     spec, placement = with_image_volumes(spec, service.image_volumes), spec.task.placement
-    is_active = cluster_spec(view).has_safe_defaults and cluster_level(view) >= features.LOCAL_DIRECTORIES
     is_rising = is_single_replica(service.spec) and not is_single_replica(spec) and not spec.mode.kind.is_job
-    if not is_active or not is_rising or placement.max_replicas == 1 or placement.volume_affinity:
+    if not is_rising or placement.max_replicas == 1 or placement.volume_affinity:
         return
     mounts = database_mounts(spec) if is_database(spec) else []
     claims = [claim for claim in claims_by(view, "service", service.name.casefold()) if claim.has_data]

@@ -121,12 +121,10 @@ class AdoptionMonitor:
     async def _give_up(self, node: NodeClient, adoption: Adoption) -> _Write:
         survey = await node.adoptions.survey(SurveyQuery(adoption.id))
         project = survey.projects.get(adoption.project)
-        # A node of release 0.6.0 does not report that it is busy, so assume that it may still be copying.
-        may_be_copying = not survey.has_docker and project is not None and project.is_running
-        if adoption.project in survey.busy or may_be_copying:
+        if adoption.project in survey.busy:
             return _phase(adoption, AttemptPhase.STARTED)
         if not survey.has_docker:
-            raise precondition("Docker is not running there" if project is None else "it runs an older release")
+            raise precondition("Docker is not running there")
         if project is None:
             return _phase(adoption, AttemptPhase.ENDED)
         await self._clock.sleep(INTERVAL_S)

@@ -18,10 +18,9 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import ADOPTION_ATTEMPTS, ADOPTIONS, NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.transitions import give_up_volumes
 from swarmpy.manager.volumes.users import active_transfer, claims_on, volume_users
-from swarmpy.model import features
 from swarmpy.model.adoption import GIVEN_UP_MESSAGE, Adoption, AdoptionAttempt, AttemptPhase
 from swarmpy.model.deploys import DeployResult, StackDeploy
 from swarmpy.model.volume_copy import VolumeCopy
@@ -34,7 +33,7 @@ def attempt_of(view: StoreView, stack: str) -> AdoptionAttempt:
 def set_phase(tx: Transaction, stack: str, phase: AttemptPhase, problem: str = "") -> None:
     before = attempt_of(tx, stack)
     after = replace(before, phase=phase, problem=problem)
-    if after != before and cluster_level(tx) >= features.ADOPTION_ATTEMPTS:
+    if after != before:
         (tx.update if before.version else tx.create)(ADOPTION_ATTEMPTS, after)
 
 

@@ -28,8 +28,6 @@ from swarmpy.manager.deploys.undoing import reason_to_stay
 from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, TASKS
-from swarmpy.manager.store.view import cluster_level, cluster_spec
-from swarmpy.model import features
 from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
 from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
 from swarmpy.model.renames import may_be_second_copy
@@ -126,7 +124,7 @@ def _takes_others_back(state: DeployState, name: str) -> bool:
     if service is None or not any(row.before is not None for row in state.staged.values() if row.name != name):
         return False
     if service.spec.mode.kind.is_job:
-        return service.has_safe_defaults
+        return True
     is_new = state.latest[name].kind is DeployEventKind.CREATED
     return (is_new or _has_taken_route(state, service)) and not reason_to_stay(state, service)
 
@@ -134,7 +132,7 @@ def _takes_others_back(state: DeployState, name: str) -> bool:
 def _has_taken_route(state: DeployState, service: Service) -> bool:
     others = (row.before for row in state.staged.values() if row.name != service.name and row.before is not None)
     held = {route.address for before in others for route in before.routes}
-    return service.has_safe_defaults and any(route.address in held for route in service.spec.routes)
+    return any(route.address in held for route in service.spec.routes)
 
 
 def _failed(state: DeployState, names: Sequence[str], message: str) -> StackDeploy:
@@ -209,7 +207,7 @@ def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy 
             return state.waiting(waiting, awaited, blocks_detach=awaits_hook(dependency))
         # Wait for a dependency that this deploy has restarted. Otherwise a good version might fail to reach its
         # database, exit, and be rolled back.
-        is_protected = service is not None and service.has_safe_defaults and not state.has_waited(RESTART_TIMEOUT_S)
+        is_protected = service is not None and not state.has_waited(RESTART_TIMEOUT_S)
         if is_protected and not awaited and _is_restarted(dependency, event) and not is_ready(state, dependency):
             return state.waiting(waiting)
         if not awaited and _needs_dependencies_up(state, name) and _is_coming_up(state, dependency):
@@ -219,11 +217,11 @@ def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy 
 
 def _needs_dependencies_up(state: DeployState, name: str) -> bool:
     """Return whether a service is a job that others await, or that has no retries to outlast a dependency's start."""
-    spec, view = state.desired(name).spec, state.view
-    if not spec.mode.is_one_off or not cluster_spec(view).has_safe_defaults:
+    spec = state.desired(name).spec
+    if not spec.mode.is_one_off:
         return False
     is_awaited = any(row.desired and name in row.desired.after_healthy for row in state.staged.values())
-    return (is_awaited or runs_once(spec)) and cluster_level(view) >= features.SINGLE_RUNS
+    return is_awaited or runs_once(spec)
 
 
 def _is_coming_up(state: DeployState, service: Service) -> bool:

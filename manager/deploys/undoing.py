@@ -35,7 +35,7 @@ from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import FailureAction, TaskState, enum_name
 from swarmpy.model.task import Task
 from swarmpy.model.template import lasting_template
-from swarmpy.model.update_defaults import has_new_image_for_data, omitted_paths
+from swarmpy.model.update_defaults import has_new_image_for_data
 from swarmpy.stack.plan import STOP_MARGIN_S, takes_data
 
 _RETURNED: Final = (DeployEventKind.ROLLED_BACK, DeployEventKind.RECREATED)
@@ -91,7 +91,7 @@ def reason_to_stay(state: DeployState, service: Service) -> str:
     spec, before = service.spec, _replaced_spec(state, service)
     if before is not None and (reason := rerun_reason(state.view, service, before)):
         return reason
-    if not service.has_safe_defaults or "update.failure_action" not in omitted_paths(spec):
+    if not service.has_safe_failure_action:
         action = spec.update.failure_action
         return "" if action is FailureAction.ROLLBACK else f"its failure action is {enum_name(action)}"
     if before is None or not has_new_image_for_data(before, spec) or not _has_started(state, service):

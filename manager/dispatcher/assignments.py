@@ -27,11 +27,11 @@ from swarmpy.manager.policy.probation import with_probation
 from swarmpy.manager.policy.served_ports import served_by_task
 from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.manager.store.commit import Commit
+from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.image_volumes import gets_image_volumes
-from swarmpy.model import features
 from swarmpy.model.check_context import CheckContext
 from swarmpy.model.endpoints import PortHistory
 from swarmpy.model.health_policy import HealthPolicy
@@ -251,16 +251,17 @@ class AssignmentTracker:
         # A hook's task runs at the same time as its replica, so it must not get the replica's hostname.
         if task.hostname and version is not None and not is_hook_job(version.name):
             assigned.hostname = task.hostname
-        if version is not None and version.task.runtime is Runtime.CONTAINER:
-            assigned.keeps_files = (cluster := find_cluster(view)) is not None and cluster.spec.has_safe_defaults
+        is_protected = not awaits_protections(view)  # COMPAT(0.10.0)
+        if is_protected and version is not None and version.task.runtime is Runtime.CONTAINER:
+            assigned.keeps_files = True
             # Set this even for a task without mounts, since the volumes that its image declares may not be known yet.
             assigned.first_start_s = _first_start_s(view, task)
         service = view.get(SERVICES, task.service_id)
         if service is not None and (restart := local_restart_policy(service, task)) is not None:
             assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, _shared_proto(restart)))
-        if service is not None and task.occupies_node and (health := health_policy(view, service, task)) is not None:
+        if is_protected and service and task.occupies_node and (health := health_policy(view, service, task)):
             assigned.health.CopyFrom(cast(pb.HealthPolicy, _shared_proto(health)))
-        if service is not None and task.is_wanted and cluster_level(view) >= features.HEALTH_POLICIES:
+        if service is not None and task.is_wanted:
             assigned.check_context.CopyFrom(cast(pb.CheckContext, _shared_proto(check_context(service, task))))
         if version is not None and version.ports:
             slot_tasks = view.find(TASKS, "slot", task.slot_key)
@@ -268,6 +269,8 @@ class AssignmentTracker:
             history = port_history(task, slot_tasks, aliases)
             if service is not None:
                 history = with_probation(view, service, task, history)
+                if awaits_protections(view, service.spec):  # COMPAT(0.10.0)
+                    history = replace(history, smoke_test=None)
             assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
     def _all_templates(self, view: StoreView, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:
@@ -328,9 +331,7 @@ def _for_worker(view: StoreView, version: ServiceVersion) -> ServiceVersion:
 def _first_start_s(view: StoreView, task: Task) -> float:
     """Return the time limit for a task's first start on empty volumes, or 0 if no separate limit applies."""
     service = view.get(SERVICES, task.service_id)
-    if service is None or not service.has_safe_defaults or service.spec.mode.kind.is_job:
-        return 0.0
-    return progress_deadline_s(service) if cluster_level(view) >= features.OBSERVED_STARTS else 0.0
+    return 0.0 if service is None or service.spec.mode.kind.is_job else progress_deadline_s(service)
 
 
 def _version_without_template(task: Task) -> types_pb2.ServiceVersion:

@@ -12,7 +12,7 @@ from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPrepa
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
-from swarmpy.manager.policy.history import archive_version, inherited_source, version_origin
+from swarmpy.manager.policy.history import archive_version, inherited_source
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.restored_policy import automatic_rollback_spec
 from swarmpy.manager.policy.task_template import find_rollback_version
@@ -20,15 +20,13 @@ from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
-from swarmpy.model import features
 from swarmpy.model.failures import MAX_FAILURE_TIMES
 from swarmpy.model.history import MAX_VERSIONS
 from swarmpy.model.image_volumes import add_image_volumes
 from swarmpy.model.job import Run
 from swarmpy.model.restart import exited_on_its_own
 from swarmpy.model.rollout_status import RolloutStatus
-from swarmpy.model.service import Service, UpdateStatus, version_id
+from swarmpy.model.service import Service, UpdateStatus, VersionOrigin, version_id
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import HealthAction, RunState, TaskState, UpdateState
 from swarmpy.model.task import Task
@@ -181,7 +179,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         previous_spec=None,
         baseline=None,
         spec_version=number,
-        origin=version_origin(tx, restored_from=previous.number, source=source),
+        origin=VersionOrigin(restored_from=previous.number, source=source),
         spec_revision=tx.revision,
         updated_at=at,
         update_status=with_note(status, "; ".join(notes)),
@@ -270,8 +268,7 @@ class _TaskCreator:
 
 
 def _with_verdict(tx: Transaction, service: Service, verdict: VersionVerdict) -> Service:
-    is_taken_back = service.spec_version == 1 and service.was_proven and not verdict.is_proven
-    if is_taken_back and cluster_level(tx) >= features.HEALTH_POLICIES:
+    if service.spec_version == 1 and service.was_proven and not verdict.is_proven:
         service = msgspec.structs.replace(service, had_good_verdict=True)
     return msgspec.structs.replace(service, verdict=verdict)
 
@@ -285,7 +282,7 @@ def _with_history(tx: Transaction, task: Task) -> Task:
         and other.desired_state is not TaskState.REMOVE
     )
     last = max(earlier, key=lambda other: other.created_at, default=None)
-    if last is None or cluster_level(tx) < features.TASK_FAILURES:
+    if last is None:
         return task
     hangs = [task.created_at] * last.awaits_healthy_successor  # a replica that keeps hanging counts as crashing
     restarts = last.total_restarts + exited_on_its_own(last) + len(hangs)

@@ -124,7 +124,7 @@ def needs_findings(context: ServiceContext, *, is_suspect: bool) -> bool:
     service = context.service
     # By default a job is retried without limit, so its run never fails. Only the slots show that it is failing.
     if service.spec.mode.kind.is_job:
-        is_unlimited = service.has_safe_defaults and not service.spec.task.restart.max_attempts
+        is_unlimited = not service.spec.task.restart.max_attempts
         return is_unlimited and (run := _judged_run(service)) is not None and run.is_active
     if _is_updating(service):
         return False
@@ -171,7 +171,7 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
 
 
 def unstored_verdict(context: ServiceContext) -> VersionVerdict:
-    """Compute a service's verdict on demand, for a swarm whose feature level is too low to store it."""
+    """Compute a service's verdict on demand, for a service that the orchestrator has yet to judge."""
     tasks = sorted(context.tasks(), key=lambda task: (task.slot_id, creation_order(task)))
     slots = {slot_id: list(group) for slot_id, group in groupby(tasks, key=lambda task: task.slot_id)}
     findings = judge_slots(context, slots) if needs_findings(context, is_suspect=False) else ()
@@ -437,7 +437,7 @@ def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:
 
 def _no_node_has_image(context: ServiceContext, tasks: Iterable[Task], last: Task) -> bool:
     """Return whether every node that may run a slot has failed to find its image. Any other might have a local copy."""
-    if last.status_reason != Reason.IMAGE_NOT_FOUND or not context.service.has_safe_defaults:
+    if last.status_reason != Reason.IMAGE_NOT_FOUND:
         return False
     rejected = (task for task in tasks if task.status_reason == Reason.IMAGE_NOT_FOUND)
     tried = {task.node_id for task in rejected if task.spec_version == last.spec_version}
@@ -450,13 +450,12 @@ def _lacks_listener(context: ServiceContext, task: Task) -> bool:
     is_elsewhere = task.status_reason == Reason.LISTENS_ELSEWHERE
     if not task.closed_ports or service.allows_regressions:
         return False
-    routed = {TargetPort(route.port) for route in spec.routes} if service.has_safe_defaults else set()
+    routed = {TargetPort(route.port) for route in spec.routes}
     needed = routed or {port.target_port for port in task.host_ports}
     is_closed = task.serves_no_port or (is_elsewhere and needed <= {*task.closed_ports})
     if not is_closed or not (spec.routes or any(port.publish for port in spec.endpoint.ports)):
         return False
-    is_mistake = service.has_safe_defaults and (is_elsewhere or bool(spec.routes))
-    return is_mistake or not _has_unused_ports(context, task)
+    return is_elsewhere or bool(spec.routes) or not _has_unused_ports(context, task)
 
 
 def _has_unused_ports(context: ServiceContext, task: Task) -> bool:
@@ -478,7 +477,7 @@ def judge_symptom(context: ServiceContext, task: Task) -> Finding:
     deadline, every task gets that.
     """
     service, proof = context.service, context.proof
-    if not proof.looks_broken(task) or service.spec.release.deadline_s or not service.has_safe_defaults:
+    if not proof.looks_broken(task) or service.spec.release.deadline_s:
         return _PENDING
     is_elsewhere = proof.listens_elsewhere(task)
     reason = Reason.LISTENS_ELSEWHERE if is_elsewhere else Reason.SMOKE_TEST_FAILED
@@ -550,7 +549,7 @@ def failure_hint(context: ServiceContext, failed: Task, tasks: Iterable[Task]) -
     if has_other_cause or failed.state is TaskState.REJECTED or context.proof.loopback_problem(failed):
         return ""
     overlaps = any(task.is_endpoint and task.spec_version != failed.spec_version for task in tasks)
-    if not (overlaps and service.has_safe_defaults) or service.desired_replicas != 1 or is_rollback(service):
+    if not overlaps or service.desired_replicas != 1 or is_rollback(service):
         return ""
     setting = "`deploy.update_config.order: stop-first`" if service.stack else "`--update-order stop-first`"
     return f"if it cannot run beside its predecessor, set {setting}"

@@ -31,10 +31,8 @@ from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, STACK_DEPLOYS, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.yielding import Throttle, no_throttle
-from swarmpy.model import features
 from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.members import has_members
 from swarmpy.model.service import MemberWait, Service
@@ -193,16 +191,13 @@ class Orchestrator:
 
     async def _judge(self, service: Service, step: ServiceReconcileStep) -> VersionVerdict | None:
         """Return the verdict on the service's current version if it has changed, and schedule the next evaluation."""
-        view, queue, now = self._store.view(), self._queue, self._clock.now()
+        queue, now = self._queue, self._clock.now()
         is_suspect = service.id in queue.suspects
         queue.suspects.discard(service.id)
         queue.judging.discard(service.id)
-        level = cluster_level(view)
-        if level < (features.ALL_VERDICTS if service.spec.mode.kind.is_job else features.VERDICTS):
-            return None
         status, rollout_status = step.status or service.update_status, step.rollout_status or service.release
         if step.failure:
-            return _storable(failed_update(service, status, step.failure, now, step.cause), level)
+            return failed_update(service, status, step.failure, now, step.cause)
         # A user's abort leaves the verdict unchanged.
         if status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service):
             return None
@@ -223,7 +218,6 @@ class Orchestrator:
         queue.timers.set((service.id, VERDICT), due_at)
         if verdict is not None and verdict.state is VerdictState.PENDING:
             verdict = msgspec.structs.replace(verdict, symptoms=context.symptoms.oldest())
-        verdict = verdict and _storable(verdict, level)
         return None if verdict == service.verdict else verdict
 
     def _schedule_judgment(self, context: ServiceContext) -> float:
@@ -255,13 +249,9 @@ class Orchestrator:
     def _member_guard(self, context: ServiceContext) -> MemberGuard | None:
         """Return the `MemberGuard`, which keeps a replica with its own volume running while another one is missing.
 
-        Return None for a service without such replicas, and while some manager is too old to let the user skip the
-        wait.
+        Return None for a service without such replicas.
         """
-        service, view = context.service, self._store.view()
-        if not has_members(service.spec) or cluster_level(view) < features.MEMBER_WAITS:
-            return None
-        return MemberGuard(context, self._store.view)
+        return MemberGuard(context, self._store.view) if has_members(context.service.spec) else None
 
     async def _record_member_wait(self, service: Service, members: MemberGuard | None, wake_at: float | None) -> None:
         """Store which missing replicas the service waits for. `wake_at` is the time of its update's next check."""
@@ -368,10 +358,6 @@ def _may_untie_task(change: RowChange[VolumeClaim]) -> bool:
     before, after = change.before, change.after
     is_untied = after is not None and (after.is_released or after.is_superseded)
     return is_untied or (before is not None and before.is_left_behind)
-
-
-def _storable(verdict: VersionVerdict, level: int) -> VersionVerdict:
-    return verdict if level >= features.ALL_VERDICTS else msgspec.structs.replace(verdict, symptoms=(), cause="")
 
 
 def _set_member_wait(service_id: str, wait: MemberWait | None, tx: Transaction) -> None:

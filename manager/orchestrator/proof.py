@@ -99,13 +99,8 @@ class VersionProof:
 
     @cached_property
     def is_lenient(self) -> bool:
-        """Whether a new task may exit once without failing the update.
-
-        That holds if the service uses swarmpy's safe defaults rather than Docker's, and sets no monitor period.
-        """
-        spec = self._service.spec
-        is_default = self._service.has_safe_defaults and spec.omitted is not None
-        return self._is_needed and is_default and spec.update.monitor_s == _DEFAULT_MONITOR_S
+        """Whether a new task may exit once without failing the update. It may unless a monitor period is set."""
+        return self._is_needed and self._service.spec.update.monitor_s == _DEFAULT_MONITOR_S
 
     @cached_property
     def _monitor_s(self) -> float:

@@ -21,8 +21,7 @@ from msgspec.structs import replace
 from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.absence import node_absence
 from swarmpy.model.restart import is_excused_loss
 from swarmpy.model.service import Service
@@ -35,8 +34,6 @@ def is_caused_by_reboot(
     view: StoreView, service: Service, task: Task, now: float, is_silent: Callable[[str], bool]
 ) -> bool:
     """Return whether a task's exit uses up no restart attempt. `is_silent` says if a node's heartbeat is overdue."""
-    if not service.has_safe_defaults or cluster_level(view) < features.HEALTH_POLICIES:
-        return False
     if is_excused_loss(task):
         return True
     if task.state is not TaskState.FAILED or not service.stack or not service.spec.restart.max_attempts:

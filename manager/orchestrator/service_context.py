@@ -18,11 +18,11 @@ from swarmpy.manager.policy.deploy_runs import have_retries_ended
 from swarmpy.manager.policy.served_ports import previously_served_ports, served_by_task
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy, prefers_start_first, trusted_at
+from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
-from swarmpy.model import features
 from swarmpy.model.absence import UNAFFECTED, FateDecision, SlotData, TaskFate, rule_on_task
 from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.endpoints import TargetPort
@@ -207,6 +207,8 @@ class ServiceContext:
 
     def plan_restart(self, task: Task) -> RestartDecision | None:
         """Return the restart of a task that has exited on its own; None if the restart policy gives it none."""
+        if awaits_protections(self._view()):  # COMPAT(0.10.0)
+            return plan_restart(task, restart_policy(self.service, task), self.now)
         if self.have_retries_ended:
             return None
         policy = RestartPolicy() if self._may_start_elsewhere(task) else restart_policy(self.service, task)
@@ -216,22 +218,24 @@ class ServiceContext:
     @cached_property
     def have_retries_ended(self) -> bool:
         """Whether the service is a job that gets no more retries, because its deploy has failed."""
-        return self.is_job and have_retries_ended(self._view(), self.service)
+        if not self.is_job or awaits_protections(self._view()):  # COMPAT(0.10.0)
+            return False
+        return have_retries_ended(self._view(), self.service)
 
     def _may_start_elsewhere(self, task: Task) -> bool:
         """Return whether a node has rejected the task of a job that runs once, and other nodes have yet to try it."""
         service = self.service
         if task.state is not TaskState.REJECTED or task.pinned_to or not runs_once(service.spec):
             return False
-        is_enabled = service.has_safe_defaults and cluster_level(self._view()) >= features.SINGLE_RUNS
-        return is_enabled and not is_hook_job(service.name) and task.restarts + 1 < len(self.eligible_node_ids)
+        return not is_hook_job(service.name) and task.restarts + 1 < len(self.eligible_node_ids)
 
     def gets_second_try(self, task: Task) -> bool:
         """Return whether a task is its slot's first of the current version, and another node could try after it."""
         if task.spec_version != self.service.spec_version or not gets_second_tries(self.service):
             return False
-        is_first = cluster_level(self._view()) >= features.SECOND_TRIES and not self.proof.failed_starts(task)
-        return is_first and any(node_id != task.node_id for node_id in self.eligible_node_ids)
+        if awaits_protections(self._view(), self.service.spec):  # COMPAT(0.10.0)
+            return False
+        return not self.proof.failed_starts(task) and any(node_id != task.node_id for node_id in self.eligible_node_ids)
 
     @cached_property
     def eligible_node_ids(self) -> frozenset[str]:
@@ -273,8 +277,7 @@ class ServiceContext:
         node = self.node(task.node_id)
         if node is None or node.is_down or not node.description.program_faults:
             return []
-        is_enabled = cluster_level(self._view()) >= features.FAULT_EVICTIONS
-        return evicting_faults(node.description.program_faults, self.service.spec.task) if is_enabled else []
+        return evicting_faults(node.description.program_faults, self.service.spec.task)
 
     @cached_property
     def _has_working_node(self) -> bool:
@@ -532,6 +535,8 @@ class ServiceContext:
         return overlap.is_exclusive(self.service, self._version(task.spec_version))
 
     def must_not_overlap(self, task: Task) -> bool:
+        if awaits_protections(self._view(), self.service.spec):  # COMPAT(0.10.0)
+            return self.is_exclusive(task)
         return overlap.must_not_overlap(self.service, self._version(task.spec_version), task)
 
     def is_on_available_node(self, task: Task) -> bool:

@@ -115,7 +115,8 @@ def _plan_rolling(context: ServiceContext, rollout: RollingUpdateSlots) -> Updat
     plan = plan_update(service, rollout, context.now)
     fails = plan.status is not None and plan.status.state is UpdateState.ROLLBACK_STARTED and not is_rollback(service)
     if fails and service.spec.update.failure_action is FailureAction.PAUSE and context.proof.has_old_version_failed():
-        return plan_update(replace(service, has_safe_defaults=False), rollout, context.now)
+        as_written = replace(service, spec=replace(service.spec, omitted=None))
+        return plan_update(as_written, rollout, context.now)
     return plan
 
 

@@ -13,8 +13,7 @@ from typing import Final
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploy_run import DeployEventKind, DeployPhase
 from swarmpy.model.deploys import DeployResult, StackDeploy
 from swarmpy.model.service import Service
@@ -24,7 +23,7 @@ _STARTS: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED, DeployEventK
 
 def have_retries_ended(view: StoreView, service: Service) -> bool:
     """Return whether a deploy has started a job's active run, and the last deploy that waited for it has failed."""
-    if not (service.spec.mode.is_one_off and service.has_safe_defaults and service.runs and service.runs[-1].is_active):
+    if not (service.spec.mode.is_one_off and service.runs and service.runs[-1].is_active):
         return False
     deploys = [
         deploy
@@ -32,7 +31,7 @@ def have_retries_ended(view: StoreView, service: Service) -> bool:
         if any((entry.name, entry.spec_revision) == (service.name, service.spec_revision) for entry in deploy.services)
     ]
     is_started = any(_has_started(deploy, service.name) for deploy in deploys)
-    return is_started and _has_failed(deploys[0]) and cluster_level(view) >= features.SINGLE_RUNS
+    return is_started and _has_failed(deploys[0])
 
 
 def jobs_of_failed_deploys(view: StoreView, commit: Commit) -> Iterator[Service]:

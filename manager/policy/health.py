@@ -12,9 +12,8 @@ from typing import Final
 from swarmpy.manager.policy.overlap import must_not_overlap
 from swarmpy.manager.policy.update_policy import is_trying_new_version, progress_deadline_s
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.engines import server_engine
 from swarmpy.model.health_policy import HealthPolicy
 from swarmpy.model.members import has_members
@@ -32,10 +31,10 @@ _CLEAN_EXIT_CODES: Final = (0, 128 + signal.SIGTERM)  # a Java server exits with
 def health_policy(view: StoreView, service: Service, task: Task) -> HealthPolicy | None:
     """Return a task's health policy; None if it has no health check, or if a failed check kills it as in Docker."""
     spec = service.spec
-    if not service.has_safe_defaults or spec.kill_unhealthy or spec.mode.kind.is_job:
+    if spec.kill_unhealthy or spec.mode.kind.is_job:
         return None
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
-    if version is None or not _may_have_check(version.task) or cluster_level(view) < features.HEALTH_POLICIES:
+    if version is None or not _may_have_check(version.task):
         return None
     has_data, is_single = bool(writable_mounts(version.task)), is_single_replica(spec)
     is_database = has_data and server_engine(spec) is not None
@@ -79,14 +78,10 @@ def tasks_with_new_health_policy(view: StoreView, commit: Commit) -> Iterator[Ta
             service = view.get(SERVICES, after.service_id)
             if service and health_policy(view, service, before) != health_policy(view, service, after):
                 yield after
-    for cluster_change in commit.changes_to(CLUSTERS):
-        old, new = cluster_change.before, cluster_change.after
-        if old and new and old.feature_level < features.HEALTH_POLICIES <= new.feature_level:
-            yield from (task for task in view.all(TASKS) if task.is_wanted)
 
 
 def _service_inputs(service: Service) -> object:
-    return service.spec, service.has_safe_defaults, service.update_status.state, is_being_judged(service)
+    return service.spec, service.update_policy, service.update_status.state, is_being_judged(service)
 
 
 def _may_have_check(template: TaskSpec) -> bool:

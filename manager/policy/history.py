@@ -97,7 +97,7 @@ def archive_version(tx: Transaction, service: Service, rollback_reason: str | No
     Args:
         rollback_reason: why the managers are rolling the version back, if they are.
     """
-    if not keeps_history(tx) or spec_size_bytes(service.spec) > MAX_KEPT_SPEC_BYTES:
+    if spec_size_bytes(service.spec) > MAX_KEPT_SPEC_BYTES:
         return
     entry = current_entry(tx, service)
     if rollback_reason is not None:
@@ -165,14 +165,8 @@ def _rewrite_history(tx: Transaction, service_id: str, change: Callable[[Service
 def version_origin(
     view: StoreView, user: str = "", restored_from: int = 0, source: SourceRevision | None = None
 ) -> VersionOrigin | None:
-    """Return the origin (user, restored version and Git commit) to store with a new version.
-
-    Whatever some manager is too old to store is left out.
-    """
-    if not keeps_history(view):
-        return None
-    keeps_source = cluster_level(view) >= features.SOURCE_REVISIONS
-    return VersionOrigin(user=user, restored_from=restored_from, source=source if keeps_source else None)
+    """Return the origin (user, restored version and Git commit) to store with a new version."""
+    return VersionOrigin(user=user, restored_from=restored_from, source=source)
 
 
 def inherited_source(view: StoreView, service: Service, spec: ServiceSpec, restored_from: int) -> SourceRevision | None:

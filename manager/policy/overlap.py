@@ -25,14 +25,15 @@ def is_exclusive(service: Service, version: ServiceVersion | None) -> bool:
 def must_not_overlap(service: Service, version: ServiceVersion | None, task: Task) -> bool:
     """Return whether a task that leaves its node must stop before its replacement starts.
 
-    Besides the cases of `is_exclusive`, two more apply if the service uses swarmpy's safe defaults rather than
-    Docker's. Either the user has chosen stop-first, or the service may be a cron-like scheduler: a single replica that
-    has no ports and has never listened.
+    Besides the cases of `is_exclusive`, two more apply. Either the user has chosen stop-first, or the service may be a
+    cron-like scheduler: a single replica that has no ports and has never listened.
     """
     spec = service.spec
     if is_exclusive(service, version):
         return True
-    if not service.has_safe_defaults or spec.omitted is None or spec.update.order is not UpdateOrder.STOP_FIRST:
+    if spec.update.order is not UpdateOrder.STOP_FIRST:
         return False
     has_clients = bool(spec.routes or spec.endpoint.ports) or task.has_listened
-    return not spec.omitted.update_order or (is_single_replica(spec) and not has_clients)
+    # Without `omitted`, stop-first may be only the field's default value.
+    is_chosen = spec.omitted is not None and not spec.omitted.update_order
+    return is_chosen or (is_single_replica(spec) and not has_clients)

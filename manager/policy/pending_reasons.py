@@ -6,9 +6,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from swarmpy import legacy_messages
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -27,30 +25,27 @@ class PendingReason(NamedTuple):
         return self.message
 
 
-RESOURCES: Final = PendingReason(legacy_messages.INSUFFICIENT_RESOURCES, (Reason.INSUFFICIENT_RESOURCES,))
-HOST_PORT: Final = PendingReason(legacy_messages.HOST_PORT_IN_USE, (Reason.HOST_PORT_IN_USE,))
-MAX_REPLICAS: Final = PendingReason(legacy_messages.MAX_REPLICAS, (Reason.MAX_REPLICAS,))
+RESOURCES: Final = PendingReason("insufficient resources", (Reason.INSUFFICIENT_RESOURCES,))
+HOST_PORT: Final = PendingReason("host-mode port already in use", (Reason.HOST_PORT_IN_USE,))
+MAX_REPLICAS: Final = PendingReason("max replicas per node reached", (Reason.MAX_REPLICAS,))
 
 _CAPACITY: Final = (Reason.INSUFFICIENT_RESOURCES, Reason.HOST_PORT_IN_USE, Reason.MAX_REPLICAS, Reason.ANTI_AFFINITY)
 
 
 def anti_affinity(service: str) -> PendingReason:
     """Return the reason for a node that is ruled out because it has a task of `service`."""
-    return PendingReason(f"{legacy_messages.ANTI_AFFINITY} {service}", (Reason.ANTI_AFFINITY,))
+    return PendingReason(f"a task of {service}", (Reason.ANTI_AFFINITY,))
 
 
 def with_pending_reason(view: StoreView, task: Task, reason: PendingReason) -> Task:
-    """Return the task with this pending reason. The causes are omitted until all managers can store them."""
-    can_store = cluster_level(view) >= features.REASONS
-    causes = tuple(cause.value for cause in reason.causes) if can_store else ()
+    """Return the task with this pending reason."""
+    causes = tuple(cause.value for cause in reason.causes)
     return msgspec.structs.replace(task, pending_reason=reason.message, pending_causes=causes)
 
 
 def has_same_causes(task: Task, reason: PendingReason) -> bool:
     """Return whether the task's stored pending reason has the same causes as `reason`."""
-    if task.pending_causes or not task.pending_reason:
-        return task.pending_causes == reason.causes
-    return legacy_messages.pending_causes(task.pending_reason) == legacy_messages.pending_causes(reason.message)
+    return task.pending_causes == reason.causes
 
 
 def is_blocked_by_predecessor(task: Task, *, was_offered: bool) -> bool:
@@ -61,5 +56,5 @@ def is_blocked_by_predecessor(task: Task, *, was_offered: bool) -> bool:
             (`scheduler.placement.place_on_predecessor_nodes`), so stopping it can only help with addresses, which the
             scheduler does not track.
     """
-    causes = task.pending_causes or legacy_messages.pending_causes(task.pending_reason)
+    causes = task.pending_causes
     return Reason.NO_FREE_ADDRESS in causes or (not was_offered and any(cause in _CAPACITY for cause in causes))

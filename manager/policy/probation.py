@@ -19,8 +19,7 @@ from swarmpy.manager.policy.served_ports import required_ports
 from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.endpoints import (
     WILDCARD_ADDRESS,
     PortHistory,
@@ -88,8 +87,7 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
     """Return the smoke test that compares a new task with `reference`; None if the user has set other update checks."""
     spec = service.effective_spec
     is_judged_by_traffic = service.spec_version > 1 and spec.release.has_limits
-    is_default = service.has_safe_defaults and spec.omitted is not None and not spec.mode.kind.is_job
-    test = first_request(spec) if is_default and not is_judged_by_traffic else None
+    test = None if spec.mode.kind.is_job or is_judged_by_traffic else first_request(spec)
     if test is None:
         return None
     newest_first = sorted(tasks, key=lambda task: task.created_at, reverse=True)
@@ -101,7 +99,7 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
     )
     previous_status = next(filter(None, statuses), service.baseline.http_status if service.baseline else 0)
     test = replace(test, previous_status=previous_status, only_warns=_only_warns(service))
-    if service.spec_version > 1 and cluster_level(view) >= features.SMOKE_TEST_REDIRECTS:
+    if service.spec_version > 1:
         test = replace(test, redirects=_redirect_scope(view, service, tasks, test))
     if reference is None:
         return test

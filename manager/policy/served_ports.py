@@ -23,12 +23,9 @@ def served_by_task(task: Task, aliases: PortAliases) -> list[TargetPort]:
 def required_ports(service: Service, ports: Iterable[TargetPort]) -> list[TargetPort]:
     """Return which of the previous version's `ports` a new task must still listen on.
 
-    With Docker's defaults, all are required. With swarmpy's safe defaults, a version may drop a port that is neither
-    routed nor published, such as a metrics port.
+    A version may drop a port that is neither routed nor published, such as a metrics port.
     """
     spec = service.spec
-    if not service.has_safe_defaults or spec.omitted is None:
-        return list(ports)
     required = {TargetPort(port.target, port.transport) for port in spec.endpoint.ports if port.publish}
     required.update(TargetPort(route.port) for route in spec.routes)
     return [port for port in ports if port in required]

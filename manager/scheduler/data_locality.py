@@ -12,7 +12,7 @@ from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskFootprint
 from swarmpy.manager.scheduler.placement import PlacementResult
 from swarmpy.manager.store.tables import BACKUPS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import is_held_by_other
 from swarmpy.manager.volumes.location import claims_by
@@ -79,11 +79,10 @@ def nodes_with_unclaimed_data(
 ) -> set[str]:
     """Return the nodes that have a volume which a single-replica service mounts, but which no replica has used yet.
 
-    A user may have created and filled such a volume. Only the nodes with the most such volumes are returned. The result
-    is empty if the cluster uses Docker's defaults rather than swarmpy's safe defaults.
+    A user may have created and filled such a volume. Only the nodes with the most such volumes are returned.
     """
     service = view.get(SERVICES, version.service_id)
-    if service is None or not cluster_spec(view).has_safe_defaults or not is_single_replica(service.spec):
+    if service is None or not is_single_replica(service.spec):
         return set()
     unclaimed = (name for name in shareable_mounts(version.task) if not claims_by(view, "volume", name))
     counts = Counter(node_id for name in unclaimed for node_id in nodes_with_volume(name))

@@ -40,6 +40,7 @@ from swarmpy.manager.scheduler.placement import (
 from swarmpy.manager.scheduler.transfers import held_tasks, place_after_transfers
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.limits import MAX_CHANGES
+from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import (
     CLUSTERS,
@@ -52,14 +53,12 @@ from swarmpy.manager.store.tables import (
     VOLUME_TRANSFERS,
 )
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, can_store_claims, has_affinity
+from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
 from swarmpy.manager.volumes.hostnames import choose_hostname
 from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle
-from swarmpy.model import features
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.node import Node
 from swarmpy.model.restart import exited_on_its_own
@@ -319,7 +318,7 @@ class Scheduler:
         affinities = {task.id: affinity_of(view, task) for task in tasks} if has_affinity(requirements.version) else {}
         usable = {key: within_start_nodes(view, requirements.version, found) for key, found in affinities.items()}
         placement = self._place_unless_held(requirements, tasks, usable, None)
-        chosen = placement.nodes.items() if affinities and can_store_claims(view) else ()
+        chosen = placement.nodes.items() if affinities else ()
         return placement, {task_id: affinities[task_id].warning(node_id) for task_id, node_id in chosen}
 
     def _place_unless_held(
@@ -363,6 +362,8 @@ class Scheduler:
             return PlacementResult({}, {reason: [task.id for task in tasks]})
         view, together = self._store.view(), PlacementResult({})
         preferred = nodes_with_unclaimed_data(view, requirements.version, self._nodes_with_volume)
+        if awaits_protections(view):  # COMPAT(0.10.0)
+            preferred.clear()
         preferred = preferred or set(start_nodes(view, requirements.version))
         if sharers is None and not any(affinity.claims for affinity in affinities.values()):
             if (placement := self._place_on(preferred, requirements, tasks)).nodes:
@@ -488,7 +489,9 @@ class Scheduler:
         service = view.get(SERVICES, version.service_id)
         if not node_ids or service is None or service.spec_version != version.number or not gets_second_tries(service):
             return frozenset()
-        if cluster_level(view) < features.SECOND_TRIES or ((verdict := service.current_verdict) and verdict.is_proven):
+        if (verdict := service.current_verdict) and verdict.is_proven:
+            return frozenset()
+        if awaits_protections(view, service.spec):  # COMPAT(0.10.0)
             return frozenset()
         tasks = (task for node_id in node_ids for task in view.find(TASKS, "node_id", node_id))
         return frozenset(find_failing_nodes(service, tasks))
@@ -597,7 +600,7 @@ def _assign_tasks(
                 pending_reason="",
                 pending_causes=(),
                 volume_warning=warnings.get(task_id, ""),
-                hostname=choose_hostname(tx, task, node),
+                hostname="" if awaits_protections(tx) else choose_hostname(tx, task, node),  # COMPAT(0.10.0)
             )
             tx.update(TASKS, assigned)
         return skipped

@@ -13,8 +13,8 @@ whether it may go anywhere else, and what the user is told if it does. Take `db.
     node1 returns      node2, node1           stays on node2, which has the latest writes
     node2 fails        node2, node1           waits for node2
 
-With swarmpy's safe defaults (as opposed to Docker's), a single replica has `require` unless it sets something else.
-For a bind mount, that takes its node's report that the path is a local directory. Any other path is only preferred.
+A single replica has `require` unless it sets something else. For a bind mount, that takes its node's report that the
+path is a local directory. Any other path is only preferred.
 
 The last row is the exception to `prefer`. Going back to node1 would look like a recovery, but would hide every write
 since the first failure, and each further outage would switch copies again. With `require`, the task already waits in
@@ -29,10 +29,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import has_one_slot, locate, mounts_by_source, newest_first
-from swarmpy.model import features
 from swarmpy.model.desired_slots import is_shutting_down
 from swarmpy.model.hook import is_hook_job, owner_name
 from swarmpy.model.mounts import is_kept_by_default, is_per_slot, local_mounts, normalize_source, requires_its_node
@@ -95,10 +95,6 @@ class VolumeNodeAffinity:
         return "" if claim is None else f"earlier data is on node {claim.node_name} ({claim.label})"
 
 
-def can_store_claims(view: StoreView) -> bool:
-    return cluster_level(view) >= features.VOLUME_AFFINITY
-
-
 def has_affinity(version: ServiceVersion) -> bool:
     """Return whether tasks of this service version are scheduled on the node that holds their volume data."""
     return version.task.placement.volume_affinity is not VolumeAffinity.NONE and bool(local_mounts(version.task))
@@ -130,10 +126,8 @@ def affinity_of(
     service = view.get(SERVICES, task.service_id)
     is_single = service is not None and has_one_slot(service)
     has_backups = service is not None and service.spec.backup is not None
-    is_safe = cluster_spec(view).has_safe_defaults
-    spec = service.spec if service is not None and is_safe else None
-    # Until all managers are upgraded, a user cannot release a claim to end a task's wait. So no task is made to wait.
-    can_bind = can_store_claims(view)
+    is_protected = not awaits_protections(view)  # COMPAT(0.10.0)
+    spec = service.spec if service is not None and is_protected else None
 
     def binds(claim: VolumeClaim) -> bool:
         is_required = requires_its_node(version.task, mounts[claim], has_backups=has_backups)
@@ -142,7 +136,7 @@ def affinity_of(
         is_rebooted = not ignores_reboots and is_rebooting(view.get(NODES, claim.node_id))
         is_awaited = not claim.is_missing and (is_rebooted or would_flip(claim))
         is_tied = is_required or claim.is_pinned or is_awaited
-        return can_bind and claim in latest and not claim.is_released and is_tied
+        return claim in latest and not claim.is_released and is_tied
 
     def would_flip(claim: VolumeClaim) -> bool:
         """Return whether the slot has left a copy of this data behind before, and its current node is away too.
@@ -153,7 +147,7 @@ def affinity_of(
         return has_moved and (is_single or is_per_slot(mounts[claim])) and _is_away(view.get(NODES, claim.node_id))
 
     def is_reported(claim: VolumeClaim) -> bool:
-        if claim.is_directory and not setting and not (claim.is_local and is_safe):
+        if claim.is_directory and not setting and not (claim.is_local and is_protected):
             return False  # the path may well be on a shared file system
         # Replicas that share a volume's name also share its contents, so only their latest move is of interest.
         return claim in latest or is_single or is_per_slot(mounts[claim])

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
-from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
 from swarmpy.manager.volumes.location import (
@@ -150,7 +150,7 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
     """Return what the user should know about the service's data when `spec` replaces `before`."""
     service = _named(view, spec.name)
     group = group_of_service(view, service) if service is not None and service.spec == spec else None
-    is_grouped = group is not None or (GROUP_LABEL in spec.labels and cluster_spec(view).has_safe_defaults)
+    is_grouped = group is not None or GROUP_LABEL in spec.labels
     warnings = list(_shared_volume_warnings(spec, shareable_volumes(spec) if is_grouped else ()))
     if before is None or before.task != spec.task or before.mode != spec.mode:
         warnings += _placement_warnings(view, spec, before)

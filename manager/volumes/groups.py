@@ -1,6 +1,5 @@
 """Volume groups: where the services that share local volumes belong, so that they see the same files. Pure.
 
-Groups are part of swarmpy's safe defaults, which a cluster can use in place of Docker's defaults.
 A group is derived from the services' mounts, tasks and volume claims, and is not stored. It only guides new tasks, and
 a slot's own data comes first, so no running task and no replica with data is moved.
 
@@ -27,8 +26,9 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property
 
+from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity, is_rebooting
 from swarmpy.manager.volumes.location import (
     claims_by,
@@ -336,7 +336,7 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
     A before-update job has the group of its service. A service is a group by itself while a deploy has yet to create
     the other services, or if it reads data that a removed service or a transfer has left in a volume.
     """
-    if not version.task.container.mounts or not cluster_spec(view).has_safe_defaults:
+    if not version.task.container.mounts or awaits_protections(view):  # COMPAT(0.10.0)
         return None
     service = next(iter(view.find(SERVICES, "name", owner_name(version.name))), None)
     if service is None or service.spec.mode.kind.is_global:
@@ -393,7 +393,7 @@ def required_directories(view: StoreView, task: Task) -> list[VolumeClaim]:
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or version.task.placement.volume_affinity is VolumeAffinity.PREFER:
         return []
-    is_checked = cluster_spec(view).has_safe_defaults and _bind_sources(version.task)
+    is_checked = _bind_sources(version.task) and not awaits_protections(view)  # COMPAT(0.10.0)
     claims = affinity_of(view, task, version).latest if is_checked else ()
     return [claim for claim in claims if claim.is_local is not None and not claim.is_released]
 

@@ -1,6 +1,6 @@
 """The hostname of a replica with data, which programs such as RabbitMQ write into that data. Pure.
 
-With swarmpy's safe defaults (as opposed to Docker's), the hostname is passed along with the data:
+The hostname is passed along with the data:
 
     from              to                 when
     the slot's claim  its next task      the scheduler assigns the task
@@ -19,12 +19,11 @@ import math
 
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of, has_affinity
 from swarmpy.manager.volumes.location import implied_claims
-from swarmpy.model import features
 from swarmpy.model.hook import owner_name
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.node import Node
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState, UpdateOrder
 from swarmpy.model.task import Task
@@ -36,9 +35,7 @@ def choose_hostname(view: StoreView, task: Task, node: Node) -> str:
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or not task.slot or not has_affinity(version):
         return ""
-    service = view.get(SERVICES, task.service_id)
-    is_supported = can_store_hostnames(view) and Capability.KEPT_HOSTNAMES in node.description.capabilities
-    if service is None or not is_supported or not cluster_spec(view).has_safe_defaults:
+    if (service := view.get(SERVICES, task.service_id)) is None:
         return ""
     name = owner_name(service.name).casefold()
     key = name.removeprefix(service.stack.casefold())  # the part that survives a rename of the stack
@@ -52,17 +49,13 @@ def choose_hostname(view: StoreView, task: Task, node: Node) -> str:
     return hashlib.sha256(f"hostname {task.id}".encode()).hexdigest()[:12]
 
 
-def can_store_hostnames(view: StoreView) -> bool:
-    return cluster_level(view) >= features.KEPT_HOSTNAMES
-
-
 def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
-    """Return the hostname under which a claim's data was last written; empty if it is unknown or cannot be stored.
+    """Return the hostname under which a claim's data was last written; empty if it is unknown.
 
     An older task may have outlived the claim's task, as after a failed start-first update. The result is then the older
     task's hostname.
     """
-    if not can_store_hostnames(view) or not claim.task_id:
+    if not claim.task_id:
         return claim.hostname
     latest = view.get(TASKS, claim.task_id)
     for service in view.find(SERVICES, "name", claim.service):

@@ -8,11 +8,11 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.store.commit import Commit
+from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
-from swarmpy.model import features
 from swarmpy.model.engines import is_scratch
 from swarmpy.model.hook import is_hook_job, owner_name
 from swarmpy.model.image_volumes import (
@@ -36,9 +36,7 @@ _MAX_PATH_LENGTH: Final = 1024
 def gets_image_volumes(view: StoreView, version: ServiceVersion) -> bool:
     """Return whether nodes should report the volume paths that the image of a version declares."""
     owner = _owner(view, version) if STACK_LABEL in version.labels else None
-    if owner is None or not owner.has_safe_defaults or cluster_level(view) < features.IMAGE_VOLUMES:
-        return False
-    return can_keep_volumes(owner.spec)
+    return owner is not None and can_keep_volumes(owner.spec) and not awaits_protections(view)  # COMPAT(0.10.0)
 
 
 def record_image_volumes(node_id: str, task_id: str, paths: Collection[str], tx: Transaction) -> bool:
@@ -100,7 +98,7 @@ def keep_legacy_volumes(view: StoreView, service: Service, before: ServiceSpec) 
     """
     dropped = own_volumes(before).keys() - own_volumes(service.spec).keys() - uncovering_paths(service.spec.task)
     paths = sorted(path for path in dropped if not is_scratch(path))
-    if with_image_volumes(service.spec, paths) is service.spec or cluster_level(view) < features.IMAGE_VOLUMES:
+    if with_image_volumes(service.spec, paths) is service.spec:
         return service
     return replace(service, image_volumes=tuple(dict.fromkeys((*service.image_volumes, *paths))))
 
@@ -112,7 +110,7 @@ def keep_engine_data(tx: Transaction, service: Service) -> Service:
     replacements therefore start on the same nodes, and the nodes move the files into the volumes.
     """
     paths = [path for path in engine_volumes(service.spec) if path not in service.image_volumes]
-    if not paths or not service.has_safe_defaults or cluster_level(tx) < features.ENGINE_VOLUMES:
+    if not paths or awaits_protections(tx):  # COMPAT(0.10.0)
         return service
     for key in sorted({task.service_version_id for task in tx.find(TASKS, "service_id", service.id) if task.is_wanted}):
         if (version := tx.get(SERVICE_VERSIONS, key)) is not None:
@@ -131,18 +129,10 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
         for change in commit.changes_to(SERVICE_VERSIONS)
         if change.before is not None and change.after is not None and change.before.task != change.after.task
     }
-    for change in commit.changes_to(SERVICES):
-        if change.before and change.after and change.after.has_safe_defaults > change.before.has_safe_defaults:
-            service_ids.add(change.id)
-    for cluster_change in commit.changes_to(CLUSTERS):
-        if (
-            cluster_change.before
-            and cluster_change.after
-            and cluster_change.before.feature_level != cluster_change.after.feature_level
-        ):
-            service_ids.update(
-                service.id for service in view.all(SERVICES) if service.stack and service.has_safe_defaults
-            )
+    # COMPAT(0.10.0): the running tasks get the rules for data and health when those begin.
+    for change in commit.changes_to(CLUSTERS):
+        if change.before and change.after and change.before.awaits_protections and not change.after.awaits_protections:
+            service_ids.update(service.id for service in view.all(SERVICES))
     return (task for key in service_ids for task in view.find(TASKS, "service_id", key) if task.is_wanted)
 
 

@@ -1,7 +1,7 @@
 """The lookup of a replica's data, which the scheduler, backups and transfers share so that they agree. Pure.
 
-Stored claims lag behind the tasks, and do not exist before all managers are upgraded. `locate` therefore merges them
-with the claims that the slot's tasks imply. `claims_by` returns only stored rows, including those on outdated copies.
+Stored claims lag behind the tasks. `locate` therefore merges them with the claims that the slot's tasks imply.
+`claims_by` returns only stored rows, including those on outdated copies.
 """
 
 from __future__ import annotations
@@ -12,8 +12,7 @@ from typing import Final, Literal, TypeAlias
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.desired_slots import explain_placement_mismatch
 from swarmpy.model.hook import hook_job_name, owner_name
 from swarmpy.model.image_volumes import replica_source
@@ -105,7 +104,7 @@ def may_inherit(view: StoreView, heir: Service | None, claim: VolumeClaim) -> bo
     """
     if not claim.is_directory:
         return True
-    if not claim.is_local or not cluster_spec(view).has_safe_defaults:
+    if not claim.is_local:
         return False
     if heir is None or is_from_stack(claim, heir.stack) or claim.service == heir.name.casefold():
         return True
@@ -159,7 +158,6 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
     if version is None or node is None:
         return
     service = owner_name(version.name).casefold()
-    image = version.task.container.image if cluster_level(view) >= features.DATA_IMAGES else ""
     for source in mounts_by_source(version, task, node):
         key = claim_id(service, task.slot, node.id, source)
         stored = view.get(VOLUME_CLAIMS, key)
@@ -173,7 +171,7 @@ def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
             task_id=task.id,
             used_at=task.created_at,
             hostname=task.hostname,
-            image=image,
+            image=version.task.container.image,
             is_local=None if stored is None else stored.is_local,
             is_local_file=stored is not None and stored.is_local_file,
         )

@@ -16,17 +16,16 @@ import structlog
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes import transitions
-from swarmpy.manager.volumes.affinity import affinity_of, can_store_claims
+from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.manager.volumes.location import claims_by, implied_claims, is_orphaned, sibling_claims
 from swarmpy.manager.volumes.reports import depends_on_other_nodes, rejoined_host, with_reports
 from swarmpy.manager.volumes.users import active_transfer
-from swarmpy.model import features
 from swarmpy.model.mounts import local_mounts
 from swarmpy.model.node import is_reachable
 from swarmpy.model.service import DataLeftBehind
@@ -49,7 +48,7 @@ class VolumeClaimRecorder:
     """The control loop that records where each replica's data is, from tasks that ran and workers' volume reports.
 
     A worker reports a new volume before the status of the task that uses it. Without a report, as from a node that is
-    down or of an earlier release, volumes are assumed to be local and to exist.
+    down, volumes are assumed to be local and to exist.
     """
 
     def __init__(self, store: Store) -> None:
@@ -86,7 +85,7 @@ class VolumeClaimRecorder:
         report = self._volumes.get(node_id)
         if report is None or (copy := report.copies.get(name)) is None:
             return None
-        return copy if not report.has_identities or transfer_id in ("", copy.transfer_id) else None
+        return copy if transfer_id in ("", copy.transfer_id) else None
 
     def nodes_with(self, name: str) -> set[str]:
         """Return the ids of the nodes that have files in the volume `name`.
@@ -107,9 +106,7 @@ class VolumeClaimRecorder:
             self._running_tasks.clear()
 
     async def _watch_store(self) -> None:
-        await keep_watching(
-            "volume claims", self._store, self._handle_commits, CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS
-        )
+        await keep_watching("volume claims", self._store, self._handle_commits, NODES, SERVICES, TASKS, VOLUME_CLAIMS)
 
     async def _handle_commits(self, watch: Watch) -> None:
         self._queue_all()
@@ -146,21 +143,11 @@ class VolumeClaimRecorder:
             if service_change.before is not None and service_change.after is None:
                 claims = claims_by(view, "service", service_change.before.name.casefold())
                 self._nodes.update(claim.node_id for claim in claims)
-        for change in commit.changes_to(CLUSTERS):
-            if (
-                change.before is None
-                or change.after is None
-                or change.before.feature_level != change.after.feature_level
-            ):
-                self._queue_all()
 
     async def _write(self) -> None:
         while True:
             await self._has_work.wait()
             self._has_work.clear()
-            if not can_store_claims(self._store.view()):
-                self._tasks.clear()
-                self._nodes.clear()
             while self._tasks:
                 await self._record([self._tasks.pop() for _ in range(min(len(self._tasks), MAX_CHANGES))])
                 await asyncio.sleep(0)
@@ -189,8 +176,7 @@ class VolumeClaimRecorder:
         # Mark the old claims before storing the new claims. After a leader change in between, the opposite order would
         # leave the next leader unable to tell that the task has moved.
         await self._store.update_each(displaced, transitions.supersede)
-        if cluster_level(view) >= features.DATA_LEFT_BEHIND:
-            await self._store.update_each(left, transitions.leave_behind)
+        await self._store.update_each(left, transitions.leave_behind)
         await self._store.update_each(claims, transitions.record)
         await self._store.update_each(without_image, transitions.record_image)
         for service_id, move in moves:  # one transaction each, so that each is an event

@@ -22,10 +22,9 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.store.tables import NODES, VOLUME_TRANSFERS
-from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
+from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.location import is_orphaned
 from swarmpy.manager.volumes.users import active_transfer, current_claims, is_away
-from swarmpy.model import features
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.volume_claim import OtherCopy, VolumeClaim, claim_id, slot_key
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
@@ -33,11 +32,12 @@ from swarmpy.rpc.convert import from_proto
 
 
 def report_from_proto(message: pb.LocalVolumeNames) -> VolumeReport | None:
-    """Convert a node's list of volumes from protobuf. Return None if the node has too many volumes to list them."""
-    if message.too_many:
+    """Convert a node's list of volumes from protobuf.
+
+    Return None if the node has too many volumes to list them, or does not identify their data, as an outdated node may.
+    """
+    if message.too_many or not message.has_identities or len(message.copies) != len(message.names):
         return None
-    if not message.has_identities or len(message.copies) != len(message.names):
-        return VolumeReport(dict.fromkeys(message.names, VolumeCopy()), has_identities=False)
     copies = (from_proto(copy, VolumeCopy) for copy in message.copies)
     return VolumeReport(
         dict(zip(message.names, copies, strict=True)),
@@ -60,14 +60,14 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     if (report := reports.get(claim.node_id)) is None:
         return claim
     if claim.is_directory:
-        if claim.source not in report.directories or cluster_level(view) < features.LOCAL_DIRECTORIES:
+        if claim.source not in report.directories:
             return claim
         return replace(claim, is_local=report.directories[claim.source], is_local_file=claim.source in report.files)
-    if claim.is_void and report.has_identities and is_orphaned(view, claim):
+    if claim.is_void and is_orphaned(view, claim):
         # The claim is about to be deleted. Do not revive it: a new volume of that name holds another service's data.
         return claim
     found, known = report.copies.get(claim.source), claim.copy
-    if known is not None and report.has_identities and not claim.is_superseded:
+    if known is not None and not claim.is_superseded:
         is_intact = found is not None and found.continues(known)
         if not is_intact and known.removal_key(claim.source) not in report.removed:
             return replace(claim, is_missing=True, other_copy=_other_copy(view, claim, known, reports))
@@ -75,15 +75,14 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
             # Record that newer data exists, so that this copy stays outdated even if the newer copy is lost too.
             later = replace(known, used_at=found.used_at + 1)  # later than a running task can make it
             return replace(claim, copy=later, is_missing=True, other_copy=other)
-    can_store = report.has_identities and cluster_level(view) >= features.VOLUME_COPIES
-    copy = replace(found, is_empty=False) if found and can_store else None  # emptiness changes too often to store
+    copy = replace(found, is_empty=False) if found else None  # emptiness changes too often to store
     return replace(claim, is_void=found is None, copy=copy, is_missing=False, other_copy=None)
 
 
 def later_copy(view: StoreView, claim: VolumeClaim, reports: Mapping[str, VolumeReport]) -> OtherCopy | None:
     """Return the copy that has overtaken a claim's intact data since the snapshot that the swarm was restored from."""
     report = reports.get(claim.node_id)
-    found = report.copies.get(claim.source) if report is not None and report.has_identities else None
+    found = report.copies.get(claim.source) if report is not None else None
     if found is None or claim.copy is None or not found.continues(claim.copy) or not _is_from_snapshot(view, claim):
         return None
     other = _other_copy(view, claim, found, reports)
@@ -189,7 +188,7 @@ def _other_copy(
     ranked = [
         (_is_newer(view, claim, known, copy), max(copy.used_at, copy.created_at), node_id)
         for node_id, report in reports.items()
-        if (copy := report.copies.get(claim.source)) is not None and report.has_identities and not copy.is_empty
+        if (copy := report.copies.get(claim.source)) is not None and not copy.is_empty
     ]
     if not ranked:
         return None

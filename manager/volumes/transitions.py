@@ -13,12 +13,11 @@ from msgspec.structs import replace
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster
-from swarmpy.manager.volumes.hostnames import can_store_hostnames, claimed_hostname
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.volumes.hostnames import claimed_hostname
 from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned, locate
 from swarmpy.manager.volumes.reports import later_copy, left_behind_copy, with_reports
 from swarmpy.manager.volumes.users import VolumeUser, claim_users, claims_on, current_claims, volume_users
-from swarmpy.model import features
 from swarmpy.model.adoption import Adoption
 from swarmpy.model.node import Node
 from swarmpy.model.service import Service
@@ -55,7 +54,7 @@ def apply_reports(
 ) -> None:
     """Update a claim from the nodes' reports. `running_tasks` are the ids of those that ran when its node connected."""
     if (stored := tx.get(VOLUME_CLAIMS, claim.id)) is not None:
-        if stored.task_id in running_tasks and stored.has_data and cluster_level(tx) >= features.STATE_HISTORY:
+        if stored.task_id in running_tasks and stored.has_data:
             stored = _keep_running_copy(tx, stored, reports)
         _put(tx, with_reports(tx, stored, reports))
 
@@ -150,7 +149,7 @@ def expect_data(tx: Transaction, transfer: VolumeTransfer) -> None:
     The restore keeps the service's tasks from starting only while it runs. If the restore fails, the tasks must keep
     waiting instead of starting on an empty volume.
     """
-    if not transfer.precedes_deploy or transfer.old_node_id or cluster_level(tx) < features.VOLUME_COPIES:
+    if not transfer.precedes_deploy or transfer.old_node_id:
         return
     for volume in (backup.volume for backup in transfer.backups if backup.volume in transfer.volumes):
         claim = _pinned(("", ANY_SLOT), volume, transfer.node_id, transfer.node_name)
@@ -181,7 +180,6 @@ def repoint(
         volumes: the node's copy of each volume, by name. It is stored in the claims at once, so that even an immediate
             loss of the copy is noticed.
     """
-    can_store_copy = cluster_level(tx) >= features.VOLUME_COPIES
     users, claims = list(volume_users(tx, volumes)), claims_on(tx, volumes)
     elsewhere = {_key(claim) for claim in current_claims(tx, volumes) if claim.node_id not in (old_node_id, node.id)}
     # If a user has removed the volume during the transfer, an older copy has become its slot's current one.
@@ -197,7 +195,7 @@ def repoint(
     unclaimed = set(volumes).difference(claim.source for claim in claims)
     for old in (*newest.values(), *(VolumeClaim("", "", ANY_SLOT, volume, "") for volume in sorted(unclaimed))):
         copy, new = volumes[old.source], _pinned(old.owner, old.source, node.id, node.name)
-        known = replace(copy, is_empty=False) if can_store_copy and copy.is_known else None
+        known = replace(copy, is_empty=False) if copy.is_known else None
         used_at = _after_assigned_tasks(old, users)
         origin = named.get(_key(old), old)
         new = replace(new, is_local=origin.is_local)
@@ -232,7 +230,7 @@ def restore_hostname(tx: Transaction, volume: str, node_id: str, hostname: str) 
         return is_orphaned(tx, claim), claim.hostname != hostname, claim.service != saved, claim.slot, -claim.used_at
 
     claims = [claim for claim in claims_by(tx, "volume", volume) if claim.node_id == node_id and not claim.task_id]
-    if hostname and claims and can_store_hostnames(tx):
+    if hostname and claims:
         replaced = min(claims, key=rank)
         for claim in claims:  # a renamed service has a claim under each of its names
             if claim is replaced or (claim.hostname and claim.hostname == replaced.hostname):

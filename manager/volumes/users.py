@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
-from swarmpy.manager.store.view import StoreView, cluster_spec
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import Slot, claims_by, expand_source, is_orphaned, newest_claims, with_implied
 from swarmpy.model.hook import owner_name
 from swarmpy.model.image_volumes import is_image_volume
@@ -135,8 +135,7 @@ def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
     def is_missed(claim: VolumeClaim) -> bool:
         for service in view.find(SERVICES, "name", claim.service):
             setting = service.spec.task.placement.volume_affinity
-            is_local = claim.is_local and cluster_spec(view).has_safe_defaults
-            if setting is VolumeAffinity.NONE or (claim.is_directory and not setting and not is_local):
+            if setting is VolumeAffinity.NONE or (claim.is_directory and not setting and not claim.is_local):
                 return False  # a cache, or a directory that may well be on a shared file system
             return claim.is_left_behind or (
                 claim in current and claim.state in (DataState.PRESENT, DataState.UNCHECKED)

@@ -60,8 +60,9 @@ class ClusterSpec(Model, frozen=True):
 
     With `firewall`, every node keeps the swarm's rules in its host's ufw. An update with None changes nothing.
 
-    `defaults` chooses between swarmpy's safe defaults for services and Docker's. If it is unspecified, a new cluster
-    gets the safe defaults, an update changes nothing, and a cluster that an earlier release created has Docker's.
+    `defaults` decides a service's omitted update order, failure action and restart policy: swarmpy's safe values or
+    Docker's. If it is unspecified, a new cluster gets the safe defaults, an update changes nothing, and a stored
+    cluster has Docker's.
     """
 
     name: str = "default"
@@ -102,6 +103,9 @@ class Cluster(Model, frozen=True):
     `feature_level` and `next_raft_id`, its `network keys` loop writes `network_keys`, and its `rotations` loop
     completes rotations of the root CA and the unlock key. `MeshStatus` names its own writers. A recovery writes
     `recovered_at`, and so does the API when an admin accepts older state.
+
+    `unprotected_until` (feature level 13) is the creation time of the newest service that existed when the rules for
+    data and health began; 0 if they always held. The write that raises `feature_level` sets it.
     """
 
     id: str
@@ -119,6 +123,7 @@ class Cluster(Model, frozen=True):
     former_unlock_keys: tuple[str, ...] = ()
     mesh_status: MeshStatus = MeshStatus()
     recovered_at: float = 0.0
+    unprotected_until: float = 0.0
 
     @property
     def awaits_protections(self) -> bool:

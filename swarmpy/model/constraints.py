@@ -54,11 +54,6 @@ class Constraint:
     networks: tuple[ipaddress.IPv4Network | ipaddress.IPv6Network, ...] = ()
 
     @property
-    def equal(self) -> bool:
-        """Whether the operator is `==`. This property is kept for compatibility."""
-        return self.sign == "=="
-
-    @property
     def is_of_swarm(self) -> bool:
         """Whether Docker Swarm and earlier swarmpy releases would interpret the constraint the same way."""
         return self.pattern is None and self.sign not in _NUMERIC_OPERATORS and self.key != SERVICE

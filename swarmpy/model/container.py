@@ -96,10 +96,6 @@ class InheritedConfig(Model, frozen=True):
     healthcheck: Healthcheck | None = None
 
 
-Inherited = InheritedConfig
-"""The former name of `InheritedConfig`."""
-
-
 class HostConfig(Model, frozen=True):
     """Host config options that only standalone containers have. 0 or empty selects the default.
 
@@ -121,10 +117,6 @@ class HostConfig(Model, frozen=True):
     ipc_of: str = ""
     terminal_width: int = 0
     terminal_height: int = 0
-
-
-Fitting = HostConfig
-"""The former name of `HostConfig`."""
 
 
 DEFAULT_HOST_CONFIG: Final = HostConfig()

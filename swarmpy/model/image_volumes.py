@@ -42,8 +42,6 @@ _HASH_LENGTH: Final = 8
 def can_keep_volumes(spec: ServiceSpec) -> bool:
     """Return whether a service qualifies for image volumes: named volumes that are added for its image's `VOLUME`s.
 
-    They are added only if the service uses swarmpy's safe defaults, not Docker's.
-
     A task that overlaps with its predecessor would be a second writer to the volume, and could not get a new image's
     files. So a service with start-first updates or canaries gets no image volumes, unless it looks like a database: a
     single replica of an image that the stack does not build.

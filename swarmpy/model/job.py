@@ -44,10 +44,6 @@ class ScheduleStatus(Model, frozen=True):
     message: str = ""
 
 
-Timetable = ScheduleStatus
-"""The former name of `ScheduleStatus`."""
-
-
 def has_failed(runs: Sequence[Run]) -> bool:
     """Return whether a job's latest run failed."""
     return bool(runs) and runs[-1].state is RunState.FAILED

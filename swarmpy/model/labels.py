@@ -38,10 +38,6 @@ class PruneFilter(Model, frozen=True):
         return created_at < self.before and not is_kept and has_labels(labels, self.labels)
 
 
-Pruning = PruneFilter
-"""The former name of `PruneFilter`."""
-
-
 def parse_prune_filter(filters: Mapping[str, Sequence[str]], parse_time: Callable[[str], float]) -> PruneFilter:
     """Build a `PruneFilter` from prune filters. Of several `until` values, the earliest applies.
 

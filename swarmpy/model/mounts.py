@@ -117,7 +117,7 @@ def requires_its_node(task: TaskSpec, mount: Mount, *, has_backups: bool) -> boo
 
 
 def is_kept_by_default(spec: ServiceSpec, mount: Mount, directories: Collection[str] = ()) -> bool:
-    """Return whether swarmpy's safe defaults make a service wait for the node that has this local mount's data.
+    """Return whether a service waits for the node that has this local mount's data, without having asked for that.
 
     This is true for a single replica, which has the only copy. With more replicas, the data is assumed to be a cache.
 

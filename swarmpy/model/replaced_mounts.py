@@ -40,7 +40,7 @@ class Storage:
 
 
 def storage_by_target(spec: ServiceSpec) -> dict[str, Storage]:
-    """Return a spec's mounts and sent files. An anonymous volume has the name that the safe defaults give it."""
+    """Return a spec's mounts and sent files. An anonymous volume has the name of its image volume."""
     container, found = spec.task.container, {}
     for number, mount in enumerate(container.mounts):
         target, named = normalize_path(mount.target), mount

@@ -35,10 +35,6 @@ class DueTimes(NamedTuple):
     next_at: float
 
 
-Due = DueTimes
-"""The former name of `DueTimes`."""
-
-
 def next_run_after(schedule: Schedule, now_s: float) -> float:
     """Return the first run time of a schedule after `now_s`. Both are Unix timestamps.
 

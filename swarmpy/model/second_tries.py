@@ -28,12 +28,12 @@ EARLY_S: Final = 60.0
 
 
 def gets_second_tries(service: Service) -> bool:
-    """Return whether a service has the safe defaults, is restarted, and has tasks that may run on any eligible node.
+    """Return whether a service is restarted, and has tasks that may run on any eligible node.
 
     A rebalance has no second tries, since its only purpose is to reach the chosen node.
     """
     spec = service.spec
-    if not service.has_safe_defaults or spec.omitted is None or spec.mode.kind is not ModeKind.REPLICATED:
+    if spec.mode.kind is not ModeKind.REPLICATED:
         return False
     has_data = bool(local_mounts(service.effective_spec.task))
     is_tied = has_data and spec.task.placement.volume_affinity is not VolumeAffinity.NONE

@@ -16,7 +16,7 @@ from swarmpy.model.network import NetworkAddress
 from swarmpy.model.rollout_status import RolloutRequest, RolloutStatus
 from swarmpy.model.spec import STACK_LABEL, EndpointSpec, Mount, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import UpdateState
-from swarmpy.model.update_defaults import pauses_for_new_image, safe_update_policy, with_safe_defaults
+from swarmpy.model.update_defaults import omitted_paths, pauses_for_new_image, safe_update_policy, with_safe_defaults
 from swarmpy.model.verdict import Baseline, VersionVerdict
 
 
@@ -140,12 +140,13 @@ class Service(Model, frozen=True):
         `data_left_behind` (the latest case, which becomes an event): the dispatcher.
         `retry_revision`, `release_request`, `member_override`: the API.
         `acknowledged_files` (the paths at which unsaved files are no issue): the API.
+        `has_acknowledged_protections` (feature level 13; see `swarmpy.model.protection_changes`): the API.
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `image_volumes` (paths; see `swarmpy.model.image_volumes`): `manager/volumes/image_volumes.py`.
-        `release`, `member_wait`, `verdict` (feature level 10): the orchestrator.
-        `had_good_verdict` (feature level 12): the orchestrator, when it takes back a first version's good verdict.
-        `baseline` (feature level 11): whoever writes `spec_version`. A rollback clears it.
-        `is_out_of_traffic` (feature level 11): the deploy loop, while it tests a stack without its pruned services.
+        `release`, `member_wait`, `verdict`: the orchestrator.
+        `had_good_verdict`: the orchestrator, when it takes back a first version's good verdict.
+        `baseline`: whoever writes `spec_version`. A rollback clears it.
+        `is_out_of_traffic`: the deploy loop, while it tests a stack without its pruned services.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
         `analysis`: the leader's rollout analysis.
     """
@@ -182,6 +183,7 @@ class Service(Model, frozen=True):
     baseline: Baseline | None = None
     is_out_of_traffic: bool = False
     had_good_verdict: bool = False
+    has_acknowledged_protections: bool = False
 
     @property
     def effective_spec(self) -> ServiceSpec:
@@ -203,6 +205,11 @@ class Service(Model, frozen=True):
         if not self.has_safe_defaults:
             return self.spec.update
         return safe_update_policy(self.previous_spec, with_image_volumes(self.spec, self.image_volumes))
+
+    @property
+    def has_safe_failure_action(self) -> bool:
+        """Whether the user has left out the update's failure action, and the swarm chooses a safe one."""
+        return self.has_safe_defaults and "update.failure_action" in omitted_paths(self.spec)
 
     @property
     def pauses_for_new_image(self) -> bool:
@@ -240,7 +247,7 @@ class Service(Model, frozen=True):
     def current_verdict(self) -> VersionVerdict | None:
         """The leader's verdict on whether the current version works; pending if the stored verdict is out of date.
 
-        It is None until the leader has first judged the service, which needs feature level 10, or 11 for a job.
+        It is None until the leader has first judged the service.
         """
         stored = self.verdict
         if stored is None:
@@ -287,7 +294,7 @@ class Service(Model, frozen=True):
         `directories` has the bind mount sources that are known to be directories on a node's own disk.
         """
         spec = with_image_volumes(self.spec, self.image_volumes)
-        is_default = self.has_safe_defaults and is_kept_by_default(spec, mount, directories)
+        is_default = is_kept_by_default(spec, mount, directories)
         is_required = is_default or requires_its_node(spec.task, mount, has_backups=spec.backup is not None)
         return is_required and mount in local_mounts(spec.task)
 

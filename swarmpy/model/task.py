@@ -329,16 +329,6 @@ class Task(Model, frozen=True):
         return f"{self.service_id}/{self.slot or self.pinned_to}"
 
     @property
-    def place(self) -> SlotId:
-        """The former name of `slot_id`."""
-        return self.slot_id
-
-    @property
-    def place_key(self) -> str:
-        """The former name of `slot_key`."""
-        return self.slot_key
-
-    @property
     def is_wanted(self) -> bool:
         """Whether the task is desired to run (or to wait for its start) and has not stopped."""
         return self.desired_state <= _RUNNING and self.state <= _RUNNING
@@ -352,11 +342,6 @@ class Task(Model, frozen=True):
     def was_rejected_transiently(self) -> bool:
         """Whether the task was rejected for a possibly transient error, so that another node may be tried."""
         return self.state is TaskState.REJECTED and bool(self.not_ready_reason)
-
-    @property
-    def gave_way(self) -> bool:
-        """The former name of `was_rejected_transiently`."""
-        return self.was_rejected_transiently
 
     @property
     def has_program_fault(self) -> bool:

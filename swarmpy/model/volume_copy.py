@@ -64,7 +64,6 @@ class VolumeReport(Model, frozen=True):
     Attributes:
         copies: the identity of each volume's data, by volume name.
         removed: the `removal_key` of each copy that a user has recently removed by name.
-        has_identities: false if the node runs a release before 0.5.0, which cannot tell two copies of a volume apart.
         directories: for each bind mount source that a replica writes to, whether it is a directory on the node's own
             disk. A path that is absent is unknown.
         files: those of these paths that are regular files on the node's own disk, such as an SQLite database.
@@ -72,6 +71,5 @@ class VolumeReport(Model, frozen=True):
 
     copies: dict[str, VolumeCopy] = msgspec.field(default_factory=dict)
     removed: frozenset[str] = frozenset()
-    has_identities: bool = True
     directories: dict[str, bool] = msgspec.field(default_factory=dict)
     files: frozenset[str] = frozenset()

@@ -2595,6 +2595,7 @@ class Service(_message.Message):
     BASELINE_FIELD_NUMBER: _builtins.int
     IS_OUT_OF_TRAFFIC_FIELD_NUMBER: _builtins.int
     HAD_GOOD_VERDICT_FIELD_NUMBER: _builtins.int
+    HAS_ACKNOWLEDGED_PROTECTIONS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2608,6 +2609,7 @@ class Service(_message.Message):
     is_out_of_traffic: _builtins.bool
     """while a deploy tests its stack without it"""
     had_good_verdict: _builtins.bool
+    has_acknowledged_protections: _builtins.bool
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
@@ -2691,10 +2693,11 @@ class Service(_message.Message):
         baseline: Global___Baseline | None = ...,
         is_out_of_traffic: _builtins.bool = ...,
         had_good_verdict: _builtins.bool = ...,
+        has_acknowledged_protections: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
@@ -4939,6 +4942,7 @@ class Cluster(_message.Message):
     FORMER_UNLOCK_KEYS_FIELD_NUMBER: _builtins.int
     MESH_STATUS_FIELD_NUMBER: _builtins.int
     RECOVERED_AT_FIELD_NUMBER: _builtins.int
+    UNPROTECTED_UNTIL_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -4950,6 +4954,7 @@ class Cluster(_message.Message):
     unlock_key: _builtins.str
     """never included in responses"""
     recovered_at: _builtins.float
+    unprotected_until: _builtins.float
     @_builtins.property
     def spec(self) -> Global___ClusterSpec: ...
     @_builtins.property
@@ -4982,10 +4987,11 @@ class Cluster(_message.Message):
         former_unlock_keys: _abc.Iterable[_builtins.str] | None = ...,
         mesh_status: Global___MeshStatus | None = ...,
         recovered_at: _builtins.float = ...,
+        unprotected_until: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "feature_level", b"feature_level", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "next_raft_id", b"next_raft_id", "root_ca", b"root_ca", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "recovered_at", b"recovered_at", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "recovered_at", b"recovered_at", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "unprotected_until", b"unprotected_until", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__feature_level: _TypeAlias = _typing.Literal["feature_level"]  # noqa: Y015
     _WhichOneofArgType__feature_level: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level"]  # noqa: Y015

@@ -78,9 +78,6 @@ class NeededException(NamedTuple):
         return self._replace(path=f"{parent}.{self.path}".strip("."))
 
 
-Need = NeededException
-"""The former name of `NeededException`."""
-
 HELP: Final = (
     "Exceptions to a deployer's limits, such as port=8080,host=*.shop.example,bind=/srv/shop. "
     f"Kinds: {', '.join(ExceptionKind)}."
