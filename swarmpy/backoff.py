@@ -1,4 +1,4 @@
-"""Delays for exponential backoff, for loops that do their own waiting. To retry a single call, use tenacity."""
+"""Delays for exponential backoff, for loops that do their own waiting. To retry one call, use `swarmpy.retry`."""
 
 from __future__ import annotations
 
