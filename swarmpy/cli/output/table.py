@@ -10,6 +10,7 @@ from typing import Any, Final
 MIN_WIDTH: Final = 10
 COLUMN_GAP: Final = 3
 
+_ELLIPSIS: Final = "…"
 _DIGITS: Final = re.compile(r"([0-9]+)")
 
 
@@ -24,13 +25,27 @@ def render_columns(columns: Iterable[Sequence[str]]) -> str:
 
 
 def _pad_column(column: Sequence[str]) -> list[str]:
-    width = max(MIN_WIDTH, max(map(len, column)) + COLUMN_GAP)
-    return [cell.ljust(width) for cell in column]
+    if _has_only_narrow_characters("".join(column)):
+        width = max(MIN_WIDTH, max(map(len, column)) + COLUMN_GAP)
+        return [cell.ljust(width) for cell in column]
+    import wcwidth
+
+    width = max(MIN_WIDTH, max(map(wcwidth.width, column)) + COLUMN_GAP)
+    return [wcwidth.ljust(cell, width) for cell in column]
 
 
 def shorten(text: str, width: int) -> str:
-    """Truncate `text` to at most `width` characters, ending with an ellipsis if it was cut."""
-    return text if len(text) <= width else text[: width - 1] + "…"
+    """Truncate `text` to at most `width` columns on the screen, ending with an ellipsis if it was cut."""
+    if _has_only_narrow_characters(text):
+        return text if len(text) <= width else text[: width - 1] + _ELLIPSIS
+    import wcwidth
+
+    return text if wcwidth.width(text) <= width else wcwidth.clip(text, 0, width - 1, fillchar="") + _ELLIPSIS
+
+
+def _has_only_narrow_characters(text: str) -> bool:
+    """Return whether `len` is known to be the width of `text`. Most tables then need no wcwidth, which takes 16 ms."""
+    return text.replace(_ELLIPSIS, "").isascii()
 
 
 def natural_sort_key(name: str) -> tuple[Any, ...]:
