@@ -13,6 +13,7 @@ import os
 import socket
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import asynccontextmanager
+from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
@@ -135,8 +136,11 @@ def retry_after_s(header: str, now_s: float) -> float | None:
     """Parse a Retry-After header into seconds, or None if it is invalid. `now_s` is Unix time."""
     if is_whole_number(header.strip()):
         return float(header)
-    parsed = email.utils.parsedate_tz(header)
-    return max(0.0, email.utils.mktime_tz(parsed) - now_s) if parsed else None
+    try:
+        at = email.utils.parsedate_to_datetime(header)
+    except (ValueError, OverflowError):
+        return None
+    return max(0.0, at.replace(tzinfo=at.tzinfo or UTC).timestamp() - now_s)  # an HTTP date without a zone is UTC
 
 
 def _describe_failure(error: Exception) -> str:

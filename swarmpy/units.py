@@ -129,14 +129,14 @@ def _format_decimal(number: int, unit: int) -> str:
     return f"{whole}.{digits}" if digits else str(whole)
 
 
-def human_bytes(size_bytes: int) -> str:
-    """Return a human-readable size: `23.5GiB`, `512B`."""
+def human_bytes(size_bytes: int, separator: str = "") -> str:
+    """Return a human-readable size: `23.5GiB`, `512B`. `separator` goes before the unit."""
     size = float(size_bytes)
     for unit in ("B", "KiB", "MiB", "GiB", "TiB"):
         if size < 1024:
-            return f"{size:.4g}{unit}"
+            return f"{size:.4g}{separator}{unit}"
         size /= 1024
-    return f"{size:.4g}PiB"
+    return f"{size:.4g}{separator}PiB"
 
 
 def human_duration(seconds: float) -> str:

@@ -8,7 +8,6 @@ such as `expired`, or for a field that we never use, so the structs here (RFC 85
 from __future__ import annotations
 
 import datetime
-import email.utils
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
@@ -26,6 +25,7 @@ from requests.adapters import HTTPAdapter
 from swarmpy import __version__
 from swarmpy.manager.certificates.acme_api import AcmeSettings, OrderProgress, RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
+from swarmpy.outbound_http import retry_after_s
 from swarmpy.security.tls_client import client_context
 
 log = structlog.get_logger()
@@ -360,7 +360,7 @@ class AcmeClient:
 
     @property
     def _retry_after_s(self) -> float:
-        return parse_retry_after(self._last_response.headers.get("Retry-After", ""), time.time())
+        return retry_after_s(self._last_response.headers.get("Retry-After", ""), time.time()) or 0.0
 
     @property
     def _is_overloaded(self) -> bool:
@@ -425,16 +425,6 @@ def certificate_id(chain_pem: bytes) -> str:
         return ""
     serial = leaf.serial_number.to_bytes(leaf.serial_number.bit_length() // 8 + 1, signed=True)  # as in DER
     return f"{b64.b64encode(key_id).decode()}.{b64.b64encode(serial).decode()}" if key_id else ""
-
-
-def parse_retry_after(header: str, now: float) -> float:
-    """Return the delay in a `Retry-After` header, which has seconds or a date; 0 if it is absent or malformed."""
-    try:
-        if header.isdecimal():
-            return float(header)
-        return max(0.0, email.utils.parsedate_to_datetime(header).timestamp() - now)
-    except (ValueError, OverflowError):
-        return 0.0
 
 
 def _root_cause(error: BaseException) -> str:

@@ -7,10 +7,10 @@ from typing import Final, Protocol
 
 from swarmpy.model.spec import Resources
 from swarmpy.reasons import Reason
+from swarmpy.units import human_bytes
 from swarmpy.worker.machine.kernel_files import read_file, read_number, sum_values
 from swarmpy.worker.machine.memory import read_memory, resident_bytes
 from swarmpy.worker.reserve.policy import ResourceReading
-from swarmpy.worker.task.outcome import format_size
 
 _MAX_BURST_BYTES: Final = 2 << 30
 """The most memory that tasks can allocate between two checks of their usage.
@@ -105,7 +105,7 @@ class MemoryMeter:
         self._high_bytes = high_bytes
 
     def explain(self, used: int) -> str:
-        return f"out of memory: evicted at {format_size(used)}, because its node ran out"
+        return f"out of memory: evicted at {human_bytes(used, ' ')}, because its node ran out"
 
 
 class ProcessMeter:

@@ -10,6 +10,7 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
+from swarmpy.units import human_bytes
 from swarmpy.worker.executor.protocol import TaskExitResult, signal_name
 
 _MAX_OUTPUT_LENGTH: Final = 200
@@ -19,7 +20,6 @@ _MISSING_FILE_PATTERN: Final = re.compile(
 )
 _PORT_IN_USE_PATTERN: Final = re.compile(r"address already in use|EADDRINUSE", re.IGNORECASE)
 _RELATIVE_PATH_PATTERN: Final = re.compile(r"[^-/\s][^\s./]*[./][^\s]*")
-_UNITS: Final = (("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10))
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,8 @@ def outcome_from_exit(
     if eviction is not None and ended.exit_code != 0:
         return TaskOutcome(TaskState.FAILED, "failed", eviction.error, ended.exit_code, eviction.reason)
     if (ended.oom_limit_bytes or ended.oom_kills) and ended.exit_code != 0:
-        cause = f"at limit {format_size(ended.oom_limit_bytes)}" if ended.oom_limit_bytes else "as its node ran out"
+        limit_bytes = ended.oom_limit_bytes
+        cause = f"at limit {human_bytes(limit_bytes, ' ')}" if limit_bytes else "as its node ran out"
         error = f"out of memory: killed {cause}"
         return TaskOutcome(TaskState.FAILED, "failed", error, ended.exit_code, Reason.OUT_OF_MEMORY)
     if unhealthy:
@@ -121,14 +122,6 @@ def outcome_from_error(error: SwarmError, state: TaskState) -> TaskOutcome:
     return TaskOutcome(
         final, "rejected" if final == TaskState.REJECTED else "failed", error.message, reason=error.reason
     )
-
-
-def format_size(size_bytes: int) -> str:
-    """Format a size for display, such as `64 MiB` or `1.5 GiB`."""
-    for unit, factor in _UNITS:
-        if size_bytes >= factor:
-            return f"{size_bytes / factor:.4g} {unit}"
-    return f"{size_bytes} B"
 
 
 def no_record_error(state: TaskState) -> SwarmError:

@@ -99,3 +99,8 @@ def test_ages(seconds: float, words: str) -> None:
 @pytest.mark.parametrize(("size", "text"), [(0, "0B"), (512, "512B"), (1536, "1.5KiB"), (512 << 20, "512MiB")])
 def test_sizes(size: int, text: str) -> None:
     assert units.human_bytes(size) == text
+
+
+def test_a_size_may_have_a_space_before_its_unit() -> None:
+    sizes = (10, 1536, 64 << 20, 3 << 29)
+    assert [units.human_bytes(size, " ") for size in sizes] == ["10 B", "1.5 KiB", "64 MiB", "1.5 GiB"]

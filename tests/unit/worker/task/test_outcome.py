@@ -7,7 +7,7 @@ import pytest
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.states import TaskState
 from swarmpy.worker.executor.protocol import TaskExitResult, signal_name, signal_number
-from swarmpy.worker.task.outcome import format_size, outcome_from_error, outcome_from_exit
+from swarmpy.worker.task.outcome import outcome_from_error, outcome_from_exit
 
 
 def end(code: int | None, **more: object) -> TaskExitResult:
@@ -97,7 +97,3 @@ def test_real_time_signal_names_are_supported() -> None:
         assert signal_name(number) == f"SIG{text.upper().removeprefix('SIG')}"
     with pytest.raises(SwarmError, match="unknown signal 'SIGRTMIN\\+16'"):
         signal_number("SIGRTMIN+16")
-
-
-def test_sizes_are_formatted_for_display() -> None:
-    assert [format_size(n) for n in (10, 1536, 64 << 20, 3 << 29)] == ["10 B", "1.5 KiB", "64 MiB", "1.5 GiB"]
