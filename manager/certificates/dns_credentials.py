@@ -7,6 +7,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from swarmpy.manager.certificates.errors import IssuanceError
+from swarmpy.parsing.encodings import decode_text
 
 MAX_BYTES: Final = 16_384
 _OPTION: Final = re.compile(r"([A-Za-z][\w-]*)\s*=\s*([^=\s].*)")  # a token in base64 has = only at its end
@@ -24,7 +25,10 @@ def parse_credentials(data: bytes, secret_name: str) -> Credentials:
     fix = f"put a token, or lines of NAME=VALUE, into a file; {update_secret_fix(secret_name)}"
     if len(data) > MAX_BYTES:
         raise IssuanceError(f"secret {secret_name} is larger than {MAX_BYTES:,} bytes", fix)
-    lines = [line.strip() for line in data.decode("utf-8-sig", errors="replace").splitlines()]
+    try:
+        lines = [line.strip() for line in decode_text(data).splitlines()]
+    except UnicodeError as error:
+        raise IssuanceError(f"cannot read secret {secret_name}: {error}", fix) from None
     entries = {number: line for number, line in enumerate(lines, start=1) if line and not line.startswith("#")}
     if not entries:
         raise IssuanceError(f"secret {secret_name} is missing or empty", fix)

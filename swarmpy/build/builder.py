@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.build.base_images import BaseImageProvider, BaseImages, find_local_image
 from swarmpy.build.base_images import CredentialsProvider as CredentialsProvider
 from swarmpy.build.buildah import Buildah
-from swarmpy.build.context import change_digest, parse_patterns
+from swarmpy.build.context import change_digest, parse_patterns, read_build_file
 from swarmpy.build.dockerfile import (
     SCRATCH,
     DockerfileImageReference,
@@ -206,7 +206,7 @@ async def _provide_bases(
     Return the `BuildSpec` to build with, and whether all the images that the build needs are known in advance.
     """
     file = await asyncio.to_thread(_find_dockerfile, spec)
-    text = "" if file is None else await asyncio.to_thread(file.read_text, "utf-8-sig", "surrogateescape")
+    text = "" if file is None else await asyncio.to_thread(read_build_file, file)
     arguments = {**platform_arguments(host_platform(), platform), **spec.arguments}
     target = next((each.removeprefix(_TARGET) for each in reversed(spec.options) if each.startswith(_TARGET)), "")
     uses = (
@@ -296,5 +296,5 @@ def _with_ignore_file(spec: BuildSpec, directory: Path) -> BuildSpec:
     if found is None:
         return spec
     copy = directory / "ignore"
-    copy.write_text("\n".join(parse_patterns(found.read_text("utf-8", "surrogateescape"))), "utf-8", "surrogateescape")
+    copy.write_text("\n".join(parse_patterns(read_build_file(found))), "utf-8", "surrogateescape")
     return replace(spec, options=(*spec.options, f"{_IGNORE_FILE}{copy}"))

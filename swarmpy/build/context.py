@@ -14,6 +14,8 @@ from typing import IO, Final
 
 from swarmpy.archive import tar
 from swarmpy.archive.compression import decompress_stream
+from swarmpy.errors import invalid
+from swarmpy.parsing.encodings import decode_text
 
 DOCKERIGNORE: Final = ".dockerignore"
 _NEGATION: Final = "!"
@@ -53,10 +55,22 @@ def change_digest(path: Path) -> str:
     return hasher.hexdigest()
 
 
+def read_build_file(path: Path) -> str:
+    """Return the text of a Dockerfile or an ignore file. Bytes that are not UTF-8 are kept, since Docker allows them.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT if it is damaged UTF-16.
+    """
+    try:
+        return decode_text(path.read_bytes(), "surrogateescape")
+    except UnicodeError as error:
+        raise invalid(f"cannot read {path.name}: {error}") from error
+
+
 def parse_patterns(text: str) -> tuple[str, ...]:
     """Return the normalized patterns of an ignore file; negations keep their leading `!`."""
     found = []
-    for line in text.removeprefix("\ufeff").split("\n"):
+    for line in text.split("\n"):
         word = line.strip()
         if not word or line.startswith("#"):
             continue

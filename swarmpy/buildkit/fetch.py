@@ -16,6 +16,7 @@ from swarmpy.buildkit.session import Session, SessionRegistry
 from swarmpy.docker_json.build_request import BuildOptions
 from swarmpy.docker_json.solve_request import BuildClientDirectory, BuildInputs
 from swarmpy.errors import invalid
+from swarmpy.parsing.encodings import decode_text
 from swarmpy.registry.reference import parse_reference
 
 _DEFAULT_DOCKERFILE: Final = "Dockerfile"
@@ -106,7 +107,8 @@ async def _fetch_directory(
 def _read_text(directory: Path, name: str) -> str | None:
     """Read a file that the client sent; return None if it is missing or a symlink points outside `directory`."""
     path = (directory / name).resolve()
-    return path.read_text(errors="replace") if path.is_file() and path.is_relative_to(directory.resolve()) else None
+    is_inside = path.is_file() and path.is_relative_to(directory.resolve())
+    return decode_text(path.read_bytes(), "replace") if is_inside else None
 
 
 async def _fetch_secrets(dockerfile: str, main_session: Session, build_dir: Path) -> list[str]:

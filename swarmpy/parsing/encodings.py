@@ -2,21 +2,21 @@
 
 from __future__ import annotations
 
-import codecs
 import io
+import json
 
 
-def decode_text(data: bytes) -> str:
-    """Decode a file's bytes, removing any byte-order mark and normalizing line endings.
+def decode_text(data: bytes, errors: str = "strict") -> str:
+    """Decode a file's bytes as `json.loads` would, removing any byte-order mark, and normalize its line endings.
+
+    Args:
+        errors: the error handler, as for `bytes.decode`.
 
     Raises:
-        UnicodeDecodeError: the data is neither UTF-8 nor UTF-16 with a byte-order mark.
+        UnicodeError: the data has invalid bytes. The message gives the line and the fix, and quotes nothing.
     """
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return io.TextIOWrapper(io.BytesIO(data), encoding="utf-16" if is_utf16 else "utf-8-sig").read()
-
-
-def describe_decode_error(error: UnicodeDecodeError) -> str:
-    """Return a message for a decoding error, with the line number and the fix."""
-    line = error.object.count(b"\n", 0, error.start) + 1
-    return f"line {line} has a character that is neither UTF-8 nor UTF-16: save it as UTF-8"
+    try:
+        return io.TextIOWrapper(io.BytesIO(data), json.detect_encoding(data), errors).read()
+    except UnicodeDecodeError as error:
+        line = error.object[: error.start].decode(error.encoding, "replace").count("\n") + 1
+        raise UnicodeError(f"line {line} has a character that is neither UTF-8 nor UTF-16: save it as UTF-8") from None

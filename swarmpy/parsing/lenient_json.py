@@ -7,6 +7,8 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
+from swarmpy.parsing.encodings import decode_text
+
 T = TypeVar("T")
 
 MAX_DEPTH: Final = 64
@@ -55,12 +57,12 @@ def decode(raw: bytes, kind: type[T]) -> T:
     Raises:
         msgspec.MsgspecError: the input is not JSON or does not match `kind`.
     """
+    text = decode_text(raw, "replace")
     try:
         try:
-            return msgspec.json.decode(raw, type=kind)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
-            document = msgspec.json.decode(raw.decode("utf-8", "replace"))
-            return msgspec.convert(_without_nulls(document), kind)
+            return msgspec.json.decode(text, type=kind)
+        except msgspec.ValidationError:  # it may only be a null, where `kind` has no place for one
+            return msgspec.convert(_without_nulls(msgspec.json.decode(text)), kind)
     except RecursionError:
         raise msgspec.DecodeError("JSON is nested too deeply") from None
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.parsing.encodings import decode_text, describe_decode_error
+from swarmpy.parsing.encodings import decode_text
 
 MAX_ENV_FILE_BYTES: Final = 1 << 20
 _BRACKETS: Final = re.compile(r"(?<=:)\[([^\[]*)\]$")
@@ -99,8 +99,8 @@ def read_text(path: Path) -> str:
         if len(data) > MAX_ENV_FILE_BYTES:
             raise invalid(f"environment file {path} is larger than {MAX_ENV_FILE_BYTES >> 20} MiB: make it smaller")
         return decode_text(data)
-    except (OSError, UnicodeDecodeError) as error:
-        reason = error.strerror if isinstance(error, OSError) else describe_decode_error(error)
+    except (OSError, UnicodeError) as error:
+        reason = error.strerror if isinstance(error, OSError) else error
         raise invalid(f"cannot read environment file {path}: {reason}") from error
 
 

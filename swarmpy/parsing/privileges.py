@@ -14,6 +14,7 @@ from swarmpy.errors import invalid, not_supported
 from swarmpy.model.seccomp import UNCONFINED
 from swarmpy.model.spec import DeviceMapping
 from swarmpy.parsing import lenient_json
+from swarmpy.parsing.encodings import decode_text
 
 SECURITY_FIELDS: Final[Mapping[str, str]] = MappingProxyType(
     {"no-new-privileges": "no_new_privileges", "seccomp": "seccomp", "apparmor": "apparmor"}
@@ -80,7 +81,7 @@ def parse_security_option(text: str, directory: Path) -> dict[str, Any]:
 def _read_profile(path: Path) -> str:
     """Read a seccomp profile as compact JSON. Its content is validated later, with the spec."""
     try:
-        return json.dumps(lenient_json.parse(path.read_text(encoding="utf-8")), separators=(",", ":"))
+        return json.dumps(lenient_json.parse(decode_text(path.read_bytes())), separators=(",", ":"))
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else f"it is not JSON ({error})"
         raise invalid(f"cannot read the seccomp profile {path}: {reason}") from error

@@ -15,6 +15,7 @@ from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec import Ulimit
 from swarmpy.model.states import Runtime
 from swarmpy.model.swarm_image import image_name
+from swarmpy.parsing.encodings import decode_text
 from swarmpy.registry.platforms import Platform, parse_platform
 from swarmpy.registry.reference import parse_reference
 from swarmpy.stack import values
@@ -204,7 +205,7 @@ def _named_images(build: ComposeBuild) -> Iterator[str]:
     text = build.dockerfile_inline
     if not text and not is_remote_context(build.context):
         with contextlib.suppress(OSError):
-            text = Path(build.context, build.dockerfile).read_text("utf-8-sig", "replace")
+            text = decode_text(Path(build.context, build.dockerfile).read_bytes(), "replace")
     for use in image_uses(text, build.args, build.additional_contexts, target=build.target):
         with contextlib.suppress(SwarmError):
             yield parse_reference(use.name).familiar()

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, TextIO
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.parsing.encodings import decode_text, describe_decode_error
+from swarmpy.parsing.encodings import decode_text
 from swarmpy.stack.diagnostics import StackDiagnostic
 from swarmpy.stack.files.dotenv import chain_variables, read_dot_env, read_variables
 from swarmpy.stack.files.extends import resolve_extends
@@ -326,7 +326,7 @@ def _read(file: _StackFile, stdin: Callable[[], TextIO]) -> str:
         return decode_text(data) if isinstance(data, bytes) else data
     except OSError as error:
         raise invalid(f"{where}cannot read stack file {file.name}: {error.strerror}") from error
-    except UnicodeDecodeError as error:
-        raise invalid(f"{where}cannot read stack file {file.name}: {describe_decode_error(error)}") from error
+    except UnicodeError as error:
+        raise invalid(f"{where}cannot read stack file {file.name}: {error}") from error
     except ValueError as error:  # a path with a NUL character
         raise invalid(f"{where}cannot read stack file {file.name!r}: {error}") from error

@@ -327,6 +327,8 @@ async def test_turning_the_provider_off_removes_its_values_and_keeps_the_certifi
     [
         (b"abc_123\n", {"auth_token": "abc_123"}, ()),
         (b"auth_token=\"a b\"\nkey='c'\nother='d", {"auth_token": "a b", "key": "c", "other": "'d"}, ()),
+        ("abc_123\r\n".encode("utf-16"), {"auth_token": "abc_123"}, ()),
+        (b"\xfe\xff" + "a=1\nb=2".encode("utf-16-be"), {"a": "1", "b": "2"}, ()),
         (b"YWJj==", {"auth_token": "YWJj=="}, ()),
         (
             b"\xef\xbb\xbf# note\r\nAUTH-KEY = a=b$\r\n\r\nname_servers=::1, 10.0.0.1",
@@ -339,7 +341,7 @@ def test_credentials_are_a_token_or_options(data, options, servers):
     assert parse_credentials(data, "dns") == (options, servers)
 
 
-@pytest.mark.parametrize("data", [b"", b"a=1\nhunter2", b"name_servers=hunter2", b"hunter2" * 3000])
+@pytest.mark.parametrize("data", [b"", b"hunter2\xe9", b"a=1\nhunter2", b"name_servers=hunter2", b"hunter2" * 3000])
 def test_malformed_credentials_are_not_quoted(data):
     with pytest.raises(IssuanceError, match="secret dns") as caught:
         parse_credentials(data, "dns")

@@ -230,8 +230,9 @@ async def test_multi_platform_build_is_rejected(tmp_path):
         await built(tmp_path, "FROM box\n", platform="arm64,amd64")
 
 
-async def test_ignore_patterns_are_normalized(tmp_path):
-    (tmp_path / ".dockerignore").write_text("d\n! d/b\n!/d/c\n")
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+async def test_ignore_patterns_are_normalized(tmp_path, encoding):
+    (tmp_path / ".dockerignore").write_text("d\n! d/b\n!/d/c\n", encoding)
     program, _ = await built(tmp_path, "FROM scratch\n")
     assert program.ignored == "d\n!d/b\n!d/c"
 

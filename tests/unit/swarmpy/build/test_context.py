@@ -6,7 +6,7 @@ from swarmpy.build.context import parse_patterns, sendable_patterns
 
 
 def test_patterns_are_normalized_as_in_docker() -> None:
-    text = "\ufeff# said at the top\r\n/node_modules/\r\n\n  *.log  \n!keep.log\n./a/../b\n! /c\n #no comment\n/\n"
+    text = "# said at the top\r\n/node_modules/\r\n\n  *.log  \n!keep.log\n./a/../b\n! /c\n #no comment\n/\n"
     assert parse_patterns(text) == ("node_modules", "*.log", "!keep.log", "b", "!c", "#no comment", "/")
 
 
