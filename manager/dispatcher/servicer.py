@@ -14,7 +14,7 @@ import structlog
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError, invalid, node_removed
+from swarmpy.errors import Code, SwarmError, invalid, node_removed, precondition
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.clones import CloneGuard, LeaderMachine
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
@@ -36,6 +36,7 @@ from swarmpy.model.host_programs import ProgramFault
 from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import TaskStatus, sanitize_text
+from swarmpy.model.upgrade_path import old_joiner_message
 from swarmpy.rpc.convert import from_proto
 from swarmpy.security.names import CertificateSubject
 
@@ -182,6 +183,9 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
         description = _checked_description(from_proto(hello.description, NodeDescription))
         has_data_plane = Capability.DATA_PLANE in description.capabilities
         row = self._store.view().get(NODES, name.node_id)
+        # A request to join does not name its release, so an old node is refused here, before it has any task.
+        if description.is_outdated and row is not None and not row.description.engine_version:
+            raise precondition(old_joiner_message(description.engine_version))
         # Trust the node's endpoints revision only if this store knows the node's current boot. Otherwise the revision
         # may come from another store, such as the one before a restore.
         is_known = row is not None and row.boot_id == hello.boot_id

@@ -106,6 +106,7 @@ class TransportConfig:
         feature_level: this member's feature level, advertised to peers.
         addr: this member's `host:port`, advertised to peers.
         contact_addr: the `host:port` of any one member. It is tried in case every member's stored address is outdated.
+        check_peer: raises SwarmError to refuse a peer, given its hello. It is called on the Raft thread.
         hello_s: the handshake timeout.
         retry_s: the initial reconnect delay, which doubles after each failure.
         max_retry_s: the max reconnect delay.
@@ -115,6 +116,7 @@ class TransportConfig:
     feature_level: int = 1
     addr: str = ""
     contact_addr: str = ""
+    check_peer: Callable[[pb.RaftHello], None] | None = None
     hello_s: float = 3.0
     retry_s: float = 0.05
     max_retry_s: float = 1.0
@@ -232,6 +234,8 @@ class OutboundPeerStream:
             first = _require_data(await call.read())
         hello = read_hello(first)
         check_hello(hello, self._local)
+        if self._network.check_peer is not None:
+            self._network.check_peer(hello)
         _log.info("raft_peer_connected", member=self._member_id, address=self.address, version=hello.version)
         return hello
 

@@ -56,6 +56,7 @@ class RaftServicer:
     Args:
         peer: returns the node name in a call's client certificate.
         feature_level, addr: this member's feature level and `host:port`, which are advertised to peers.
+        check_peer: raises SwarmError to refuse an authenticated member, given its hello.
     """
 
     def __init__(
@@ -65,8 +66,10 @@ class RaftServicer:
         *,
         feature_level: int = 1,
         addr: str = "",
+        check_peer: Callable[[pb.RaftHello], None] | None = None,
     ) -> None:
         self._member, self._peer, self._feature_level, self._addr = member, peer, feature_level, addr
+        self._check_peer = check_peer
 
     def add_to(self, server: grpc.aio.Server) -> None:
         """Register the service; batches stay bytes, so that the main loop does not decode them."""
@@ -112,7 +115,10 @@ class RaftServicer:
 
     def _admit(self, hello: pb.RaftHello, context: Any) -> bool:
         check_hello(hello, self._member.metadata)
-        return self._member.admit(hello, self._peer(context))
+        is_known = self._member.admit(hello, self._peer(context))
+        if self._check_peer is not None:
+            self._check_peer(hello)
+        return is_known
 
     async def _while_admitted(
         self, requests: AsyncIterator[bytes], hello: pb.RaftHello, context: Any
