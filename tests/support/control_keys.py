@@ -53,7 +53,7 @@ class KeyCalls:
     def GetMeshImpact(self, request: Any, context: Any) -> Any:
         nodes = (MeshNodeImpact("n1", {"web": 2, "db": 1}), MeshNodeImpact("n2", containers=("debug",)))
         spec = with_free_range(from_proto(request.mesh, MeshSpec), {})
-        return to_proto(MeshImpact(spec, nodes, tuple(self._cluster.warnings)))
+        return to_proto(MeshImpact(spec, nodes, self._cluster.mesh_warnings))
 
     def ConvertToMesh(self, request: Any, context: Any) -> Any:
         """Convert the nodes that are up at once, unless there are `mesh_problems`."""

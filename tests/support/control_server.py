@@ -4,32 +4,40 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import AsyncIterator, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
+from queue import SimpleQueue
 from types import TracebackType
 from typing import Any, Self
 
+import dnslib
 import grpc
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.api.v1 import images_pb2, logs_pb2, node_pb2, types_pb2
-from swarmpy.api.v1.control_pb2_grpc import ControlServicer, add_ControlServicer_to_server
+from swarmpy.api.v1 import deploys_pb2, images_pb2, logs_pb2, node_pb2, types_pb2
+from swarmpy.api.v1.control_pb2_grpc import add_ControlServicer_to_server
+from swarmpy.api.v1.deploys_pb2_grpc import add_DeploysServicer_to_server
+from swarmpy.api.v1.host_paths_pb2_grpc import add_HostPathsServicer_to_server
 from swarmpy.api.v1.images_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 from swarmpy.api.v1.node_pb2_grpc import LocalNodeServicer, add_LocalNodeServicer_to_server
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.manager.api.deploys import DeploysServicer
+from swarmpy.manager.api.host_paths import HostPathsServicer
+from swarmpy.manager.api.servicer import ControlServicer
+from swarmpy.manager.store.tables import STACK_DEPLOYS
+from swarmpy.model.host_paths import FoundPaths
 from swarmpy.model.node import NodeSpec
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import NodeRole, NodeState, TaskState
+from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.reasons import Reason
 from swarmpy.registry.reference import parse_reference
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.rpc.status import STALE_KEY, STATUS, to_metadata
+from tests.support.api import control_servicer
 from tests.support.control import FakeCluster
-from tests.support.control_data import DataCalls
 from tests.support.control_keys import KeyCalls
-from tests.support.control_networks import NetworkCalls
 
 _NO_VOLUMES = grpc.method_handlers_generic_handler(
     "swarmpy.api.v1.Volumes", {"List": grpc.unary_unary_rpc_method_handler(lambda request, context: b"")}
@@ -48,13 +56,16 @@ def _quotes(cluster: FakeCluster) -> grpc.GenericRpcHandler:
 
 
 class FakeServer:
-    """A context manager that runs the server. With `control=False` it simulates a node that is not a manager."""
+    """A context manager that runs the server, and closes the cluster at its end.
+
+    With `control=False` it simulates a node that is not a manager.
+    """
 
     def __init__(self, cluster: FakeCluster, state_dir: Path, *, control: bool = True) -> None:
         run = state_dir / "run"
         run.mkdir(parents=True, exist_ok=True)
         self._cluster = cluster
-        self._pool = ThreadPoolExecutor(8)
+        self._pool = ThreadPoolExecutor(32)  # each open watch takes a thread
         self._server = grpc.server(self._pool, interceptors=[_ErrorInterceptor(cluster)])
         add_LocalNodeServicer_to_server(_Local(cluster), self._server)
         images = _Images(cluster)  # type: ignore[abstract]  # only some methods are needed
@@ -63,6 +74,10 @@ class FakeServer:
         self._server.add_insecure_port(f"unix:{run / 'node.sock'}")
         if control:
             add_ControlServicer_to_server(_Control(cluster), self._server)
+            add_DeploysServicer_to_server(_Deploys(cluster), self._server)
+            add_HostPathsServicer_to_server(
+                _Relay(cluster, HostPathsServicer(_find_no_paths, cluster.api_store)), self._server
+            )
             self._server.add_generic_rpc_handlers((_quotes(cluster),))
             self._server.add_insecure_port(f"unix:{run / 'control.sock'}")
 
@@ -73,11 +88,9 @@ class FakeServer:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        with self._cluster.changed:
-            self._cluster.closed = True
-            self._cluster.changed.notify_all()
         self._server.stop(0).wait()
         self._pool.shutdown()
+        self._cluster.close()
 
 
 class _ErrorInterceptor(grpc.ServerInterceptor):
@@ -156,13 +169,66 @@ class _Images(ImagesServicer):
         yield images_pb2.PullImageResponse(image=images_pb2.PulledImage(name=request.reference))
 
 
-class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
+class _Relay:
+    """Serves the RPCs that a subclass does not define with a servicer of the manager."""
+
+    def __init__(self, cluster: FakeCluster, servicer: Any) -> None:
+        self._cluster, self._servicer = cluster, servicer
+
+    def __getattr__(self, method: str) -> Any:
+        return partial(self._relay, method)
+
+    def _relay(self, method: str, request: Any, context: Any) -> Any:
+        if "page" in request.DESCRIPTOR.fields_by_name:
+            request.page.limit = min(request.page.limit or self._cluster.page_size, self._cluster.page_size)
+        return self._cluster.run(getattr(self._servicer, method)(request, context))
+
+
+class _Deploys(_Relay):
     def __init__(self, cluster: FakeCluster) -> None:
-        self._cluster = cluster
+        super().__init__(cluster, DeploysServicer(cluster.api_store, cluster.clock, cluster.id_source("deploy")))
+
+    def WaitDeploy(self, request: Any, context: Any) -> Any:
+        """Wait in real time, since the manager's clock stands still while the cluster is at rest."""
+
+        def has_changed() -> bool:
+            deploy = self._cluster.store.view().get(STACK_DEPLOYS, request.id)
+            return deploy is None or deploy.version != request.version
+
+        with self._cluster.changed:
+            self._cluster.changed.wait_for(has_changed, timeout=0.2)
+            return self._relay("WaitDeploy", deploys_pb2.WaitDeployRequest(id=request.id), context)
+
+
+class _Control(KeyCalls, _Relay):
+    """The control API. Only the RPCs that need Raft, certificates, a scheduler or workers are simulated."""
+
+    def __init__(self, cluster: FakeCluster) -> None:
+        super().__init__(cluster, _control_servicer(cluster, "service"))
+
+    def CreateNetwork(self, request: Any, context: Any) -> Any:
+        return self._cluster.run(_control_servicer(self._cluster, "network").CreateNetwork(request, context))
+
+    def CreateConfig(self, request: Any, context: Any) -> Any:
+        return self._cluster.run(_control_servicer(self._cluster, "config").CreateConfig(request, context))
+
+    def CreateSecret(self, request: Any, context: Any) -> Any:
+        return self._cluster.run(_control_servicer(self._cluster, "secret").CreateSecret(request, context))
 
     def CheckSpec(self, request: Any, context: Any) -> Any:
-        service = request.service if request.HasField("service") else None
-        return pb.CheckSpecResponse(service=service, data_image=self._cluster.data_images.get(request.service.name, ""))
+        response = self._relay("CheckSpec", request, context)
+        response.data_image = self._cluster.data_images.get(request.service.name, response.data_image)
+        return response
+
+    def AskNameServer(self, request: Any, context: Any) -> Any:
+        query = dnslib.DNSRecord.parse(request.query)
+        name = str(query.q.qname).rstrip(".")
+        response = query.reply()
+        if name not in self._cluster.names:
+            response.header.rcode = dnslib.RCODE.NXDOMAIN
+        for address in self._cluster.names.get(name, ()):
+            response.add_answer(dnslib.RR(name, rdata=dnslib.A(address)))
+        return pb.AskNameServerResponse(answer=bytes(response.pack()), server="127.0.0.11:53")
 
     def ListIssues(self, request: Any, context: Any) -> Any:
         response = pb.ListIssuesResponse()
@@ -178,28 +244,6 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
     def RotateJoinToken(self, request: Any, context: Any) -> Any:
         self._cluster.rotate(NodeRole(request.role))
         return self.GetJoinTokens(request, context)
-
-    def ListNodes(self, request: Any, context: Any) -> Any:
-        wanted = request.filter
-        nodes = [
-            node
-            for node in self._cluster.nodes.values()
-            if _matches_prefix(node.id, wanted.ids)
-            and _matches_prefix(node.name, wanted.names)
-            and _matches_labels(node.spec.labels, wanted.labels)
-            and (not wanted.roles or node.spec.role in wanted.roles)
-            and (not wanted.availabilities or node.spec.availability in wanted.availabilities)
-        ]
-        page, token = self._page(nodes, request.page)
-        response = pb.ListNodesResponse(next_page=token, revision=self._cluster.revision)
-        for node in page:
-            fill(response.nodes.add(), node)
-        return response
-
-    def GetNode(self, request: Any, context: Any) -> Any:
-        response = pb.GetNodeResponse()
-        fill(response.node, self._cluster.find(self._cluster.nodes, request.ref, "node"))
-        return response
 
     def UpdateNode(self, request: Any, context: Any) -> Any:
         response = pb.UpdateNodeResponse()
@@ -217,22 +261,12 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
         self._cluster.put(node, removed=True)
         return pb.RemoveNodeResponse(node_id=node.id)
 
-    def CreateService(self, request: Any, context: Any) -> Any:
-        response = pb.CreateServiceResponse(warnings=self._cluster.warnings)
-        fill(response.service, self._cluster.create(from_proto(request.spec, ServiceSpec)))
-        return response
-
-    def GetService(self, request: Any, context: Any) -> Any:
-        service = self._cluster.find(self._cluster.services, request.ref, "service")
-        response = pb.GetServiceResponse(status=self._status(service.id))
-        fill(response.service, service)
-        return response
-
     def RebalanceService(self, request: Any, context: Any) -> Any:
         """Move the task in the highest slot to the last node, unless it is already there."""
         service = self._cluster.find(self._cluster.services, request.ref, "service")
         response = pb.RebalanceServiceResponse()
-        fill(response.service, self._cluster.rebalance(service))
+        with self._cluster.at_once():
+            fill(response.service, self._cluster.rebalance(service))
         response.note = "" if response.service.moves else "its tasks are spread as evenly as they can be"
         return response
 
@@ -253,63 +287,37 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
             ]
         )
 
-    def ListServices(self, request: Any, context: Any) -> Any:
-        wanted = request.filter
-        services = [
-            service
-            for service in self._cluster.services.values()
-            if _matches_prefix(service.id, wanted.ids)
-            and _matches_prefix(service.name, wanted.names)
-            and _matches_labels(service.spec.labels, wanted.labels)
-            and (not wanted.modes or service.spec.mode.kind in wanted.modes)
-        ]
-        page, token = self._page(services, request.page)
-        response = pb.ListServicesResponse(next_page=token, revision=self._cluster.revision)
-        for service in page:
-            fill(response.services.add(status=self._status(service.id)).service, service)
-        return response
-
     def UpdateService(self, request: Any, context: Any) -> Any:
-        service = self._cluster.find(self._cluster.services, request.service_id, "service")
-        spec = from_proto(request.spec, ServiceSpec)
-        if request.rollback:
-            if service.previous_spec is None:
-                raise precondition(f"service {service.name} has no previous spec: there is nothing to roll back to")
-            spec = service.previous_spec
-        response = pb.UpdateServiceResponse(warnings=self._cluster.warnings)
-        fill(response.service, self._cluster.update(request.service_id, request.version, spec))
-        return response
-
-    def RemoveService(self, request: Any, context: Any) -> Any:
-        return pb.RemoveServiceResponse(service_id=self._cluster.remove(request.ref))
-
-    def ListTasks(self, request: Any, context: Any) -> Any:
-        wanted = request.filter
-        tasks = [
-            task
-            for task in self._cluster.tasks.values()
-            if (not wanted.service_ids or task.service_id in wanted.service_ids)
-            and (not wanted.node_ids or task.node_id in wanted.node_ids)
-        ]
-        page, token = self._page(tasks, request.page)
-        response = pb.ListTasksResponse(next_page=token, revision=self._cluster.revision)
-        for task in page:
-            fill(response.tasks.add(), task)
-        return response
-
-    def GetTask(self, request: Any, context: Any) -> Any:
-        task = self._cluster.find(self._cluster.tasks, request.ref, "task")
-        response = pb.GetTaskResponse()
-        fill(response.task, task)
-        fill(response.service_version, self._cluster.versions[task.service_version_id])
-        return response
+        service = self._cluster.services.get(request.service_id)
+        if service is not None and service.name in self._cluster.touched:
+            self._cluster.touched.remove(service.name)
+            self._cluster.update(service, service.spec)
+        return self._relay("UpdateService", request, context)
 
     def Watch(self, request: Any, context: Any) -> Iterator[Any]:
         cluster = self._cluster
         cluster.refused_watches -= 1
         if cluster.refused_watches >= 0 or 0 < request.since < cluster.compacted:
             raise SwarmError(Code.COMPACTED, f"the changes after revision {request.since} were compacted")
-        return cluster.follow(request.since, context)
+        return self._follow(self._servicer.Watch(request, context), context)
+
+    def _follow(self, responses: AsyncIterator[Any], context: Any) -> Iterator[Any]:
+        received: SimpleQueue[Any] = SimpleQueue()
+
+        async def read() -> None:
+            async for response in responses:
+                received.put(response)
+
+        reading = self._cluster.submit(read())
+        reading.add_done_callback(lambda _: received.put(None))
+        if not context.add_callback(reading.cancel):
+            reading.cancel()
+        while (response := received.get()) is not None:
+            with self._cluster.changed:
+                pass  # a change is sent only once the cluster has come to rest
+            yield response
+        if not reading.cancelled():
+            reading.result()
 
     def Logs(self, request: Any, context: Any) -> Iterator[Any]:
         if self._cluster.services and request.ref not in (one.name for one in self._cluster.services.values()):
@@ -331,26 +339,14 @@ class _Control(NetworkCalls, DataCalls, KeyCalls, ControlServicer):
         for start in range(0, len(self._cluster.snapshot), 100):
             yield pb.SaveSnapshotResponse(chunk=self._cluster.snapshot[start : start + 100])
 
-    def _status(self, service_id: str) -> Any:
-        service = self._cluster.services[service_id]
-        tasks = [
-            task
-            for task in self._cluster.tasks.values()
-            if (task.service_id, task.iteration) == (service_id, service.iteration)
-        ]
-        completed = sum(task.state is TaskState.COMPLETE for task in tasks)
-        places = len(self._cluster.slots(service))
-        return pb.ServiceStatus(
-            desired=places - completed if service.spec.mode.kind.is_global else places,
-            running=sum(task.state is TaskState.RUNNING and task.is_wanted for task in tasks),
-            ready=sum(task.is_endpoint for task in tasks),
-            completed=completed,
-        )
 
-    def _page(self, rows: list[Any], page: Any) -> tuple[list[Any], str]:
-        rows = sorted((row for row in rows if row.id > page.token), key=lambda row: row.id)
-        size = min(page.limit or self._cluster.page_size, self._cluster.page_size)
-        return rows[:size], rows[size - 1].id if len(rows) > size else ""
+def _control_servicer(cluster: FakeCluster, kind: str) -> ControlServicer:
+    """Return the manager's servicer, which gives the objects that it creates ids of this kind."""
+    return control_servicer(cluster.api_store, cluster.clock, cluster.id_source(kind), cluster.store, cluster.here)
+
+
+async def _find_no_paths(node_id: str, paths: Sequence[str]) -> FoundPaths:
+    return FoundPaths(frozenset())
 
 
 class _Local(LocalNodeServicer):
@@ -410,12 +406,3 @@ class _Local(LocalNodeServicer):
                 "or use `swarmpy swarm leave --force`"
             )
         return node_pb2.LeaveResponse()
-
-
-def _matches_prefix(text: str, prefixes: Iterable[str]) -> bool:
-    prefixes = tuple(prefixes)
-    return not prefixes or text.startswith(prefixes)
-
-
-def _matches_labels(labels: dict[str, str], wanted: Any) -> bool:
-    return all(key in labels and value in ("", labels[key]) for key, value in wanted.items())

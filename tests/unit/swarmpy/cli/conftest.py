@@ -1,4 +1,4 @@
-"""A command line against a cluster of straw."""
+"""Fixtures that run the CLI against a fake cluster."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import io
 import os
 import shlex
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -21,7 +22,7 @@ from tests.support.golden import CommandResult
 
 @dataclass
 class Shell:
-    """Runs commands in this process, five seconds after everything happened."""
+    """Runs commands in this process, a little over five seconds after everything happened."""
 
     state_dir: Path
     # Without a repository, a deploy from inside this checkout does not wait for `git status` or depend on its result.
@@ -40,7 +41,7 @@ class Shell:
             state_dir=self.state_dir,
             timeout_s=5.0,
             called=self.called,
-            now=lambda: NOW + 5,
+            now=lambda: NOW + 5.25,
             stdin=lambda: io.TextIOWrapper(io.BytesIO(self.stdin.encode())),
         )
         status = run(words[1:], session)
@@ -48,8 +49,9 @@ class Shell:
 
 
 @pytest.fixture
-def cluster() -> FakeCluster:
-    return FakeCluster()
+def cluster() -> Iterator[FakeCluster]:
+    with closing(FakeCluster()) as fake:
+        yield fake
 
 
 @pytest.fixture

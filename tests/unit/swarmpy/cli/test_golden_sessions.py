@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -13,9 +14,9 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import AbsenceCause, NodeAbsence, UnservedPort
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.states import NodeState, TaskState, UpdateState
-from tests.support.control import NOW, FakeCluster, fake_id, run_all
+from swarmpy.model.service import Service
+from swarmpy.model.states import Defaults, NodeState, TaskState
+from tests.support.control import NOW, FakeCluster, fake_id, judge, pause, run_all
 from tests.support.golden import CommandResult, run_golden
 from tests.unit.swarmpy.cli.conftest import Shell
 
@@ -45,13 +46,13 @@ class Director:
     def do_stdin(self, text: str) -> None:
         self._shell.stdin = text.replace("\\n", "\n")
 
-    def do_warn(self, sentence: str) -> None:
-        """warn SENTENCE: what the manager says to the next create or update."""
-        self._cluster.warnings = [sentence] if sentence else []
+    def do_defaults(self, name: str) -> None:
+        """defaults docker|safe: the swarm's defaults."""
+        self._cluster.use_defaults(Defaults[name.upper()])
 
-    def do_level(self, level: str) -> None:
-        """level NUMBER: the cluster's feature level."""
-        self._cluster.put(msgspec.structs.replace(self._cluster.cluster, feature_level=int(level)))
+    def do_mesh_warning(self, message: str) -> None:
+        """mesh-warning [MESSAGE]: the manager's warning about the next conversion."""
+        self._cluster.mesh_warnings = (message,) if message else ()
 
     def do_mesh_problem(self, message: str) -> None:
         """mesh-problem [MESSAGE]: what keeps the next conversion from starting."""
@@ -174,6 +175,7 @@ class Director:
 
         def end(cluster: FakeCluster, service: Service) -> None:
             cluster.run_task(service, 1, state=state, error=error, **ended)
+            judge(cluster, service)
 
         self._cluster.settle = end
 
@@ -188,12 +190,7 @@ class Director:
 
     def do_pausing(self, message: str) -> None:
         """pausing MESSAGE: the next update pauses."""
-
-        def pause(cluster: FakeCluster, service: Service) -> None:
-            status = UpdateStatus(state=UpdateState.PAUSED, started_at=service.updated_at, message=message)
-            cluster.put(msgspec.structs.replace(service, update_status=status))
-
-        self._cluster.settle = pause
+        self._cluster.settle = partial(pause, message=message)
 
     def do_crash(self, text: str) -> None:
         """crash SERVICE ERROR: its first task fails, and another takes its place."""
@@ -215,7 +212,6 @@ def test_session_matches_golden_file(
     path: Path, cluster: FakeCluster, manager: Shell, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.chdir(SESSIONS)
-    monkeypatch.setattr("swarmpy.legacy.waiting.COMPLETION_TIMEOUT_S", 0.0)  # the fake does not record completions
 
     def said(line: str) -> CommandResult:
         outcome = manager(line)

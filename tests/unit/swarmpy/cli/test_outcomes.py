@@ -34,8 +34,7 @@ def test_an_update_fails_if_another_replaces_it_but_not_if_it_is_restarted(manag
         cluster.settle, task = run_all, service.spec.task
         container = replace(task.container, **change.get("container", {}))
         task = replace(task, container=container, force_update=change.get("force_update", 0))
-        newer = cluster.update(service.id, service.version, replace(service.spec, task=task))
-        cluster.put(replace(newer, update_status=UpdateStatus(UpdateState.COMPLETED, newer.updated_at)))
+        cluster.update(service, replace(service.spec, task=task))
 
     manager(f"{CREATE} --name web serve")
     cluster.settle = supersede
@@ -73,10 +72,7 @@ def test_a_rotation_fails_if_a_service_keeps_the_old_data(manager, cluster):
     manager.stdin = "one"
     manager("swarmpy secret create key -")
     manager(f"{CREATE} --name web --secret key serve")
-    (service,), (secret,) = cluster.services.values(), cluster.secrets.values()
-    task = service.spec.task
-    container = replace(task.container, secrets=(replace(task.container.secrets[0], payload=secret.payload),))
-    cluster.put(replace(service, spec=replace(service.spec, task=replace(task, container=container))))
+    cluster.settle = lambda cluster, service: cluster.put(replace(service, spec=service.previous_spec))
     manager.stdin = "two"
     done = manager("swarmpy secret rotate -d key -")
     assert (done.status, "secret key is at version 2, but an earlier one is still used by web" in done.err) == (1, True)

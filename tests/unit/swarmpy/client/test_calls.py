@@ -286,7 +286,7 @@ async def test_a_watch_from_too_long_ago_is_compacted(client: Client, cluster: F
 def test_the_blocking_client_runs_the_same_calls(cluster: FakeCluster, tmp_path: Path) -> None:
     with BlockingClient(state_dir=tmp_path) as swarm:
         service = swarm.run(swarm.client.services.create(make_spec("web"))).service
-        assert [one.service for one in swarm.iterate(swarm.client.services.iterate())] == [service]
+        assert [one.service.id for one in swarm.iterate(swarm.client.services.iterate())] == [service.id]
         for changes in swarm.iterate(swarm.client.watch(since=service.version)):
             if changes.changes:
                 break

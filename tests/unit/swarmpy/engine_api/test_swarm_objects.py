@@ -290,7 +290,7 @@ async def test_tasks_that_an_update_kept_are_up_to_date(api, cluster, state, is_
     await make_web(api)
     service = cluster.find(cluster.services, "web", "service")
     cluster.run_task(service, 1)
-    cluster.services[service.id] = replace(service, spec_version=3, update_status=UpdateStatus(state))
+    cluster.put(replace(service, spec_version=3, update_status=UpdateStatus(state)))
     _, found = await api('GET /tasks?filters={"_up-to-date":["true"]}')
     assert bool(found) == is_counted
 
