@@ -31,6 +31,7 @@ from swarmpy.manager.alerts.outages import (
     with_services,
 )
 from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
+from swarmpy.manager.alerts.protection_changes import protection_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.server_errors import for_server_errors, is_explained, still_served
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
@@ -173,6 +174,7 @@ def find_issues(
     findings.issues += (*network_issues(view, waits), *adoption_issues(view), *subnet_issues(view), *clone_issues(view))
     findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
     findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
+    findings.issues += protection_issues(view)  # COMPAT(0.10.0)
     _record_clocks(findings, view, clock_offsets)
     _record_receivers(findings, view, delivery_errors or {}, now)
     findings.issues += list(operation_issues(view, findings.issues, now))

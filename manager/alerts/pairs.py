@@ -21,6 +21,7 @@ from swarmpy.manager.policy.pair_advice import (
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.desired_slots import RUNTIME_CAPABILITIES
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node
 from swarmpy.model.ping import PeerFault
@@ -70,7 +71,7 @@ def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float)
     present = {node.id: node for node in nodes.values() if _is_present(node)}
     paths = list(_broken_paths(present, reports, spec, now))
     # An issue about one node may rest on the report of any other node, so no issue ends while a report is missing.
-    is_complete = all(node.id in reports or node.description.is_outdated for node in present.values())
+    is_complete = all(node.id in reports for node in present.values() if _sends_reports(node))
     issues, undecided = [], set()
     for condition in (Condition.PEERS_UNREACHABLE, Condition.MTU_BLACK_HOLE, Condition.PACKET_LOSS):
         undecided |= {issue_key(condition, node) for node in nodes if not is_complete or node not in present}
@@ -81,6 +82,10 @@ def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float)
             else:
                 undecided.add(issue_key(condition, node.id))
     return issues, undecided - {issue.key for issue in issues}
+
+
+def _sends_reports(node: Node) -> bool:
+    return not node.description.is_outdated and not RUNTIME_CAPABILITIES.isdisjoint(node.description.capabilities)
 
 
 def _is_present(node: Node) -> bool:

@@ -19,21 +19,14 @@ from swarmpy.manager.policy.update_policy import with_cluster_defaults
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import get_cluster, require_feature_level
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
-from swarmpy.model.required_levels import Spec, required_levels
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate import validate_cluster_spec
 from swarmpy.security.tokens import new_token
 from swarmpy.security.unlock_key import new_unlock_key
 
 MAX_FORMER_KEYS: Final = 32
-
-
-def require_spec_features(cluster: Cluster, spec: Spec) -> None:
-    """Raise FAILED_PRECONDITION if the spec uses anything above the cluster's feature level."""
-    for feature, needed in required_levels(spec):
-        require_feature_level(cluster, feature, needed)
 
 
 def replace_unlock_key(cluster: Cluster, unlock_key: str) -> Cluster:
@@ -95,7 +88,6 @@ class ClusterSettingsApi:
         problems = validate_cluster_spec(spec)
         if problems:
             raise InvalidSpecError(problems)
-        require_spec_features(get_cluster(self._store.view()), spec)
         await verify_dns_setting(self._store.view(), spec.edge.acme_dns, self._run_dns)
         now_s, fresh_key = self._clock.now(), new_unlock_key(self._random_bytes)
 

@@ -7,9 +7,10 @@ from collections.abc import Mapping
 import msgspec
 
 from swarmpy.errors import precondition
+from swarmpy.manager.alerts.protection_changes import is_listed
 from swarmpy.manager.alerts.unsaved_files import reported_by_service, unacknowledged_paths
 from swarmpy.manager.api.resolve import find_service
-from swarmpy.manager.operations.waits import Operations, start_time
+from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -76,12 +77,16 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
     """Record that the user accepts a service's abandoned or half-initialized data, and return descriptions of the data.
 
     This covers as many volumes and directories as fit in the transaction, and the paths of the unsaved files in
-    the nodes' `reports`.
+    the nodes' `reports`. If the issue `rules_changed` lists the service, only that is acknowledged, so that the issue's
+    remedy cannot give up data.
 
     Raises:
         SwarmError: NOT_FOUND; FAILED_PRECONDITION if there is no such data.
     """
     service = find_service(tx, ref)
+    if is_listed(tx, service):  # COMPAT(0.10.0)
+        tx.update(SERVICES, msgspec.structs.replace(service, has_acknowledged_protections=True))
+        return ["its new behavior since the upgrade"]
     claims = data_left_behind(tx, service.name)[: MAX_CHANGES // 2]  # the audit log needs rows too
     paths = unacknowledged_paths(service, reported_by_service(tx, reports).get(service.name.casefold(), ()))
     accepted = _accept_half_initialized(tx, service)
@@ -141,6 +146,6 @@ def override_member_wait(ref: str, now_s: float, tx: Transaction) -> Service:
         revision=tx.revision,
         updated_at=service.updated_at,
         missing=tuple(sorted(set().union(*waits))),
-        created_at=start_time(tx, now_s),
+        created_at=now_s,
     )
     return tx.update(SERVICES, msgspec.structs.replace(service, member_override=override))

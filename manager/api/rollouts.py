@@ -45,7 +45,7 @@ def control_update(ref: str, action_number: int, now_s: float, tx: Transaction) 
     if action in (RolloutAction.RESUME, RolloutAction.PROMOTE) and _is_paused(service):
         # A new `updated_at` starts a new rollout, in which earlier failures no longer count.
         changed = replace(changed, updated_at=next_updated_at(service, now_s))
-        changed = replace(resume_update(tx, changed, service.spec), retry_revision=tx.revision)
+        changed = replace(resume_update(changed, service.spec), retry_revision=tx.revision)
     return tx.update(SERVICES, changed)
 
 

@@ -9,6 +9,7 @@ import msgspec
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.alerts.protection_changes import settle_protection_changes
 from swarmpy.manager.api.backup_checks import check_backups
 from swarmpy.manager.api.credentials import (
     check_credentials,
@@ -126,7 +127,7 @@ def update_service(
     if wanted.mode.kind.is_job:
         return replaced, warnings
     replaced = msgspec.structs.replace(replaced, baseline=options.baseline or replaced.baseline)
-    return tx.update(SERVICES, resume_update(tx, replaced, service.spec)), warnings
+    return tx.update(SERVICES, resume_update(replaced, service.spec)), warnings
 
 
 def remove_service(tx: Transaction, service: Service, deploy_id: str, now_s: float) -> None:
@@ -244,6 +245,7 @@ def replace_spec(
     if is_retry or spec != service.spec:
         before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
         amend_history(tx, service, spec)
+    service = settle_protection_changes(tx, service)  # COMPAT(0.10.0)
     changed = msgspec.structs.replace(
         with_cluster_defaults(tx, service), spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision
     )

@@ -48,7 +48,7 @@ def update_job_runs(view: StoreView, service: Service, before: ServiceSpec | Non
     return msgspec.structs.replace(service, runs=runs)
 
 
-def resume_update(view: StoreView, service: Service, before: ServiceSpec) -> Service:
+def resume_update(service: Service, before: ServiceSpec) -> Service:
     """Return a just-updated service with any paused update resumed and its failed slots marked for retry.
 
     The status changes in the same write, or a polling client would mistake the old pause for its own result. Slots are

@@ -66,6 +66,7 @@ class Condition(enum.StrEnum):
     CONTROL_LOOP_FAILED = "control_loop_failed"
     CONTROL_LOOP_AWAITED = "control_loop_awaited"
     UPGRADE_PAUSED = "upgrade_paused"
+    RULES_CHANGED = "rules_changed"
     REBOOT_STUCK = "reboot_stuck"
     OPERATION_WAITING = "operation_waiting"
     MESH_FAILED = "mesh_failed"

@@ -69,8 +69,8 @@ class RouteSpec(Model, frozen=True):
         return f"secret:{self.tls_secret}" if self.tls is TlsMode.SECRET else self.tls.name.lower()
 
     @property
-    def level_8_options(self) -> tuple[str, ...]:
-        """The options in use that nodes of release 0.3.0 do not know, as users write them."""
+    def extra_options(self) -> tuple[str, ...]:
+        """The on-or-off options that differ from their defaults, as users write them."""
         options = {
             "sticky": self.sticky,
             "scheme=https": self.backend_tls,

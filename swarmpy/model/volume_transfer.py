@@ -16,8 +16,6 @@ TRANSFER_LABEL: Final = "swarmpy.volume.transfer"
 It lets a node recognize that it has already swapped in the new data.
 """
 
-UNSAFE_RECEIVER: Final = "runs release 0.4.0, which can corrupt the files that are moved to it: upgrade it first"
-"""The error for a move to a node of release 0.4.0, which overwrites files in place with any version of rsync."""
 
 _MAX_PREFIX_LENGTH: Final = 230
 """How much of a volume's name is kept in a derived name, so that the suffix fits in the 255 characters allowed."""

@@ -160,7 +160,7 @@ def format_options(route: RouteSpec) -> list[str]:
         route.hsts_s and f"hsts={units.format_duration(route.hsts_s)}",
         route.timeout_s and f"timeout={units.format_duration(route.timeout_s)}",
         route.maintenance and "maintenance",
-        *route.level_8_options,
+        *route.extra_options,
     )
     return [str(option) for option in options if option]
 

@@ -169,16 +169,14 @@ class AddReceiverRequest(_message.Message):
     sender: _builtins.str
     """empty: the login's user"""
     @_builtins.property
-    def stacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """A manager below feature level 8 ignores the rest, so a client must check the level first."""
-
+    def stacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def severities(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def headers(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
     @_builtins.property
     def recipients(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """Only for email, which needs feature level 11."""
+        """Only for email."""
 
     def __init__(
         self,

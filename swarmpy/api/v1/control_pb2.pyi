@@ -1794,7 +1794,7 @@ class UpdateServiceRequest(_message.Message):
     in_deploy: _builtins.str
     """as in CreateServiceRequest"""
     knows_at_most_one: _builtins.bool
-    """if false, the spec cannot turn `at_most_one` off: older clients drop the field"""
+    """COMPAT(0.10.0): the managers of 0.8.0 turn `at_most_one` off only if it is set"""
     allow_regressions: _builtins.bool
     """do not judge the version against what worked before"""
     @_builtins.property

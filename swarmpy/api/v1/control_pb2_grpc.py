@@ -733,6 +733,7 @@ class ControlServicer:
 
     def Logs(self, request, context):
         """Streams the output of a service or a task from the workers, merged in order of arrival.
+        COMPAT(0.10.0): the client of 0.8.0 calls it.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

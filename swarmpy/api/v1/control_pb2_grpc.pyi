@@ -124,7 +124,9 @@ class ControlStub:
     reached.
     """
     Logs: _grpc.UnaryStreamMultiCallable[_control_pb2.LogsRequest, _control_pb2.LogsResponse]
-    """Streams the output of a service or a task from the workers, merged in order of arrival."""
+    """Streams the output of a service or a task from the workers, merged in order of arrival.
+    COMPAT(0.10.0): the client of 0.8.0 calls it.
+    """
 
 @_typing.type_check_only
 class ControlAsyncStub(ControlStub):
@@ -217,7 +219,9 @@ class ControlAsyncStub(ControlStub):
     reached.
     """
     Logs: _aio.UnaryStreamMultiCallable[_control_pb2.LogsRequest, _control_pb2.LogsResponse]  # type: ignore[assignment]
-    """Streams the output of a service or a task from the workers, merged in order of arrival."""
+    """Streams the output of a service or a task from the workers, merged in order of arrival.
+    COMPAT(0.10.0): the client of 0.8.0 calls it.
+    """
 
 class ControlServicer(metaclass=_abc_1.ABCMeta):
     @_abc_1.abstractmethod
@@ -673,6 +677,8 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
         request: _control_pb2.LogsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_control_pb2.LogsResponse], _abc.AsyncIterator[_control_pb2.LogsResponse]]:
-        """Streams the output of a service or a task from the workers, merged in order of arrival."""
+        """Streams the output of a service or a task from the workers, merged in order of arrival.
+        COMPAT(0.10.0): the client of 0.8.0 calls it.
+        """
 
 def add_ControlServicer_to_server(servicer: ControlServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

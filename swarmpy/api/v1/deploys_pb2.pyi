@@ -642,7 +642,9 @@ class BeginDeployRequest(_message.Message):
     subject: _builtins.str
     author: _builtins.str
     is_staged: _builtins.bool
-    """the leader makes the changes of services: see StageDeploy"""
+    """COMPAT(0.10.0): only the client of 0.8.0 may leave it false.
+    the leader makes the changes of services: see StageDeploy
+    """
     @_builtins.property
     def ticket(self) -> Global___DeployTicket: ...
     @_builtins.property

@@ -849,7 +849,7 @@ class LocalVolumeNames(_message.Message):
     too_many: _builtins.bool
     """there are too many names, so `names` is empty"""
     has_identities: _builtins.bool
-    """false before release 0.5.0, which sends only the names"""
+    """false only from an outdated node, whose list is then ignored"""
     @_builtins.property
     def names(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1128,9 +1128,7 @@ class AssignedTask(_message.Message):
         """unset if the node must not restart the task in place"""
 
     @_builtins.property
-    def check_context(self) -> Global___CheckContext:
-        """set from feature level 12"""
-
+    def check_context(self) -> Global___CheckContext: ...
     @_builtins.property
     def health(self) -> Global___HealthPolicy:
         """unset if a failed health check kills the task, as in Docker"""

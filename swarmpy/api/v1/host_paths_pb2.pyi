@@ -92,11 +92,11 @@ class FindPathsResponse(_message.Message):
     def found(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def local(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """the directories on the node's own disks; unset before release 0.8.0"""
+        """the directories on the node's own disks"""
 
     @_builtins.property
     def empty(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
-        """the empty directories; unset before release 0.8.0"""
+        """the empty directories"""
 
     def __init__(
         self,

@@ -825,6 +825,7 @@ class HealthResponse(_message.Message):
     REVISION_FIELD_NUMBER: _builtins.int
     LEADER_ADDR_FIELD_NUMBER: _builtins.int
     USER_PORT_PROBLEM_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     serving: _builtins.bool
     leader: _builtins.bool
     term: _builtins.int
@@ -832,6 +833,8 @@ class HealthResponse(_message.Message):
     leader_addr: _builtins.str
     user_port_problem: _builtins.str
     """why this manager does not serve the user port"""
+    feature_level: _builtins.int
+    """of this manager's release; 0 before release 0.9.0"""
     def __init__(
         self,
         *,
@@ -841,10 +844,11 @@ class HealthResponse(_message.Message):
         revision: _builtins.int = ...,
         leader_addr: _builtins.str = ...,
         user_port_problem: _builtins.str = ...,
+        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["leader", b"leader", "leader_addr", b"leader_addr", "revision", b"revision", "serving", b"serving", "term", b"term", "user_port_problem", b"user_port_problem"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["feature_level", b"feature_level", "leader", b"leader", "leader_addr", b"leader_addr", "revision", b"revision", "serving", b"serving", "term", b"term", "user_port_problem", b"user_port_problem"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

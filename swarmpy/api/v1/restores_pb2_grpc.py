@@ -75,7 +75,7 @@ class RestoresServicer:
         raise NotImplementedError('Method not implemented!')
 
     def PlanRestore(self, request, context):
-        """Returns what RestoreVolumes would do. It is a call of its own, since older managers would ignore a field.
+        """Returns what RestoreVolumes would do.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -37,7 +37,7 @@ class RestoresStub:
     RestoreVolumes: _grpc.UnaryUnaryMultiCallable[_restores_pb2.RestoreVolumesRequest, _transfers_pb2.TransferResponse]
     """Selects the backups, and stores the transfer that restores them."""
     PlanRestore: _grpc.UnaryUnaryMultiCallable[_restores_pb2.RestoreVolumesRequest, _restores_pb2.PlanRestoreResponse]
-    """Returns what RestoreVolumes would do. It is a call of its own, since older managers would ignore a field."""
+    """Returns what RestoreVolumes would do."""
     RestoreStack: _grpc.UnaryUnaryMultiCallable[_restores_pb2.RestoreStackRequest, _restores_pb2.RestoreStackResponse]
     """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
     as a deploy.
@@ -55,7 +55,7 @@ class RestoresAsyncStub(RestoresStub):
     RestoreVolumes: _aio.UnaryUnaryMultiCallable[_restores_pb2.RestoreVolumesRequest, _transfers_pb2.TransferResponse]  # type: ignore[assignment]
     """Selects the backups, and stores the transfer that restores them."""
     PlanRestore: _aio.UnaryUnaryMultiCallable[_restores_pb2.RestoreVolumesRequest, _restores_pb2.PlanRestoreResponse]  # type: ignore[assignment]
-    """Returns what RestoreVolumes would do. It is a call of its own, since older managers would ignore a field."""
+    """Returns what RestoreVolumes would do."""
     RestoreStack: _aio.UnaryUnaryMultiCallable[_restores_pb2.RestoreStackRequest, _restores_pb2.RestoreStackResponse]  # type: ignore[assignment]
     """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
     as a deploy.
@@ -82,7 +82,7 @@ class RestoresServicer(metaclass=_abc_1.ABCMeta):
         request: _restores_pb2.RestoreVolumesRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_restores_pb2.PlanRestoreResponse, _abc.Awaitable[_restores_pb2.PlanRestoreResponse]]:
-        """Returns what RestoreVolumes would do. It is a call of its own, since older managers would ignore a field."""
+        """Returns what RestoreVolumes would do."""
 
     @_abc_1.abstractmethod
     def RestoreStack(

@@ -233,7 +233,7 @@ class BeginUploadRequest(_message.Message):
 
     @_builtins.property
     def part(self) -> _containers.RepeatedCompositeFieldContainer[Global___ImageBlob]:
-        """instead of documents: the first layers of an image, in order (feature level 11)"""
+        """instead of documents: the first layers of an image, in order"""
 
     def __init__(
         self,

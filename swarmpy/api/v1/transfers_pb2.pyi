@@ -28,14 +28,12 @@ class _RsyncPurpose:
 class _RsyncPurposeEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_RsyncPurpose.ValueType], _builtins.type):
     DESCRIPTOR: _descriptor.EnumDescriptor
     RSYNC_PURPOSE_UNSPECIFIED: _RsyncPurpose.ValueType  # 0
-    """the leader runs release 0.4.0, which would not check the copy"""
     RSYNC_PURPOSE_COPY: _RsyncPurpose.ValueType  # 1
     RSYNC_PURPOSE_CHECK: _RsyncPurpose.ValueType  # 2
 
 class RsyncPurpose(_RsyncPurpose, metaclass=_RsyncPurposeEnumTypeWrapper): ...
 
 RSYNC_PURPOSE_UNSPECIFIED: RsyncPurpose.ValueType  # 0
-"""the leader runs release 0.4.0, which would not check the copy"""
 RSYNC_PURPOSE_COPY: RsyncPurpose.ValueType  # 1
 RSYNC_PURPOSE_CHECK: RsyncPurpose.ValueType  # 2
 Global___RsyncPurpose: _TypeAlias = RsyncPurpose  # noqa: Y015
@@ -516,7 +514,7 @@ class RsyncMessage(_message.Message):
     """rsync's own protocol"""
     is_direct: _builtins.bool
     is_version_checked: _builtins.bool
-    """With the receiver's `data`: it uses only options that are safe with its version of rsync. Release 0.4.0 does not."""
+    """With the receiver's `data`: it uses only options that are safe with its version of rsync."""
     @_builtins.property
     def begin(self) -> Global___RsyncBegin: ...
     @_builtins.property
@@ -565,7 +563,7 @@ class RsyncBegin(_message.Message):
     checked_since: _builtins.float
     """the `checkpoint` of the last complete check, or 0"""
     receiver_node_id: _builtins.str
-    """the node that may connect to the sender; empty if the leader runs 0.6.0 or older"""
+    """the node that may connect to the sender"""
     def __init__(
         self,
         *,
@@ -621,9 +619,7 @@ class RsyncHeader(_message.Message):
     checkpoint: _builtins.float
     """the sender's Unix time before this pass"""
     lists_all_changes: _builtins.bool
-    """Release 0.4.0 sends neither of these.
-    no file can change without appearing in `changed_paths`
-    """
+    """no file can change without appearing in `changed_paths`"""
     has_no_holes: _builtins.bool
     """no file is sparse; only measured together with `size_bytes`"""
     @_builtins.property

@@ -228,9 +228,9 @@ def _show(session: Session, found: Upgrade | None, *, as_json: bool) -> None:
 
 
 def _show_new_waits(session: Session) -> None:
-    from swarmpy.cli.swarm.upgrade_notes import describe_new_waits
+    from swarmpy.cli.swarm.upgrade_notes import describe_protection_changes
 
-    for line in session.run(describe_new_waits):
+    for line in session.run(describe_protection_changes):
         session.echo(line)
 
 

@@ -35,7 +35,7 @@ def redeploy(planning):
     spec = planning.service().spec
     planning.update(spec)
     service = replace(planning.service(), spec_revision=planning.tables.revision + 1)
-    return planning.tables.update(SERVICES, resume_update(planning.tables, service, spec))
+    return planning.tables.update(SERVICES, resume_update(service, spec))
 
 
 def serving(planning):

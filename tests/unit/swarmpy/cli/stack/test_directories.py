@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.swarm.upgrade_notes import describe_new_waits
+from swarmpy.cli.swarm.upgrade_notes import describe_protection_changes
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
@@ -92,5 +92,5 @@ async def test_an_upgrade_lists_the_services_that_will_wait(shop):
     await shop.run()
     for name in ("shop_web", "shop_files"):
         await run_on(shop, name, "a")
-    _, *listed, opt_out = await describe_new_waits(shop.api.admin)
+    _, *listed, opt_out = await describe_protection_changes(shop.api.admin)
     assert listed == ["  shop_nginx: /srv/up", "  shop_web: /srv/up"] and "volume_affinity" in opt_out
