@@ -73,6 +73,7 @@ class Reason(enum.StrEnum):
     NO_NODE = "no_node"
     NODE_NOT_READY = "node_not_ready"
     NODE_OFF_MESH = "node_off_mesh"
+    NODE_OUTDATED = "node_outdated"  # its release is too old for the swarm
     NODE_NOT_ACTIVE = "node_not_active"
     MISSING_CAPABILITY = "missing_capability"
     UNMET_CONSTRAINT = "unmet_constraint"

@@ -46,6 +46,7 @@ _PENDING_FIXES: Final[Mapping[str, str]] = {
     Reason.HOST_PORT_IN_USE: "publish another port for {}, or have an admin add a node",
     Reason.MAX_REPLICAS: "scale {} down, raise its `--replicas-max-per-node`, or have an admin add a node",
     Reason.NODE_OFF_MESH: "have an admin bring a node for {} onto the mesh: `swarmpy alert issues` says how",
+    Reason.NODE_OUTDATED: "have an admin upgrade a node for {}: `swarmpy alert issues` says how",
     Reason.UNMET_CONSTRAINT: "change the constraints of {}, or have an admin run `swarmpy node update --label-add`",
     Reason.NODE_NOT_ACTIVE: "have an admin activate a node for {}: `swarmpy node update --availability active NODE`",
     Reason.NODE_NOT_READY: "have an admin start the nodes that are down, or add a node for {}",

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.alerts import advice, programs, shortages
+from swarmpy.manager.alerts import advice, old_nodes, programs, shortages
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.clocks import clock_issues
 from swarmpy.manager.alerts.clones import clone_issues
@@ -347,6 +347,9 @@ def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: fl
         yield _IssueDetails(
             Condition.MANAGER_UNREACHABLE, Severity.CRITICAL, summary, advice.for_unreachable_manager(node)
         )
+    if node.description.is_outdated:
+        summary = "runs a release that is too old"
+        yield _IssueDetails(Condition.NODE_OUTDATED, Severity.WARNING, summary, old_nodes.for_outdated_node(view, node))
     if node.manager is not None and node.user_port_problem:
         summary = "does not serve the user port"
         yield _IssueDetails(Condition.USER_PORT_FAILED, Severity.WARNING, summary, advice.for_user_port(node))

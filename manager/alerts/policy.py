@@ -42,6 +42,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.ROUTES_UNSERVED: 60.0,
     Condition.ROUTES_FAILING: 60.0,
     Condition.USER_PORT_FAILED: 60.0,
+    Condition.NODE_OUTDATED: 60.0,
     Condition.FIREWALL_BLOCKS_TASK_TRAFFIC: 60.0,
     Condition.FIREWALL_NOT_IN_FORCE: 60.0,
     Condition.PROGRAM_UNUSABLE: 30.0,  # longer than a package upgrade takes

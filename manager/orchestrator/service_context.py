@@ -557,8 +557,13 @@ class ServiceContext:
         return self.is_on_down_node(task) or self._is_silent(task.node_id)
 
     def needs_repair(self, node_id: str) -> bool:
-        """Return whether a node cannot start this service's new tasks, because a program is missing or broken."""
+        """Return whether a node cannot start this service's new tasks, because a program is missing or broken.
+
+        That program may be swarmpy itself, if the node's release is too old.
+        """
         node = self.node(node_id)
+        if node is not None and not node.is_down and node.description.is_outdated:
+            return True
         faults = () if node is None or node.is_down else node.description.program_faults
         return bool(faults and blocking_faults(faults, self._template_for_new_tasks(0)))
 

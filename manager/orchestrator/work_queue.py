@@ -88,7 +88,10 @@ class WorkQueue:
             return
         self.services |= self.global_jobs | self.rebalancing
         if before is not None and (
-            before.spec.availability is Availability.PAUSE or before.is_down or before.is_cordoned
+            before.spec.availability is Availability.PAUSE
+            or before.is_down
+            or before.is_cordoned
+            or before.description.is_outdated
         ):
             # An update may have skipped this node's tasks.
             self.services |= self.global_services

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from typing import Final
 
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.policy.update_policy import PAUSED
@@ -24,6 +25,9 @@ from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.task import Task
 from swarmpy.model.volume_claim import DataState, VolumeClaim
 from swarmpy.reasons import Reason
+
+_REPAIRABLE: Final = frozenset({Reason.PROGRAM_FAULT, Reason.NODE_OUTDATED})
+"""The obstacles that leave a node's data intact, and that a task with data there waits for."""
 
 
 def place_near_data(
@@ -59,7 +63,7 @@ def place_near_data(
                 chosen[task.id] = node_id
                 break
             has_data = bool(affinity.binding) or not all(claim.is_known_remote for claim in claims)
-            if has_data and obstacle is not None and Reason.PROGRAM_FAULT in obstacle.causes:  # the data is intact
+            if has_data and obstacle is not None and not _REPAIRABLE.isdisjoint(obstacle.causes):
                 detail = f"{obstacle}, which `swarmpy alert issues` describes"
                 waiting[_waiting_reason(claims[0], detail, obstacle.causes)].append(task.id)
                 break

@@ -139,8 +139,8 @@ def _movable_tasks(tasks: Iterable[Task], nodes: Mapping[str, NodeInfo]) -> dict
 
 
 def _can_move_from(node: Node) -> bool:
-    """Return whether tasks can be moved off a node: it is ready and not already being drained."""
-    return node.is_ready and not node.is_drained
+    """Return whether tasks can be moved off a node: it is ready, not outdated, and not already being drained."""
+    return node.is_ready and not node.is_drained and not node.description.is_outdated
 
 
 def describe_local_data(task: TaskSpec) -> str:

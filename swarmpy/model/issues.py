@@ -24,6 +24,7 @@ class Condition(enum.StrEnum):
     NODE_DOWN = "node_down"
     NODE_REJOINED = "node_rejoined"
     NODE_CLONED = "node_cloned"
+    NODE_OUTDATED = "node_outdated"
     NETWORK_SUSPECTED = "network_suspected"
     MANAGER_UNREACHABLE = "manager_unreachable"
     STATE_OUTDATED = "state_outdated"
