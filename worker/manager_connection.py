@@ -12,6 +12,7 @@ import grpc.aio
 from swarmpy.aio.cancellation import pending_cancellations
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.retry import retry
 from swarmpy.rpc.status import to_error
 
 CALL_DEADLINE_S: Final = 10.0
@@ -37,14 +38,13 @@ class ManagerConnection:
         Raises:
             SwarmError: the manager's error, or UNAVAILABLE if no manager responded.
         """
-        deadline_s = self._clock.monotonic() + CALL_DEADLINE_S
-        while True:
-            try:
-                return await self._request_once(call)
-            except SwarmError as error:
-                if not error.retryable or self._clock.monotonic() >= deadline_s:
-                    raise
-            await self._clock.sleep(RETRY_S)
+        return await retry(
+            lambda: self._request_once(call),
+            self._clock,
+            when=lambda error: error.retryable,
+            delay_s=RETRY_S,
+            timeout_s=CALL_DEADLINE_S,
+        )
 
     async def _request_once(self, call: Callable[[grpc.aio.Channel], Awaitable[T]]) -> T:
         channel = self._channel()

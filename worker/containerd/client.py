@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -10,7 +11,9 @@ from typing import Final, Self
 import grpc.aio
 from google.protobuf.empty_pb2 import Empty
 
+from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.retry import retry
 from swarmpy.worker.containerd.api.version_pb2_grpc import VersionStub
 from swarmpy.worker.containerd.containers import Containers
 from swarmpy.worker.containerd.content import ContentStoreClient
@@ -74,19 +77,18 @@ class ContainerdConnection:
         Raises:
             SwarmError: UNAVAILABLE if it does not respond within `deadline_s`.
         """
-        last_error: SwarmError | None = None
+        last_error: deque[SwarmError] = deque(maxlen=1)
         try:
             async with asyncio.timeout(deadline_s):
-                while True:
-                    try:
-                        return await self.version()
-                    except SwarmError as error:
-                        if not error.retryable:
-                            raise
-                        last_error = error
-                    await asyncio.sleep(_POLL_INTERVAL_S)
+                return await retry(
+                    self.version,
+                    SystemClock(),
+                    when=lambda error: error.retryable,
+                    delay_s=_POLL_INTERVAL_S,
+                    on_retry=last_error.append,
+                )
         except TimeoutError as error:
-            detail = f": {last_error}" if last_error else ""
+            detail = f": {last_error[0]}" if last_error else ""
             raise SwarmError(
                 Code.UNAVAILABLE, f"containerd did not respond at {self.socket} within {deadline_s:g} s{detail}"
             ) from error

@@ -15,7 +15,9 @@ from weakref import WeakValueDictionary
 
 from google.protobuf.any_pb2 import Any
 
+from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
+from swarmpy.retry import retry
 from swarmpy.worker.concurrency.shared_lock import SharedLock
 from swarmpy.worker.containerd.api import metrics_v1_pb2, metrics_v2_pb2, task_pb2
 from swarmpy.worker.containerd.api import tasks_pb2 as pb
@@ -217,14 +219,13 @@ class Tasks:
         """Freeze all processes of a task. Wait first for any process start and any `unpaused()` block to finish."""
         request = pb.PauseTaskRequest(container_id=container_id)
         async with self._pause_lock(container_id).exclusive():
-            for attempt in range(1, _PAUSE_ATTEMPTS + 1):
-                try:
-                    await self._transport.call(self._stub.Pause, request, f"pause container {container_id}")
-                    return
-                except SwarmError as error:
-                    # With cgroup v1, runc gives up on a busy container after a moment, and thaws it again.
-                    if "unable to freeze" not in error.message or attempt == _PAUSE_ATTEMPTS:
-                        raise
+            await retry(
+                lambda: self._transport.call(self._stub.Pause, request, f"pause container {container_id}"),
+                SystemClock(),
+                # With cgroup v1, runc gives up on a busy container after a moment, and thaws it again.
+                when=lambda error: "unable to freeze" in error.message,
+                attempts=_PAUSE_ATTEMPTS,
+            )
 
     @asynccontextmanager
     async def unpaused(self, container_id: str) -> AsyncIterator[None]:

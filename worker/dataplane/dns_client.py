@@ -7,6 +7,8 @@ import socket
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import tenacity
+
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.namespace import open_in
 
@@ -45,14 +47,19 @@ async def _query_udp(query: bytes, server: NameServer) -> bytes:
     loop = asyncio.get_running_loop()
     with _open_socket(server, socket.SOCK_DGRAM) as sock:
         await loop.sock_connect(sock, (server.host, server.port))
-        for _ in range(ATTEMPTS):
+
+        async def attempt() -> bytes:
             await loop.sock_sendall(sock, query)
-            try:
-                async with asyncio.timeout(ATTEMPT_TIMEOUT_S):
-                    return await loop.sock_recv(sock, _MAX_MESSAGE_BYTES)
-            except TimeoutError:
-                continue
-    raise TimeoutError(f"timed out after {ATTEMPTS * ATTEMPT_TIMEOUT_S:g} s")
+            async with asyncio.timeout(ATTEMPT_TIMEOUT_S):
+                return await loop.sock_recv(sock, _MAX_MESSAGE_BYTES)
+
+        retrying = tenacity.AsyncRetrying(
+            retry=tenacity.retry_if_exception_type(TimeoutError), stop=tenacity.stop_after_attempt(ATTEMPTS)
+        )
+        try:
+            return await retrying(attempt)
+        except tenacity.RetryError:
+            raise TimeoutError(f"timed out after {ATTEMPTS * ATTEMPT_TIMEOUT_S:g} s") from None
 
 
 async def _query_tcp(query: bytes, server: NameServer) -> bytes:

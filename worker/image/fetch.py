@@ -7,13 +7,12 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-import tenacity
-
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.errors import digest_mismatch_error
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.reference import Reference
+from swarmpy.retry import retry
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.content import ContentWriter
 from swarmpy.worker.image.holds import suppress_cleanup_errors
@@ -65,13 +64,7 @@ async def retry_while_locked(attempt: Callable[[], Awaitable[None]], clock: Cloc
 
     A killed worker's lock persists until containerd notices that its connection is gone.
     """
-    await tenacity.AsyncRetrying(
-        retry=tenacity.retry_if_exception(_is_locked),
-        wait=tenacity.wait_fixed(LOCK_RETRY_DELAY_S),
-        stop=tenacity.stop_after_attempt(LOCK_ATTEMPTS),
-        sleep=clock.sleep,
-        reraise=True,
-    )(attempt)
+    await retry(attempt, clock, when=_is_locked, delay_s=LOCK_RETRY_DELAY_S, attempts=LOCK_ATTEMPTS)
 
 
 async def fetch_blob(
@@ -153,5 +146,5 @@ async def abort_ingest(client: ContainerdConnection, ref: str) -> None:
             raise
 
 
-def _is_locked(error: BaseException) -> bool:
-    return isinstance(error, SwarmError) and error.code is Code.UNAVAILABLE and "locked" in error.message
+def _is_locked(error: SwarmError) -> bool:
+    return error.code is Code.UNAVAILABLE and "locked" in error.message

@@ -16,6 +16,7 @@ from swarmpy.clock import Clock
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import SwarmError
 from swarmpy.linux.systemd import is_machine_shutting_down
+from swarmpy.retry import retry
 from swarmpy.rpc.dial import PING_S, manager_channel
 from swarmpy.rpc.status import TO_ANY_LEADER, to_error
 from swarmpy.security.identity import Identity
@@ -69,16 +70,18 @@ async def _notify(identity: Identity, address: str, clock: Clock, deadline_s: fl
 
     Return the message of the last error, or "" on success.
     """
-    while True:
+
+    async def announce() -> None:
         async with manager_channel(identity, address, PING_S) as channel:
+            stub = dispatcher_pb2_grpc.DispatcherStub(channel)
+            timeout_s = deadline_s - clock.monotonic()
             try:
-                stub = dispatcher_pb2_grpc.DispatcherStub(channel)
-                timeout_s = deadline_s - clock.monotonic()
                 await stub.AnnounceRestart(pb.AnnounceRestartRequest(), timeout=timeout_s, metadata=TO_ANY_LEADER)
             except grpc.aio.AioRpcError as error:
-                is_older_release = error.code() is grpc.StatusCode.UNIMPLEMENTED
-                if is_older_release or clock.monotonic() + _RETRY_DELAY_S >= deadline_s:
-                    return f"{address}: {to_error(error).message}"
-            else:
-                return ""
-        await clock.sleep(_RETRY_DELAY_S)
+                raise to_error(error) from error
+
+    try:
+        await retry(announce, clock, delay_s=_RETRY_DELAY_S, timeout_s=deadline_s - _RETRY_DELAY_S - clock.monotonic())
+    except SwarmError as error:
+        return f"{address}: {error.message}"
+    return ""

@@ -62,4 +62,4 @@ async def paused(api: ContainerApi, container_id: str) -> AsyncIterator[None]:
                 yield
             finally:
                 # Nothing else would resume the container, so this must survive a cancellation or a containerd restart.
-                await asyncio.shield(call_with_retry(lambda: tasks.resume(container_id)))
+                await asyncio.shield(call_with_retry(lambda: tasks.resume(container_id), api.clock))

@@ -14,9 +14,11 @@ from typing import Any, Final, TypeVar
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.background_writer import BackgroundWriter
+from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, invalid, precondition
 from swarmpy.ids import new_id
 from swarmpy.model.container import Container, ContainerStatus
+from swarmpy.retry import retry
 from swarmpy.worker.containerd.types import ProcessExit, ProcessStatus
 from swarmpy.worker.executor.container.start_errors import translate_start_error
 from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree
@@ -122,14 +124,14 @@ class ExecProcess:
         if stdout.exists() and stderr.exists():  # missing if the worker died while creating them
             self.output = OutputReader({Stream.STDOUT: stdout, Stream.STDERR: stderr})
             self.output.discard()
-        process = await call_with_retry(lambda: self._tasks.get(self._id, self.id))
+        process = await call_with_retry(lambda: self._tasks.get(self._id, self.id), self._clock)
         if process is not None and process.status is ProcessStatus.CREATED:
             await self._delete_process()  # it will never be started
         elif process is not None and self.id.startswith(HANG_UP_ID_PREFIX):
             self.pid = process.pid
             self.hang_up()
         elif process is not None and process.stdin and not process.terminal:
-            await call_with_retry(self.close_stdin)
+            await call_with_retry(self.close_stdin, self._clock)
         await self.wait_and_release()
 
     async def wait_and_release(self) -> ProcessExit:
@@ -148,7 +150,7 @@ class ExecProcess:
     async def _wait(self) -> ProcessExit:
         async with asyncio.TaskGroup() as group:
             ending = group.create_task(self._end_when_abandoned())
-            exited = await call_with_retry(lambda: self._tasks.wait(self._id, self.id))
+            exited = await call_with_retry(lambda: self._tasks.wait(self._id, self.id), self._clock)
             ending.cancel()
         return exited or ProcessExit(128 + signal.SIGKILL, 0.0)
 
@@ -177,7 +179,7 @@ class ExecProcess:
             await self._tasks.kill(self._id, number, exec_id=self.id)
             return True
 
-        return await call_with_retry(send) is not False  # None: the container is gone
+        return await call_with_retry(send, self._clock) is not False  # None: the container is gone
 
     @property
     def fifo_directory(self) -> str:
@@ -205,15 +207,12 @@ class ExecProcess:
         BackgroundWriter().write(self.id, partial(self._files.remove_fifos, self.id))
 
 
-async def call_with_retry(call: Callable[[], Awaitable[T]]) -> T | None:
+async def call_with_retry(call: Callable[[], Awaitable[T]], clock: Clock) -> T | None:
     """Call containerd, retrying while the error is retryable. Return None on any other error, such as NOT_FOUND."""
-    while True:
-        try:
-            return await call()
-        except SwarmError as error:
-            if not error.retryable:
-                return None
-            await asyncio.sleep(_RETRY_DELAY_S)
+    try:
+        return await retry(call, clock, when=lambda error: error.retryable, delay_s=_RETRY_DELAY_S)
+    except SwarmError:
+        return None
 
 
 async def execute(

@@ -81,12 +81,12 @@ async def _reconcile_pauses(api: ContainerApi, before: Mapping[str, ContainerRec
     Also clear `paused` in the record of a container whose pause never took effect.
     """
     tasks = api.containers.client.tasks
-    for process in await call_with_retry(tasks.list) or ():
+    for process in await call_with_retry(tasks.list, api.clock) or ():
         record = api.manager.records.get(process.container_id)
         is_paused = record is not None and record.paused
         is_frozen = process.status in PAUSED_STATUSES
         if is_frozen and not is_paused:
-            await call_with_retry(partial(tasks.resume, process.container_id))
+            await call_with_retry(partial(tasks.resume, process.container_id), api.clock)
         elif is_frozen:
             api.runner.freeze(process.container_id)
         elif record is not None and is_paused and record is before.get(record.id):

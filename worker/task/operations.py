@@ -7,6 +7,7 @@ import dataclasses
 import signal
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
@@ -21,6 +22,7 @@ from swarmpy.model.spec import RestartPolicy
 from swarmpy.model.states import HealthAction, RestartCondition, Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
 from swarmpy.reasons import Reason
+from swarmpy.retry import retry
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.plan import has_own_network
 from swarmpy.worker.executor.protocol import Executor, MissingImageVolumesError, TaskExitResult
@@ -312,20 +314,24 @@ class TaskOperations:
 
         This is needed, for example, after an upgrade of swarmpy.
         """
-        executor = self.executor(tracked)
-        for _ in range(_NAMING_ATTEMPTS):  # if all attempts fail, releasing the task tries once more
+        executor, has_failed = self.executor(tracked), False
+
+        async def attempt() -> None:
+            nonlocal has_failed
+            if has_failed and tracked.status.state.is_stopped:
+                return
             try:
                 with error_boundary(f"name the volumes of task {tracked.id}"):
                     paths = await executor.name_image_volumes(tracked.assignment) if executor is not None else ()
             except SwarmError as error:
                 _log.warning("image_volume_not_named", task=tracked.id, error=error.message)
-                await self._clock.sleep(RETRY_TIMEOUT_S / _NAMING_ATTEMPTS)
-                if tracked.status.state.is_stopped:
-                    return
-            else:
-                if not tracked.status.state.is_stopped:
-                    self.publish(tracked, save=False, image_volumes=paths)
-                return
+                has_failed = True
+                raise
+            if not tracked.status.state.is_stopped:
+                self.publish(tracked, save=False, image_volumes=paths)
+
+        with suppress(SwarmError):  # if all attempts fail, releasing the task tries once more
+            await retry(attempt, self._clock, delay_s=RETRY_TIMEOUT_S / _NAMING_ATTEMPTS, attempts=_NAMING_ATTEMPTS)
 
     async def _start(self, tracked: TrackedTask) -> None:
         self._enter(tracked, TaskState.STARTING, "starting")

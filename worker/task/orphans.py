@@ -12,6 +12,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.retry import retry
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.task.error_boundary import error_boundary
 
@@ -46,18 +47,22 @@ class OrphanProcessReaper:
 
     async def _reap(self, executor: Executor, task_id: str, exit_event: asyncio.Event, *, ended: bool) -> None:
         _log.warning("stopping_orphan_process", task=task_id)
+
+        def report(error: SwarmError) -> None:
+            _log.warning("orphan_process_stop_failed", task=task_id, error=error.message)
+
         try:
-            while True:
-                try:
-                    await self._stop_and_remove(executor, task_id, exit_event, ended=ended)
-                    return
-                except SwarmError as error:
-                    _log.warning("orphan_process_stop_failed", task=task_id, error=error.message)
-                    if not error.retryable:
-                        return
-                # Retry here. The executor lists its processes again only after a reconnect, and a request can time out
-                # without one, so nothing else may find this orphan.
-                await self._clock.sleep(RETRY_DELAY_S)
+            # Retry here. The executor lists its processes again only after a reconnect, and a request can time out
+            # without one, so nothing else may find this orphan.
+            await retry(
+                lambda: self._stop_and_remove(executor, task_id, exit_event, ended=ended),
+                self._clock,
+                when=lambda error: error.retryable,
+                delay_s=RETRY_DELAY_S,
+                on_retry=report,
+            )
+        except SwarmError as error:
+            report(error)
         finally:
             del self._exit_events[task_id]
 

@@ -14,8 +14,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.background_writer import BackgroundWriter
+from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.reasons import Reason
+from swarmpy.retry import retry
 from swarmpy.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
@@ -120,11 +122,13 @@ class ExecProber:
                 return not_run_result("the container's runtime spec is missing", is_nodes_fault=True)
             self._specs[task_id] = {"process": spec["process"]}
         process = build_exec_process(self._specs[task_id], check.argv)
-        for _ in range(_MAX_ATTEMPTS - 1):
-            with suppress(_RuntimeUnavailableError):
-                return await self._probe(task_id, files, check, process)
         try:
-            return await self._probe(task_id, files, check, process)
+            return await retry(
+                lambda: self._probe(task_id, files, check, process),
+                SystemClock(),
+                when=lambda error: isinstance(error, _RuntimeUnavailableError),
+                attempts=_MAX_ATTEMPTS,
+            )
         except _RuntimeUnavailableError as error:  # containerd responded between attempts, so the shim is at fault
             return not_run_result(error.message, is_nodes_fault=True)
 
@@ -186,15 +190,20 @@ class ExecProber:
 
     async def _start(self, task_id: str, exec_id: str, process: dict[str, Any], output: _OutputCollector) -> None:
         stdout, stderr = map(str, output.fifos)
-        while True:
+
+        async def create() -> None:
             output.discard()  # what an earlier run has left in the FIFOs
-            with suppress_code(Code.ALREADY_EXISTS):
-                await self._tasks.exec(task_id, exec_id, process, stdout=stdout, stderr=stderr)
-                break
-            # The exec ID is still in use, by a previous worker's probe or by the last probe. A busy shim may refuse to
-            # delete a process right after its exit.
-            await self._clean_up(task_id, exec_id)
-            await asyncio.sleep(_RETRY_DELAY_S)
+            await self._tasks.exec(task_id, exec_id, process, stdout=stdout, stderr=stderr)
+
+        # The exec ID may still be in use, by a previous worker's probe or by the last probe. A busy shim may refuse to
+        # delete a process right after its exit.
+        await retry(
+            create,
+            SystemClock(),
+            when=lambda error: error.code is Code.ALREADY_EXISTS,
+            delay_s=_RETRY_DELAY_S,
+            on_retry=lambda _: self._clean_up(task_id, exec_id),
+        )
         # runc leaves this temporary file if it is killed or the disk is full, and then refuses to reuse the exec ID.
         pid_file = self._bundles / task_id / f".{exec_id}.pid"
         if pid_file.exists():

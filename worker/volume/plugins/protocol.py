@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any, Final
 
 import msgspec
+import tenacity
 
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.clock import Clock
@@ -140,19 +141,22 @@ class VolumePlugin:
             SwarmError: FAILED_PRECONDITION if the plugin reports an error; UNAVAILABLE if it is unreachable or times
                 out.
         """
-        started_s, wait_s = self._clock.monotonic(), 1.0
-        while True:
-            try:
-                return await self._request(f"VolumeDriver.{method}", body, within_s)
-            except TimeoutError as error:
-                message = f"the volume driver {self.name} did not respond to {method} within {within_s:g} s"
-                raise SwarmError(Code.UNAVAILABLE, message) from error
-            except OSError as error:
-                if self._clock.monotonic() - started_s + wait_s >= tries_s:
-                    message = f"the volume driver {self.name} cannot be reached: {error.strerror or error}"
-                    raise SwarmError(Code.UNAVAILABLE, message) from error
-            await self._clock.sleep(wait_s)
-            wait_s *= 2
+        deadline_s = self._clock.monotonic() + tries_s
+        retrying = tenacity.AsyncRetrying(
+            retry=tenacity.retry_if_exception_type(OSError) & tenacity.retry_if_not_exception_type(TimeoutError),
+            wait=tenacity.wait_exponential(),
+            stop=lambda state: self._clock.monotonic() + state.upcoming_sleep >= deadline_s,
+            sleep=self._clock.sleep,
+            reraise=True,
+        )
+        try:
+            return await retrying(self._request, f"VolumeDriver.{method}", body, within_s)
+        except TimeoutError as error:
+            message = f"the volume driver {self.name} did not respond to {method} within {within_s:g} s"
+            raise SwarmError(Code.UNAVAILABLE, message) from error
+        except OSError as error:
+            message = f"the volume driver {self.name} cannot be reached: {error.strerror or error}"
+            raise SwarmError(Code.UNAVAILABLE, message) from error
 
     async def _request(self, method: str, body: Mapping[str, object], within_s: float) -> dict[str, Any]:
         status, data = await run_in_dedicated_thread(partial(self._post, method, body, within_s), within_s)
