@@ -33,11 +33,16 @@ async def retry(
         timeout_s: a failure after this much time is final. It does not interrupt an attempt.
         on_retry: called before each pause. It may be a coroutine function.
     """
-    import tenacity  # imported lazily, so that a command that only imports this module starts no slower
-
     deadline_s = clock.monotonic() + timeout_s  # tenacity's own time limits would read the system clock
+    try:
+        return await call()
+    except SwarmError as error:
+        first_error = [error]
+    import tenacity  # imported only now, because it adds 6 ms to a command, and most calls succeed at once
 
-    async def attempt() -> T:  # tenacity awaits only coroutine functions, and `call` may be a lambda
+    async def attempt() -> T:
+        if first_error:
+            raise first_error.pop()  # tenacity applies the rules to the first attempt too
         return await call()
 
     async def before_sleep(state: RetryCallState) -> None:

@@ -66,9 +66,14 @@ async def test_the_pause_starts_after_an_asynchronous_listener() -> None:
 
 
 async def test_a_cancelled_attempt_is_not_retried() -> None:
-    clock = FakeClock()
-    task = asyncio.ensure_future(retry(lambda: clock.sleep(5.0), clock))
+    call = FlakyCall(*outages(1))
+
+    async def fail_then_hang() -> None:
+        await call()
+        await call.clock.sleep(5.0)
+
+    task = asyncio.ensure_future(retry(fail_then_hang, call.clock))
     await settle()
     task.cancel()
     await settle()
-    assert task.cancelled()
+    assert (task.cancelled(), len(call.times_s)) == (True, 2)
