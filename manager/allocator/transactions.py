@@ -205,7 +205,7 @@ class AllocationTransactions:
             self.waiting.add(result.network_id, request)
             shortage = self._pending_reason(_shortage_message(tx, result), (result.network_id,), request)
         if task.pending_reason != shortage.message:
-            tx.update(TASKS, with_pending_reason(tx, task, shortage))
+            tx.update(TASKS, with_pending_reason(task, shortage))
             budget.record_write(())
 
     def _permits(self, network_id: str, request: AddressRequest, reclaimed: int = 0) -> bool:

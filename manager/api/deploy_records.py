@@ -7,7 +7,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import invalid
-from swarmpy.manager.policy.history import keeps_history, spec_digest, spec_size_bytes, unscaled
+from swarmpy.manager.policy.history import spec_digest, spec_size_bytes, unscaled
 from swarmpy.manager.store.tables import DEPLOY_RECORDS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -36,7 +36,7 @@ def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Ser
     if len(deploy_id) > MAX_DEPLOY_ID_LENGTH:
         raise invalid(f"the deploy id has {len(deploy_id)} characters: the maximum is {MAX_DEPLOY_ID_LENGTH}")
     service = new or old
-    if not deploy_id or service is None or not service.stack or not keeps_history(tx):
+    if not deploy_id or service is None or not service.stack:
         return
     if old is not None and new is not None and old.spec == new.spec:
         return

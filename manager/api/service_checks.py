@@ -58,11 +58,6 @@ def check_feature_levels(view: StoreView, spec: ServiceSpec) -> None:
         require_feature_level(get_cluster(view), feature, needed)
 
 
-def check_feature_level(view: StoreView, feature: str, needed: int) -> None:
-    """Raise FAILED_PRECONDITION if the cluster's feature level is below `needed`, that is, a manager is too old."""
-    require_feature_level(get_cluster(view), feature, needed)
-
-
 def _resolve_attachment(view: StoreView, attachment: NetworkAttachment) -> NetworkAttachment:
     if attachment.target in PREDEFINED:
         return attachment

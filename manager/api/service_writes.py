@@ -36,10 +36,9 @@ from swarmpy.manager.policy.history import (
     archive_version,
     earlier_versions,
     inherited_source,
-    version_origin,
 )
 from swarmpy.manager.policy.task_template import find_matching_version
-from swarmpy.manager.policy.update_policy import rollback_target, storable_spec, with_cluster_defaults
+from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_defaults
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.image_volumes import keep_engine_data, keep_legacy_volumes
@@ -48,7 +47,15 @@ from swarmpy.model.hook import HookState, is_hook_job
 from swarmpy.model.image_volumes import inherited_paths, with_image_volumes
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
-from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision, UpdateStatus, version_id
+from swarmpy.model.service import (
+    RegistryAuth,
+    Service,
+    ServiceVersion,
+    SourceRevision,
+    UpdateStatus,
+    VersionOrigin,
+    version_id,
+)
 from swarmpy.model.spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import UpdateState
 from swarmpy.model.template import lasting_template, target_ports
@@ -91,14 +98,14 @@ def create_service(
     if options.take_routes:
         _release_routes(tx, spec, deploy_id, now_s)
     check_routes(tx, spec, service_id, now_s)
-    wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, storable_spec(tx, spec))), None)
+    wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, spec)), None)
     warnings.extend(check_variables(tx, None, wanted, deploy_id))
     service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
     service = keep_engine_data(tx, with_cluster_defaults(tx, service))
     tx.create(
         SERVICE_VERSIONS, _new_version(service_id, 1, with_image_volumes(wanted, service.image_volumes), auth, now_s)
     )
-    origin = version_origin(tx, current_caller().user, source=options.source)
+    origin = VersionOrigin(user=current_caller().user, source=options.source)
     service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline)
     record_deploy(tx, deploy_id, None, service, now_s)
     return tx.create(SERVICES, update_job_runs(tx, service)), warnings
@@ -111,7 +118,7 @@ def update_service(
     auth, deploy_id = options.auth, options.deploy_id
     # Updating a secret or config does not always update the jobs that use it, since that would run them. So drop a
     # job's pinned versions here, to give the job the latest data.
-    wanted = storable_spec(tx, unpin_payloads(spec) if spec.mode.kind.is_job else spec)
+    wanted = unpin_payloads(spec) if spec.mode.kind.is_job else spec
     check_spec(tx, wanted, service)
     check_credentials(wanted, auth)
     check_feature_levels(tx, wanted)
@@ -253,7 +260,7 @@ def replace_spec(
         update_credentials(tx, service.id, auth)
     if is_retry or task_template(spec) != task_template(service.spec):
         source = source or inherited_source(tx, service, spec, restored_from)
-        origin = version_origin(tx, current_caller().user, restored_from, source)
+        origin = VersionOrigin(user=current_caller().user, restored_from=restored_from, source=source)
         changed = msgspec.structs.replace(changed, origin=origin, baseline=record_baseline(tx, service, spec, now_s))
         number = service.spec_version + 1
         pull_auth = auth or inherited_credentials(tx, service.id, spec)

@@ -13,8 +13,7 @@ import msgspec
 from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.allowlist.changes import with_fields
 from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VERSIONS, HistoryEntry, VersionOutcome
 from swarmpy.model.hook import HookState
@@ -34,11 +33,6 @@ _RUN_OUTCOMES: Final = {
     RunState.FAILED: VersionOutcome.FAILED,
     RunState.REPLACED: VersionOutcome.SUPERSEDED,
 }
-
-
-def keeps_history(view: StoreView) -> bool:
-    """Return whether all managers can store history."""
-    return cluster_level(view) >= features.STAGED_ROLLOUTS
 
 
 def spec_size_bytes(spec: ServiceSpec) -> int:
@@ -160,13 +154,6 @@ def _rewrite_history(tx: Transaction, service_id: str, change: Callable[[Service
             tx.delete(SERVICE_HISTORY, kept.id)
         elif spec != kept.spec:
             tx.update(SERVICE_HISTORY, msgspec.structs.replace(kept, spec=spec))
-
-
-def version_origin(
-    view: StoreView, user: str = "", restored_from: int = 0, source: SourceRevision | None = None
-) -> VersionOrigin | None:
-    """Return the origin (user, restored version and Git commit) to store with a new version."""
-    return VersionOrigin(user=user, restored_from=restored_from, source=source)
 
 
 def inherited_source(view: StoreView, service: Service, spec: ServiceSpec, restored_from: int) -> SourceRevision | None:

@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from swarmpy.manager.store.view import StoreView
 from swarmpy.model.task import Task
 from swarmpy.reasons import Reason
 
@@ -37,7 +36,7 @@ def anti_affinity(service: str) -> PendingReason:
     return PendingReason(f"a task of {service}", (Reason.ANTI_AFFINITY,))
 
 
-def with_pending_reason(view: StoreView, task: Task, reason: PendingReason) -> Task:
+def with_pending_reason(task: Task, reason: PendingReason) -> Task:
     """Return the task with this pending reason."""
     causes = tuple(cause.value for cause in reason.causes)
     return msgspec.structs.replace(task, pending_reason=reason.message, pending_causes=causes)

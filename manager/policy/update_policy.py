@@ -6,8 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.view import StoreView, cluster_level, cluster_spec
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.live_settings import apply_live_change
 from swarmpy.model.rollout import DEFAULT_DEADLINE_S
@@ -132,12 +131,3 @@ def with_cluster_defaults(view: StoreView, service: Service) -> Service:
     """Return the service with `has_safe_defaults` copied from the cluster; the same object if it already matches."""
     is_safe = cluster_spec(view).has_safe_defaults
     return service if service.has_safe_defaults == is_safe else replace(service, has_safe_defaults=is_safe)
-
-
-def storable_spec(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec in a form that all managers can store.
-
-    While some manager is too old to know the `omitted` field, that field is cleared. The service then gets Docker's
-    defaults instead of swarmpy's.
-    """
-    return spec if cluster_level(view) >= features.SAFE_DEFAULTS else replace(spec, omitted=None)

@@ -615,7 +615,7 @@ def _store_pending_reasons(reasons: Mapping[str, PendingReason]) -> Callable[[Tr
         for task_id, reason in reasons.items():
             task = tx.get(TASKS, task_id)
             if task is not None and is_waiting(task) and task.pending_reason != reason.message:
-                tx.update(TASKS, with_pending_reason(tx, task, reason))
+                tx.update(TASKS, with_pending_reason(task, reason))
         return []
 
     return change

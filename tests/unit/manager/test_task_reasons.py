@@ -42,9 +42,8 @@ async def test_status_reason_is_stored():
 
 
 @pytest.mark.parametrize("cause", [RESOURCES, HOST_PORT, MAX_REPLICAS, anti_affinity("web")], ids=str)
-async def test_pending_causes_are_stored_and_compared(cause):
-    async with running_store() as store:
-        task = with_pending_reason(store.view(), TASK, format_pending_reason({cause: 1}))
+def test_pending_causes_are_stored_and_compared(cause):
+    task = with_pending_reason(TASK, format_pending_reason({cause: 1}))
     assert task.pending_causes == cause.causes
     assert is_blocked_by_predecessor(task, was_offered=False)
     assert not is_blocked_by_predecessor(task, was_offered=True)

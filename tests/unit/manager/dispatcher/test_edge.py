@@ -120,6 +120,7 @@ async def test_an_outdated_node_is_reported_and_serves_what_it_can_encrypt(
     leader, release, markers, is_refused, is_reported
 ):
     await set_routes(leader.store, replace(A, backend_tls=True), replace(B, sticky=True))
+    await put(leader.store, NODES, replace(leader.node(), description=NodeDescription(engine_version=release)))
     async with leader.worker(edge=True, release=release, markers=markers) as worker:
         assert [route.spec.maintenance for route in (await worker.next("edge")).routes] == [is_refused, False]
         (status,) = leader.dispatcher.edge_nodes(0)

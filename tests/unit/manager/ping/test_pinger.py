@@ -50,7 +50,8 @@ class FakeNodes:
 
 
 async def test_node_that_cannot_measure_has_one_result_and_is_tested_as_far_as_possible() -> None:
-    unable = node(2, state=NodeState.DOWN), node(3, description=NodeDescription()), node(4, state=NodeState.UNKNOWN)
+    outdated = node(3, description=NodeDescription(engine_version="0.7.0"))
+    unable = node(2, state=NodeState.DOWN), outdated, node(4, state=NodeState.UNKNOWN)
     assert await FakeNodes(failing="n5").statuses([node(1), *unable, node(5)]) == {
         **dict.fromkeys(("n1>n3", "n1>n4", "n1>n5"), "ok"),
         "n2>": "node-down",
