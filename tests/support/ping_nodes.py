@@ -8,13 +8,14 @@ from msgspec.structs import replace
 
 from swarmpy import __version__
 from swarmpy.model.mesh import MeshReport, NodeMesh
-from swarmpy.model.node import Node, NodeDescription, NodeSpec
+from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
 from swarmpy.model.states import NodeState
 
 
 def node(number: int, **fields: Any) -> Node:
     """Return a ready node of this release, named `node<number>` with the ID `n<number>`."""
-    address, description = f"10.0.{number // 256}.{number % 256}", NodeDescription(engine_version=__version__)
+    address = f"10.0.{number // 256}.{number % 256}"
+    description = NodeDescription(engine_version=__version__, capabilities=(Capability.PROCESS,))
     row = Node(f"n{number}", NodeSpec(name=f"node{number}"), description=description, addr=address, data_addr=address)
     return replace(row, **{"state": NodeState.READY, "boot_id": "boot", **fields})
 

@@ -51,9 +51,8 @@ def test_pending_causes_are_stored_and_compared(cause):
     assert not has_same_causes(task, format_pending_reason({cause: 1, HOST_PORT: 1, RESOURCES: 1}))
 
 
-def test_message_counts_only_if_there_are_no_causes():
-    released = replace(TASK, pending_reason="no address is free on network n (10.0.0.0/29, 5 addresses)")
-    assert is_blocked_by_predecessor(released, was_offered=True)
-    assert not is_blocked_by_predecessor(replace(released, pending_causes=(Reason.UNMET_CONSTRAINT,)), was_offered=True)
+def test_only_the_causes_count_and_not_the_message():
+    other_cause = replace(TASK, pending_reason="no address is free", pending_causes=(Reason.UNMET_CONSTRAINT,))
+    assert not is_blocked_by_predecessor(other_cause, was_offered=True)
     reworded = replace(TASK, pending_reason="subnet exhausted", pending_causes=(Reason.NO_FREE_ADDRESS,))
     assert is_blocked_by_predecessor(reworded, was_offered=True)

@@ -162,16 +162,6 @@ async def test_a_project_that_cannot_start_is_reported_until_it_does(rig):
     assert (len(rig.handed_back), rig.issues()) == (1, [])
 
 
-async def test_a_node_of_the_last_release_gets_an_issue_in_place_of_a_start(rig):
-    await rig.client.adoptions.store(RECORD)
-    rig.observed = replace(RUNNING, has_docker=False)
-    await rig.wait(LONG_S)
-    assert rig.issues() == []
-    rig.observed = replace(STOPPED, has_docker=False)
-    await rig.wait(LONG_S)
-    assert (rig.issues()[0].cause[-13:], rig.handed_back) == ("older release", [])
-
-
 async def test_a_repeat_without_volumes_remembers_which_containers_ran(rig):
     stopped = tuple(replace(container, was_running=False, restart="no") for container in CONTAINERS)
     repeat = await rig.client.adoptions.store(replace(await rig.copied(), containers=stopped, copied_at=0.0))

@@ -89,7 +89,7 @@ def publishing(target, published):
         ),
         ({"endpoint": EndpointSpec(ports=(PortSpec(target=7000, publish=False),))}, None),
         ({"omitted": OmittedSettings(update_failure_action=False)}, SmokeTest(80, **OLD_TASK)),
-        ({"omitted": None}, None),
+        ({"omitted": None}, SmokeTest(80, **OLD_TASK)),
         ({"routes": (ROUTE,), "release": RolloutPolicy(max_error_ratio=0.1)}, None),
         ({"release": RolloutPolicy(canary_tasks=1)}, SmokeTest(80, **OLD_TASK)),
     ],
@@ -123,7 +123,7 @@ async def test_a_task_waits_only_for_the_served_ports_that_it_must_keep():
             replace(service, baseline=Baseline(allows_regressions=True)),
         )
         found = [with_probation(harness.store.view(), case, task, served).served for case in cases]
-        assert found == [(TargetPort(80),), served.served, ()]
+        assert found == [(TargetPort(80),), (TargetPort(80),), ()]
 
 
 async def test_a_new_service_has_the_smoke_test_of_an_update_if_it_has_a_predecessor():

@@ -53,14 +53,14 @@ async def store_service(store, row: Service) -> None:
         (service("postgres", "d{{.Task.Slot}}", mode=ServiceMode(replicas=3)), {"is_member": True, "recovery_s": 600}),
         (service(kill_unhealthy=True), None),
         (service(mode=ServiceMode(kind=ModeKind.REPLICATED_JOB)), None),
-        (replace(service(), has_safe_defaults=False), None),
+        (replace(service(), has_safe_defaults=False), {"may_overlap": True}),
     ],
 )
 async def test_policy(row, facts):
     async with running_store() as store:
         await store_service(store, row)
         expected = None if facts is None else HealthPolicy(is_restarted=True, **facts)
-        assert health_policy(store.view(), row, HEALTHY) == expected
+        assert health_policy(store.view(), row, replace(HEALTHY, has_listened=True)) == expected
 
 
 @pytest.mark.parametrize(
@@ -87,7 +87,7 @@ def test_version_is_judged_only_until_its_first_verdict():
 async def test_policy_is_sent_again_after_a_verdict(tmp_path):
     async with run_dispatcher(tmp_path) as harness:
         store = harness.store
-        await store_service(store, replace(service(), verdict=None))
+        await store_service(store, replace(service(mode=ServiceMode(replicas=2)), verdict=None))
         async with harness.worker() as worker:
             assert (await worker.next("assignments")).tasks[0].health.is_judged
             await put(store, SERVICES, replace(store.view().get(SERVICES, "s"), verdict=GOOD))

@@ -205,7 +205,7 @@ async def cut_off(swarm, *, seconds_apart=0.0):
     kept = Task(id="kept", service_id="s", spec_version=1, slot=2, node_id="b", state=TaskState.RUNNING, ready=True)
     ports = (HostPort(target=80, port=20_000),)
     replaced = replace(kept, id="replaced", slot=1, node_id="a", desired_state=TaskState.SHUTDOWN, host_ports=ports)
-    await put(swarm.store, TASKS, kept, replaced)
+    await put(swarm.store, TASKS, kept, replace(replaced, has_listened=True))
 
 
 def desired_states(dispatcher, session):
