@@ -338,10 +338,9 @@ class Client:
             SwarmError: FAILED_PRECONDITION if the version is bad, the update paused or was rolled back, or no more
                 tasks will be started; DEADLINE_EXCEEDED if the service made no progress for ten minutes.
         """
-        from swarmpy.client.waiting import service_wait_type
+        from swarmpy.client.service_wait import ServiceWait
 
-        wait_type = service_wait_type((await self.cluster.get()).cluster)
-        return await wait_type(self, service, rollback=rollback, now=self._call.clock.now()).follow(show)
+        return await ServiceWait(self, service, rollback=rollback, now=self._call.clock.now()).follow(show)
 
     @cached_property
     def services(self) -> Services:

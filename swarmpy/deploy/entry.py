@@ -1,4 +1,4 @@
-"""The start of a deploy, and the choice of who makes its changes: the leader or, for older managers, the client."""
+"""The entry points of a deploy: from Compose files, or from a request that has already been read."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from swarmpy.deploy.outcome import DeploySummary
 from swarmpy.deploy.request import DeployOptions, DeployRequest, read_request
 from swarmpy.deploy.runner import DeployRunner
 from swarmpy.errors import invalid
-from swarmpy.model import features
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -43,9 +42,5 @@ async def deploy_stack(client: Client, options: DeployOptions, listener: DeployL
 
 
 async def run_deploy(listener: DeployListener, client: Client, request: DeployRequest) -> DeploySummary:
-    cluster, runner_type = (await client.cluster.get()).cluster, DeployRunner
-    if cluster.feature_level < features.LEADER_DEPLOYS:
-        from swarmpy.legacy.deploy import ClientDeploy
-
-        runner_type = ClientDeploy
-    return await runner_type(listener, client, cluster, request).run()
+    cluster = (await client.cluster.get()).cluster
+    return await DeployRunner(listener, client, cluster, request).run()

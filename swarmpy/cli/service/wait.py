@@ -62,7 +62,7 @@ async def wait_for_convergence(
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.cli.output.progress import TaskDisplay, converged_line
     from swarmpy.client.completion import run_to_wait_for
-    from swarmpy.client.waiting import service_wait_type
+    from swarmpy.client.service_wait import ServiceWait
     from swarmpy.deploy.rollout.urls import route_warnings
     from swarmpy.deploy.rollout.watcher import RolloutWatcher
 
@@ -71,8 +71,7 @@ async def wait_for_convergence(
         return
     monitor_s = (service.rollback_policy if rollback else service.update_policy).monitor_s
     with session.if_interrupted(background_note([service])), StatusBoard(session, quiet=quiet) as board:
-        wait_type = service_wait_type((await client.cluster.get()).cluster)
-        wait = wait_type(client, service, rollback=rollback, now=session.now())
+        wait = ServiceWait(client, service, rollback=rollback, now=session.now())
         show = TaskDisplay(board, monitor_s).show
         progress = await RolloutWatcher(board, client, wait, show=show, rollback=rollback).wait()
     if progress.converged and not quiet:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.output.board import StatusBoard
 from swarmpy.cli.service.wait import background_note, wait_for_convergence
-from swarmpy.client.waiting import service_wait_type
+from swarmpy.client.service_wait import ServiceWait
 from swarmpy.deploy.rollout.aftermath import report_next_step, report_warnings
 from swarmpy.deploy.rollout.group import RolloutGroup
 from swarmpy.deploy.rollout.watcher import RolloutWatcher
@@ -31,11 +31,10 @@ async def wait_for_services(
     session: Session, client: Client, services: Sequence[Service], *, quiet: bool, rollback: bool = False
 ) -> None:
     """Wait until all services have converged, or one has failed, and print their warnings. See `RolloutGroup.wait`."""
-    wait_type = service_wait_type((await client.cluster.get()).cluster)
     with StatusBoard(session, quiet=quiet) as board:
         rollouts = RolloutGroup(board, client)
         for service in services:
-            wait = wait_type(client, service, rollback=rollback, now=session.now())
+            wait = ServiceWait(client, service, rollback=rollback, now=session.now())
             rollouts.add(RolloutWatcher(board, client, wait, rollback=rollback))
         results = await rollouts.wait()
     for progress in results:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from swarmpy.client.convergence import Convergence
 from swarmpy.client.results import Change
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.model.job import Run
@@ -30,7 +29,7 @@ def ended(state: RunState, message: str = "") -> Change:
 
 
 def test_only_completed_tasks_of_this_run_count() -> None:
-    state = Convergence(JOB)
+    state = ProgressTracker(JOB)
     older = [task(slot, TaskState.COMPLETE, iteration=1) for slot in (1, 2, 3)]
     state.reset(JOB, [*older, task(1, TaskState.COMPLETE), task(2, TaskState.RUNNING, ready=True)])
     progress = state.progress()
@@ -43,13 +42,13 @@ def test_only_completed_tasks_of_this_run_count() -> None:
     ("state", "message"), [(RunState.FAILED, "1 of 3 tasks failed"), (RunState.REPLACED, "replaced by run 3")]
 )
 def test_incomplete_run_is_a_failure_with_its_reason(state: RunState, message: str) -> None:
-    job = Convergence(JOB)
+    job = ProgressTracker(JOB)
     job.apply([ended(state, message)])
     assert job.progress().failure == f"job migrate, run 2: {message}"
 
 
 def test_task_failure_is_reported_during_the_retry() -> None:
-    state = Convergence(JOB)
+    state = ProgressTracker(JOB)
     failed = task(1, TaskState.FAILED, error="exit status 3", desired_state=TaskState.SHUTDOWN)
     state.reset(JOB, [failed])
     (slot,) = state.progress().slots

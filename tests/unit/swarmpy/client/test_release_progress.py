@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from swarmpy.cli.output.summaries import format_replicas
 from swarmpy.client import ServiceStatus
-from swarmpy.client.convergence import Convergence
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.docker_json.service import service_document
 from swarmpy.model.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.hook import HookRun, HookState
@@ -20,7 +20,7 @@ TASKS = (make_task(1), make_task(2), make_task(1, id="canary", spec_version=2))
 
 
 def progress_of(service, tasks=TASKS, *, submitted=WAITING):
-    state = Convergence(replace(submitted, update_status=UpdateStatus()))
+    state = ProgressTracker(replace(submitted, update_status=UpdateStatus()))
     state.reset(service, tasks)
     return state.progress()
 

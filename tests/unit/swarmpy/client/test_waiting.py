@@ -10,20 +10,17 @@ import msgspec
 import pytest
 
 from swarmpy.client import Client
-from swarmpy.client.convergence import Convergence, Progress, state_word
+from swarmpy.client.progress import Progress, state_word
 from swarmpy.client.results import Change
-from swarmpy.client.service_wait import ServiceWait
-from swarmpy.client.waiting import converge, service_wait_type, tasks_gone
+from swarmpy.client.service_wait import ServiceWait, wait_for_verdict
+from swarmpy.client.tracker import ProgressTracker
+from swarmpy.client.waiting import tasks_gone
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model import features
-from swarmpy.model.endpoints import HostPort, TargetPort
 from swarmpy.model.node import Node, NodeSpec
 from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.spec import (
     ContainerSpec,
-    EndpointSpec,
     Placement,
-    PortSpec,
     RestartPolicy,
     ServiceMode,
     ServiceSpec,
@@ -40,9 +37,10 @@ from swarmpy.model.states import (
 )
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import VerdictState, VersionVerdict
-from tests.support.control import NOW, FakeCluster
+from tests.support.control import NOW, FakeCluster, by_hand, complete, run_tasks
 
 TEMPLATE = TaskSpec(runtime=Runtime.PROCESS, container=ContainerSpec(args=("sleep", "1")))
+GOOD = VersionVerdict(1, VerdictState.GOOD, updated_at=NOW)
 
 
 def make_service(replicas: int = 2, **fields: object) -> Service:
@@ -67,7 +65,7 @@ def restarting(condition: RestartCondition, *, attempts: int = 0, replicas: int 
 
 
 def progress_of(service: Service, *tasks: Task, rollback: bool = False) -> Progress:
-    state = Convergence(service, rollback=rollback)
+    state = ProgressTracker(service, rollback=rollback)
     state.reset(service, tasks)
     return state.progress()
 
@@ -83,7 +81,7 @@ def test_every_slot_must_run_and_be_ready() -> None:
 
 def test_a_task_that_is_kept_on_a_down_node_is_not_done() -> None:
     service = make_service(1)
-    state = Convergence(service)
+    state = ProgressTracker(service)
     state.reset(service, [make_task(1, node_id="n")], [Node(id="n", spec=NodeSpec(name="db"), state=NodeState.DOWN)])
     assert (state.progress().converged, state.progress().slots[0].reason) == (False, "node db is down")
 
@@ -105,35 +103,15 @@ def test_an_update_has_not_converged_while_the_managers_keep_an_old_task() -> No
 
 
 def test_scaling_to_zero_waits_for_the_last_task_unless_its_node_is_down() -> None:
-    service, leaving = make_service(0), make_task(1, desired_state=TaskState.REMOVE, node_id="n")
-    state = Convergence(service)
+    service, leaving = make_service(0, verdict=GOOD), make_task(1, desired_state=TaskState.REMOVE, node_id="n")
+    state = ProgressTracker(service)
     for node_state, is_done in ((NodeState.READY, False), (NodeState.DOWN, True)):
         state.reset(service, [leaving], [Node(id="n", spec=NodeSpec(), state=node_state)])
         assert (state.progress().converged, state.progress().verified) == (is_done, is_done)
 
 
-@pytest.mark.parametrize(
-    ("state", "lifetime_s", "ago_s", "min_uptime_s"),
-    [
-        (TaskState.FAILED, 0, 1, 5.0),
-        (TaskState.FAILED, 8, 1, 17.0),
-        (TaskState.FAILED, 8, 3600, 0.0),
-        (TaskState.FAILED, 3600, 1, 0.0),
-        (TaskState.COMPLETE, 8, 1, 0.0),
-    ],
-)
-def test_a_task_must_outlast_a_predecessor_that_just_crashed_early(state, lifetime_s, ago_s, min_uptime_s) -> None:
-    service = make_service(1)
-    crashed = ended(1, state, id="t0", created_at=NOW - ago_s - lifetime_s, status_at=NOW - ago_s)
-    convergence = Convergence(service, now=NOW)
-    convergence.reset(service, [crashed, make_task(1, created_at=NOW)])
-    completed = UpdateStatus(UpdateState.COMPLETED, started_at=NOW)
-    convergence.apply([Change(object=msgspec.structs.replace(service, update_status=completed))])
-    assert (convergence.min_uptime_s, convergence.progress().verified) == (min_uptime_s, not min_uptime_s)
-
-
 def test_a_command_that_keeps_exiting_with_0_holds_the_service_up() -> None:
-    state = Convergence(make_service(1), now=NOW)
+    state = ProgressTracker(make_service(1), now=NOW)
     state.reset(make_service(1), [ended(1, id="t0", status_at=NOW), make_task(1, TaskState.READY, created_at=NOW)])
     assert state.progress().held_up.startswith("task 1: exited with code 0")
 
@@ -142,7 +120,7 @@ def test_global_service_converges_with_a_task_on_each_eligible_node() -> None:
     nodes = [Node(id=name, state=NodeState.READY) for name in ("a", "b")]
     service = make_service()
     spec = msgspec.structs.replace(service.spec, mode=ServiceMode(kind=ModeKind.GLOBAL))
-    state = Convergence(service)
+    state = ProgressTracker(service)
     there = make_task(0, pinned_to="a", node_id="a")
     state.reset(msgspec.structs.replace(service, spec=spec), [there], nodes)
     assert (state.progress().done, state.progress().wanted, state.progress().converged) == (1, 2, False)
@@ -166,7 +144,7 @@ def test_slot_reasons_cover_pending_failed_and_retrying() -> None:
 
 def test_service_with_completed_tasks_is_complete() -> None:
     for condition in (RestartCondition.NONE, RestartCondition.ON_FAILURE):
-        progress = progress_of(restarting(condition), ended(1))
+        progress = progress_of(restarting(condition, verdict=GOOD), ended(1))
         assert (progress.done, progress.verified, progress.failure) == (1, True, "")
         assert state_word(progress.slots[0]) == "complete"
     two = restarting(RestartCondition.NONE, replicas=2)
@@ -222,7 +200,7 @@ def test_old_tasks_are_outdated_unless_only_placement_changed() -> None:
         (msgspec.structs.replace(TEMPLATE, placement=Placement(constraints=("node.role==worker",))), True),
         (msgspec.structs.replace(TEMPLATE, force_update=1), False),
     ):
-        state = Convergence(service)
+        state = ProgressTracker(service)
         state.reset(service, [make_task(1)])
         assert set(state.unknown_versions()) == {1}
         state.learn(ServiceVersion(id="s.1", service_id="s", number=1, name="web", task=template))
@@ -232,7 +210,7 @@ def test_old_tasks_are_outdated_unless_only_placement_changed() -> None:
 def test_task_that_a_new_constraint_rules_out_is_not_done_while_its_successor_waits() -> None:
     service = make_service(1, spec_version=2)
     waiting = {"ready": False, "desired_state": TaskState.READY, "pending_reason": "waits for node a"}
-    state = Convergence(service)
+    state = ProgressTracker(service)
     state.reset(
         service, [make_task(1), make_task(1, TaskState.PENDING, id="new", spec_version=2, created_at=NOW, **waiting)]
     )
@@ -242,7 +220,7 @@ def test_task_that_a_new_constraint_rules_out_is_not_done_while_its_successor_wa
 
 def test_pause_or_rollback_fails_only_the_current_update() -> None:
     paused = UpdateStatus(state=UpdateState.PAUSED, started_at=NOW, message="update paused due to t1")
-    state = Convergence(make_service(1))
+    state = ProgressTracker(make_service(1))
     state.apply([Change(object=make_service(1, version=6, update_status=paused))])
     assert state.progress().failure == "service web: update paused due to t1"
     assert progress_of(make_service(1, update_status=paused)).failure == "", "it was so before the update"
@@ -251,13 +229,13 @@ def test_pause_or_rollback_fails_only_the_current_update() -> None:
     assert state.progress().failure == ""
     back = UpdateStatus(state=UpdateState.ROLLBACK_COMPLETED, started_at=NOW, message="t1 failed")
     for rollback, failure in ((False, "service web was rolled back: t1 failed"), (True, "")):
-        state = Convergence(make_service(1), rollback=rollback)
+        state = ProgressTracker(make_service(1), rollback=rollback)
         state.apply([Change(object=make_service(1, version=8, update_status=back))])
         assert state.progress().failure == failure
 
 
 def test_stale_and_unrelated_changes_are_ignored() -> None:
-    state = Convergence(make_service(1))
+    state = ProgressTracker(make_service(1))
     state.reset(make_service(1), [make_task(1)])
     other = make_task(1, TaskState.FAILED, id="x", service_id="other")
     state.apply([Change(object=make_service(9, version=4)), Change(object=make_task(1, TaskState.NEW, version=2))])
@@ -269,10 +247,6 @@ def test_stale_and_unrelated_changes_are_ignored() -> None:
     assert state.progress().failure == "service web was removed"
 
 
-def by_hand(cluster: FakeCluster, service: Service) -> None:
-    """Leave the tasks to the test."""
-
-
 async def test_converge_follows_the_tasks(client: Client, cluster: FakeCluster) -> None:
     cluster.settle = by_hand
     service = (await client.services.create(make_service().spec)).service
@@ -282,75 +256,25 @@ async def test_converge_follows_the_tasks(client: Client, cluster: FakeCluster) 
         seen.append((progress.done, progress.converged))
         if len(progress.slots) < progress.wanted:
             cluster.run_task(cluster.services[service.id], len(progress.slots) + 1)
+        elif not progress.verified:
+            complete(cluster, cluster.services[service.id])
 
-    await converge(client, service, monitor_s=0.0, show=show)
+    await client.converge(service, show=show)
     assert seen[0] == (0, False)
     assert seen[-1] == (2, True)
 
 
-def complete(cluster: FakeCluster, progress: Progress) -> None:
-    """Be the manager that has watched the only service's update, once its tasks run."""
-    if progress.converged and not progress.verified:
-        (stored,) = cluster.services.values()
-        done = UpdateStatus(state=UpdateState.COMPLETED, started_at=stored.updated_at, completed_at=NOW)
-        cluster.put(msgspec.structs.replace(stored, update_status=done))
-
-
 async def test_converge_starts_over_when_the_watch_is_compacted(client: Client, cluster: FakeCluster) -> None:
+    cluster.settle, cluster.refused_watches = run_tasks, 2
     service = (await client.services.create(make_service().spec)).service
-    cluster.refused_watches = 2
-    shown: list[Progress] = []
 
     def show(progress: Progress) -> None:
-        shown.append(progress)
         if not cluster.refused_watches:
-            complete(cluster, progress)
+            complete(cluster, cluster.services[service.id])
 
     async with asyncio.timeout(10):
-        await converge(client, service, monitor_s=3600.0, show=show)
+        assert (await client.converge(service, show=show)).verified
     assert sum(method == "Watch" for method, _ in cluster.calls) == 3
-    assert shown[-1].converged
-
-
-async def test_converge_returns_early_once_the_update_is_complete(client: Client, cluster: FakeCluster) -> None:
-    service = (await client.services.create(make_service().spec)).service
-    async with asyncio.timeout(10):
-        await converge(client, service, monitor_s=3600.0, show=partial(complete, cluster))
-
-
-async def start_update(client, cluster, state):
-    """Return a service whose tasks run its new version, while the manager still reports the update as `state`."""
-    created = (await client.services.create(make_service().spec)).service
-    task = msgspec.structs.replace(created.spec.task, force_update=1)
-    service = cluster.update(created.id, created.version, msgspec.structs.replace(created.spec, task=task))
-    status = UpdateStatus(state=state, started_at=service.updated_at)
-    cluster.put(msgspec.structs.replace(service, update_status=status))
-    return service
-
-
-@pytest.mark.parametrize("state", [UpdateState.NONE, UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED])
-async def test_converge_outlasts_the_monitor_period_until_the_manager_ends_the_update(client, cluster, state):
-    service = await start_update(client, cluster, state)
-
-    def complete_late(progress):
-        asyncio.get_running_loop().call_later(0.05, complete, cluster, progress)
-
-    progress = await converge(client, service, monitor_s=0.001, show=complete_late, rollback=True)
-    assert progress.verified
-
-
-async def test_converge_returns_if_the_manager_never_ends_the_update(client, cluster, monkeypatch):
-    monkeypatch.setattr("swarmpy.legacy.waiting.COMPLETION_TIMEOUT_S", 0.01)
-    service = await start_update(client, cluster, UpdateState.UPDATING)
-    progress = await converge(client, service, monitor_s=0.001, show=lambda progress: None)
-    assert (progress.converged, progress.verified) == (True, False)
-
-
-async def test_converge_without_a_monitor_period_does_not_wait_for_the_manager(client, cluster, monkeypatch):
-    monkeypatch.setattr("swarmpy.legacy.waiting.COMPLETION_TIMEOUT_S", 3600.0)
-    service = await start_update(client, cluster, UpdateState.UPDATING)
-    async with asyncio.timeout(10):
-        assert (await converge(client, service, monitor_s=0.0, show=lambda progress: None)).converged
 
 
 async def test_converge_raises_the_update_failure(client: Client, cluster: FakeCluster) -> None:
@@ -362,7 +286,7 @@ async def test_converge_raises_the_update_failure(client: Client, cluster: FakeC
             cluster.remove("web")
 
     with pytest.raises(SwarmError, match="service web was removed"):
-        await converge(client, service, monitor_s=0.0, show=remove)
+        await client.converge(service, show=remove)
 
 
 async def test_converge_times_out_without_progress(client: Client, cluster: FakeCluster) -> None:
@@ -381,12 +305,13 @@ async def test_converge_times_out_without_progress(client: Client, cluster: Fake
 
     with pytest.raises(SwarmError, match=r"web has made no progress for .* \(task 1: exit status 3\)"):
         async with asyncio.timeout(10):
-            await converge(client, service, monitor_s=3600.0, show=crash, patience_s=0.2)
+            await wait_for_verdict(client, ProgressTracker(service), crash, lambda progress: False, patience_s=0.2)
 
 
 @pytest.mark.parametrize("is_removal", [False, True])
 async def test_a_wait_ends_after_two_failed_checks_for_a_leader(client, cluster, monkeypatch, is_removal):
     monkeypatch.setattr("swarmpy.client.service_wait.LEADER_CHECK_INTERVAL_S", 0.01)
+    cluster.settle = run_tasks
     service = (await client.services.create(make_service().spec)).service
     outcomes = ["a short outage", "", "no leader", "still no leader"]
     group, name = (client.tasks, "snapshot") if is_removal else (client.services, "get")
@@ -398,7 +323,7 @@ async def test_a_wait_ends_after_two_failed_checks_for_a_leader(client, cluster,
         return await read(argument)
 
     monkeypatch.setattr(group, name, read_with_outages)
-    wait = partial(tasks_gone, client, [service.id]) if is_removal else partial(converge, client, service, monitor_s=60)
+    wait = partial(tasks_gone, client, [service.id]) if is_removal else partial(client.converge, service)
     with pytest.raises(SwarmError, match="still no leader"):
         await asyncio.wait_for(wait(show=shown.append), 30)
 
@@ -434,7 +359,7 @@ async def test_converge_waits_for_the_verdict(client, cluster, state):
         asyncio.get_running_loop().call_later(0.05, judge)
 
     with pytest.raises(SwarmError, match="wrong port") if state is VerdictState.BAD else nullcontext():
-        assert (await converge(client, service, monitor_s=0.0, show=judge_late)).verified
+        assert (await client.converge(service, show=judge_late)).verified
 
 
 async def test_a_failure_between_the_first_reads_is_reported_with_its_task(client, cluster, monkeypatch):
@@ -454,28 +379,3 @@ async def test_a_failure_between_the_first_reads_is_reported_with_its_task(clien
     with pytest.raises(SwarmError, match="crashed"):
         await asyncio.wait_for(wait.follow(lambda progress: None), 30)
     assert [exited.id for exited in wait.state.rollout().last_exits] == [task.id]
-
-
-def test_without_a_verdict_a_new_service_must_listen() -> None:
-    spec = msgspec.structs.replace(
-        make_service(1).spec, endpoint=EndpointSpec(ports=(PortSpec(target=80, published=8080),))
-    )
-    deaf = make_task(1, host_ports=(HostPort(80, 20000),), closed_ports=(TargetPort(80),))
-    progress = progress_of(make_service(spec=spec, created_at=NOW), deaf)
-    assert (progress.converged, progress.held_up) == (False, "task 1: nothing listens on port 80/tcp")
-
-
-@pytest.mark.parametrize(("level", "is_judged_here"), [(features.ALL_VERDICTS - 1, True), (features.LEVEL, False)])
-async def test_only_older_managers_leave_the_judgment_to_the_client(client, cluster, level, is_judged_here):
-    cluster.put(msgspec.structs.replace(cluster.cluster, feature_level=level))
-    service = await start_update(client, cluster, UpdateState.UPDATING)
-    wait = service_wait_type(cluster.cluster)(client, service)
-
-    def judge_if_the_wait_outlasts_the_update(progress):
-        if wait.state.service.update_status.state is UpdateState.COMPLETED:
-            verdict = VersionVerdict(service.spec_version, VerdictState.GOOD, updated_at=service.updated_at)
-            cluster.put(msgspec.structs.replace(cluster.services[service.id], verdict=verdict))
-        return False
-
-    assert (await wait.follow(partial(complete, cluster), judge_if_the_wait_outlasts_the_update)).verified
-    assert (wait.state.service.verdict is None) is is_judged_here

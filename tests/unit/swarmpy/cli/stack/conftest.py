@@ -4,11 +4,8 @@ import asyncio
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES
-from swarmpy.model import features
-from tests.support.store import put
+from swarmpy.manager.store.tables import SERVICES
 from tests.support.users import access_api
 from tests.unit.swarmpy.cli.conftest import Shell
 
@@ -27,11 +24,6 @@ class Project:
 
     async def deploy(self, arguments="shop", status=0):
         return await self.run(f"stack deploy -d --resolve-image never {arguments}", status)
-
-    async def use_older_manager(self):
-        """Leave the changes of services to the client."""
-        (cluster,) = self.api.store.view().all(CLUSTERS)
-        await put(self.api.store, CLUSTERS, replace(cluster, feature_level=features.LEADER_DEPLOYS - 1))
 
     @property
     def specs(self):

@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES
-from swarmpy.model import features
 from swarmpy.model.image_volumes import volume_name
 from swarmpy.model.states import Defaults
 from tests.support.store import put
@@ -19,13 +18,7 @@ KEPT = volume_name("shop", "shop_db", OLD)
 async def shop(project):
     (cluster,) = project.api.store.view().all(CLUSTERS)
     await put(project.api.store, CLUSTERS, replace(cluster, spec=replace(cluster.spec, defaults=Defaults.SAFE)))
-    await project.use_older_manager()  # no control loop would carry the deploy out
     return project
-
-
-async def set_level(shop, level):
-    (cluster,) = shop.api.store.view().all(CLUSTERS)
-    await put(shop.api.store, CLUSTERS, replace(cluster, feature_level=level))
 
 
 def stored(shop):
@@ -75,7 +68,6 @@ async def test_a_mount_that_hides_the_data_is_refused_with_the_edit(shop, old, n
     if old is not None:
         write(shop, *old)
         await shop.deploy()
-    await set_level(shop, features.LEVEL)
     write(shop, *new)
     error = await plan_error(shop)
     assert bool(error) == bool(edit) and edit in error, error
@@ -102,15 +94,21 @@ async def test_a_kept_image_volume_is_refused_until_the_file_names_it(shop):
     assert f"`data: {{name: {KEPT}}}`" in await plan_error(shop)
     write(shop, 17, OLD, volume=f"{{name: {KEPT}}}")
     await shop.deploy()
-    await set_level(shop, features.LEVEL)
     write(shop, 18, HOME, volume=f"{{name: {KEPT}}}")
     assert (await plan_error(shop), stored(shop).image_volumes) == ("", ())
 
 
+async def deploy_without_engine_volume(shop):
+    """Store the service as releases up to 0.6.0 did, which gave a database without a `VOLUME` no volume."""
+    await shop.deploy()
+    service, (version,) = stored(shop), shop.api.store.view().all(SERVICE_VERSIONS)
+    await put(shop.api.store, SERVICES, replace(service, image_volumes=()))
+    await put(shop.api.store, SERVICE_VERSIONS, replace(version, task=service.spec.task))
+
+
 async def test_a_deployed_redis_gets_its_volume_only_when_its_definition_changes(shop):
     shop.write("services: {db: {image: 'redis:8'}}")
-    await shop.deploy()
-    await set_level(shop, features.LEVEL)
+    await deploy_without_engine_volume(shop)
     await shop.run("service update -d --replicas 2 --constraint-add node.role==manager shop_db")
     await shop.run("service update -d --force shop_db")
     assert stored(shop).image_volumes == ()
@@ -125,8 +123,7 @@ async def test_a_deployed_redis_gets_its_volume_only_when_its_definition_changes
 async def test_a_start_first_update_warns_that_it_cannot_carry_the_dump_over(shop):
     text = "services: {db: {image: 'redis:8', deploy: {update_config: {order: start-first}}}}"
     shop.write(text)
-    await shop.deploy()
-    await set_level(shop, features.LEVEL)
+    await deploy_without_engine_volume(shop)
     shop.write(text.replace("deploy:", "environment: [A=1], deploy:"))
     done = await asyncio.to_thread(shop.shell, "swarmpy stack plan --resolve-image never shop")
     assert "shop_db: its new volume at /data starts empty" in done.err

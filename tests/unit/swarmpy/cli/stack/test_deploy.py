@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.support.control import FakeCluster
+from tests.support.control import FakeCluster, by_hand
 from tests.unit.swarmpy.cli.conftest import Shell
 
 STACK = """
@@ -13,6 +13,7 @@ services:
   web: {command: serve, depends_on: {db: {condition: service_healthy}}, deploy: {update_config: {monitor: 1ms}}}
   db: {command: store, deploy: {update_config: {monitor: 1ms}}}
 """
+TOO_LARGE = "deploy: {resources: {reservations: {memory: 64g}}}"
 
 
 def test_service_is_created_after_its_dependency_is_healthy(manager: Shell) -> None:
@@ -41,21 +42,16 @@ def test_disallowed_setting_warning_is_merged_across_services(manager: Shell) ->
     assert len(said) == 1 and said[0].startswith("Warning: s_a, s_b and s_c: no node allows privileged"), done.err
 
 
-def test_identical_manager_warnings_are_merged(manager: Shell, cluster: FakeCluster) -> None:
-    cluster.warnings = ["no node fits"]
-    manager.stdin = "services: {a: {image: x}, b: {image: x}, c: {image: x, depends_on: {a: W, b: W}}}"
-    manager.stdin = manager.stdin.replace("W", "{condition: service_healthy}")
-    done = manager("swarmpy stack deploy -d --resolve-image never -c - s")
-    assert done.err.splitlines() == [
-        "Warning: s_c does not wait until s_a and s_b are ready: omit -d to wait",
-        "Warning: s_a, s_b and s_c: no node fits",
-    ]
+def test_identical_manager_warnings_are_merged(manager: Shell) -> None:
+    manager.stdin = "services:\n" + "".join(f"  {name}: {{image: x, {TOO_LARGE}}}\n" for name in "abc")
+    done = manager("swarmpy stack deploy -d -q --resolve-image never -c - s")
+    (warning,) = done.err.splitlines()
+    assert warning.startswith("Warning: s_a, s_b and s_c: no node is large enough")
 
 
-def test_warnings_are_printed_before_waiting_for_a_dependency(manager: Shell, cluster: FakeCluster) -> None:
-    cluster.warnings = ["no node fits"]
-    manager.stdin = STACK
-    assert manager("swarmpy stack deploy -c - s").err.splitlines()[:2] == [
-        "Warning: s_db: no node fits",
-        "Warning: s_web: no node fits",
-    ]
+def test_warnings_are_printed_while_the_deploy_waits_for_a_dependency(manager: Shell, cluster: FakeCluster) -> None:
+    cluster.settle = by_hand
+    manager.stdin = f"services: {{db: {{image: x, {TOO_LARGE}}}, web: {{image: x, depends_on: {{db: {{condition: service_healthy}}}}}}}}"
+    warning, note = manager("swarmpy stack deploy -d -q --resolve-image never -c - s").err.splitlines()
+    assert warning.startswith("Warning: s_db: no node is large enough")
+    assert note.startswith("Note: the deploy waits for s_db, which s_web depends on. The managers continue the deploy")

@@ -8,7 +8,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.deploy.rollout import group
-from swarmpy.legacy import dependencies, rollouts
 from swarmpy.model.rollout_status import RolloutStage, RolloutStatus
 from swarmpy.model.service import UpdateStatus, VersionOrigin
 from swarmpy.model.states import UpdateState

@@ -3,14 +3,11 @@
 import asyncio
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.deploy import request
 from swarmpy.deploy.images import StackImages
 from swarmpy.deploy.secret_commands import run_secret_commands
-from swarmpy.legacy.dependencies import DependencyWaiter
-from swarmpy.manager.store.tables import CLUSTERS, CONFIGS
-from tests.support.store import put
+from swarmpy.manager.store.tables import CONFIGS
 
 STACK = "services: {{db: {{image: 'db:{0}'}}, web: {{image: 'web:{1}'}}}}\nconfigs: {{conf: {{content: '{2}'}}}}"
 
@@ -30,7 +27,7 @@ def interrupt(monkeypatch, project, owner, method, arguments="shop", when=lambda
 
 
 def is_waiting(deploy):
-    return deploy.number == 2 and (deploy.run.waits_for if deploy.run else deploy.is_submitted)
+    return deploy.number == 2 and deploy.run.waits_for
 
 
 @pytest.fixture
@@ -50,19 +47,7 @@ async def test_a_slow_build_does_not_overwrite_a_later_deploy_even_if_that_chang
     assert [one.number for one in deployed.api.store.view().all(CONFIGS)] == [1]
 
 
-async def test_a_deploy_that_is_overtaken_halfway_stops_and_advises_no_rollback(deployed, monkeypatch):
-    await deployed.use_older_manager()
-    deployed.write(STACK.format(3, 1, 3), "later.yaml")
-    interrupt(monkeypatch, deployed, DependencyWaiter, "wait", when=lambda name, *_: name == "shop_web")
-    error = (await deployed.deploy(status=1)).err
-    assert "has superseded this one" in error and "rollback" not in error
-    assert deployed.images == {"shop_db": "db:3", "shop_web": "web:1"}
-
-
-@pytest.mark.parametrize("has_older_manager", [False, True])
-async def test_a_deploy_that_is_superseded_while_it_waits_is_told_by_whom(deployed, has_older_manager):
-    if has_older_manager:
-        await deployed.use_older_manager()
+async def test_a_deploy_that_is_superseded_while_it_waits_is_told_by_whom(deployed):
     deployed.write(STACK.format(3, 3, 3), "later.yaml")
     with deployed.api.store.watch() as watch:
         waiting = asyncio.ensure_future(deployed.run("stack deploy -q --resolve-image never shop", status=1))
@@ -96,12 +81,3 @@ async def test_deploys_of_different_services_do_not_conflict(deployed, monkeypat
     interrupt(monkeypatch, deployed, StackImages, "provide", "shop db")
     await deployed.deploy("shop web")
     assert deployed.images == {"shop_db": "db:3", "shop_web": "web:2"}
-
-
-async def test_a_swarm_with_an_older_manager_is_deployed_without_a_history(project):
-    (cluster,) = project.api.store.view().all(CLUSTERS)
-    await put(project.api.store, CLUSTERS, replace(cluster, feature_level=8))
-    project.write(STACK.format(1, 1, 1))
-    await project.deploy()
-    assert len(project.images) == 2
-    assert await project.api.admin.deploys.list("shop") == []

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
+from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model.service import UpdateStatus
 from swarmpy.model.states import TaskState, UpdateState
 
@@ -35,15 +36,15 @@ def test_a_paused_update_is_resumed(manager, cluster, state):
 
 def test_a_failed_job_runs_again_and_a_completed_one_does_not(manager, cluster):
     job = deployed(manager, cluster, "{image: x, command: 'false', deploy: {mode: replicated-job}}")
-    assert "job s_a, run 2:" in manager(DEPLOY).err
+    again = manager(DEPLOY)
+    assert (again.status, again.out.endswith(": run 1 failed\n"), cluster.services[job.id].iteration) == (1, True, 2)
     manager.stdin = manager.stdin.replace("false", "true")
     assert [manager(DEPLOY).status for _ in range(2)] == [0, 0]
     assert cluster.services[job.id].iteration == 3
 
 
 @pytest.mark.parametrize(("state", "status"), [(TaskState.FAILED, 2), (TaskState.COMPLETE, 0)])
-def test_slot_that_stopped_restarting_is_retried(manager, cluster, monkeypatch, state, status):
-    monkeypatch.setattr("swarmpy.legacy.convergence.MIN_UPTIME_S", 0.0)
+def test_slot_that_stopped_restarting_is_retried(manager, cluster, state, status):
     deployed(manager, cluster, f"{{image: x, deploy: {{{FAST}, restart_policy: {{condition: none}}}}}}")
     (task,) = cluster.tasks.values()
     cluster.stop_task(task, "", state=state)
@@ -57,10 +58,11 @@ def test_services_can_swap_their_ports(manager, cluster):
         assert manager(f"{DEPLOY} -d").status == 0
 
     deploy(80, 90)
-    since = len(cluster.log)
-    deploy(90, 80)
-    services = [change.service.spec for entry in cluster.log[since:] for change in entry.changes]
-    written = [(spec.name, port.published) for spec in services for port in spec.endpoint.ports]
+    with cluster.store.watch(SERVICES) as watch:
+        deploy(90, 80)
+        changes = [change for commit in watch.drain() for change in commit.changes_to(SERVICES)]
+    specs = [change.after.spec for change in changes if change.after.spec != change.before.spec]
+    written = [(spec.name, port.published) for spec in specs for port in spec.endpoint.ports]
     assert written == [("s_b", 0), ("s_a", 90), ("s_b", 80)]
 
 

@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.legacy import steps
 from swarmpy.manager.api.rename_checks import SAME_DEPLOY_S
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.model.mounts import writable_mounts
@@ -141,16 +140,6 @@ async def test_the_successor_is_not_created_if_the_old_writer_does_not_stop(proj
     error = (await project.api.clock.run_until_complete(project.deploy("--prune shop", status=1))).err
     assert "shop_db has not stopped, so shop_database cannot take its place" in error
     assert "shop_db stays removed: a task that uses its data or its port has not stopped" in error
-    assert project.specs == {}
-
-
-async def test_with_an_older_manager_the_client_waits_for_the_old_writer(project, monkeypatch):
-    await project.use_older_manager()
-    monkeypatch.setattr(steps, "STOP_MARGIN_S", 0.0)
-    await deploy_with_data(project, db=f"{DB}, stop_grace_period: 1ms")
-    await add_task(project)
-    write(project, database=DB)
-    assert "shop_db was removed, but has not stopped" in (await project.deploy("--prune shop", status=1)).err
     assert project.specs == {}
 
 

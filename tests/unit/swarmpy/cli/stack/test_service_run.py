@@ -34,13 +34,6 @@ async def test_bad_flags_start_nothing(project, flags, error):
     assert list(project.specs) == ["shop_web"]
 
 
-async def test_an_older_manager_cannot_ignore_the_variables(project):
-    await project.use_older_manager()
-    assert "upgrade" in (await project.run("service run -d -e A=b shop_web ls", status=1)).err
-    assert list(project.specs) == ["shop_web"]
-    await project.run("service run -d shop_web ls")
-
-
 @pytest.mark.parametrize("grant", [Grant(Role.OPERATOR, ("shop",)), Grant(Role.DEPLOYER, ("shop",))])
 async def test_a_run_is_refused_to_a_user_who_could_not_create_its_job(project, grant):
     """The swarm has no worker, and this deployer may not use managers."""
