@@ -8,15 +8,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.spec_fields import fields_by_path, paths_in_use
 
-Spec = ServiceSpec | ClusterSpec
 
-
-def required_levels(spec: Spec) -> Iterator[tuple[str, int]]:
+def required_levels(spec: ServiceSpec) -> Iterator[tuple[str, int]]:
     """Yield a name for error messages and the feature level of each field that the spec sets, if its row has one."""
-    for path in dict.fromkeys(paths_in_use(spec)) if isinstance(spec, ServiceSpec) else ():
+    for path in dict.fromkeys(paths_in_use(spec)):
         if (field := fields_by_path()[path]).level:
             yield f"services with {field.flag or path}", field.level
