@@ -7,7 +7,7 @@ import asyncio
 from msgspec.structs import replace
 
 from swarmpy.cli.output.summaries import task_status_reason
-from swarmpy.client.convergence import Convergence
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.manager.dispatcher.assignments import port_history
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
@@ -79,7 +79,7 @@ async def test_port_history_is_resent_when_the_predecessor_starts_listening(tmp_
 
 def test_a_ready_task_with_a_closed_port_converges_with_a_warning():
     service = Service(id="web", spec=ServiceSpec(name="web"), spec_version=1)
-    convergence = Convergence(service)
+    convergence = ProgressTracker(service)
     convergence.reset(service, [READY])
     progress = convergence.progress()
     assert progress.converged
