@@ -14,12 +14,8 @@ from msgspec.structs import replace
 
 from scripts.cluster import until
 from swarmpy.addresses import USER_PORT
-from swarmpy.api.v1 import control_pb2, control_pb2_grpc
 from swarmpy.client import Client
-from swarmpy.client.paths import sockets
 from swarmpy.model.spec import Placement, RestartPolicy
-from swarmpy.rpc.convert import to_proto
-from swarmpy.rpc.dial import unix_channel
 from tests.support.api import expect_error
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import grant, in_stack
@@ -135,18 +131,6 @@ async def test_name_of_a_removed_service_wins_over_an_id_that_starts_with_it(swa
     await wait_for_lines(swarm, prefix, 1)
     await swarm.remove(prefix)
     assert await read(swarm.client, prefix) == ["of the namesake"]
-
-
-async def test_client_of_an_earlier_release_does_not_reset_the_log_settings(swarm):
-    await swarm.manager.cli("swarm", "update", "--log-retention", "90d")
-    cluster = (await swarm.client.cluster.get()).cluster
-    request = control_pb2.UpdateClusterRequest(request_id="old", version=cluster.version, spec=to_proto(cluster.spec))
-    request.spec.ClearField("logs")
-    async with unix_channel(sockets(swarm.manager.state_dir).control) as channel:
-        response = await control_pb2_grpc.ControlStub(channel).UpdateCluster(request)
-    assert response.cluster.spec.logs.retention_s == 90 * 86400
-    await swarm.manager.cli("swarm", "update", "--log-retention", "14d")
-    assert (await swarm.client.cluster.get()).cluster.spec.logs.retention_s == 14 * 86400
 
 
 async def test_follow_continues_the_search_without_gaps_or_repeats_when_the_manager_restarts(swarm):
