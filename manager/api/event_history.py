@@ -16,7 +16,6 @@ import structlog
 from swarmpy.api.v1 import events_pb2 as pb
 from swarmpy.api.v1 import events_pb2_grpc
 from swarmpy.clock import Clock
-from swarmpy.errors import SwarmError
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.stacks import owning_stack, stack_of_service
 from swarmpy.manager.api.event_buffer import EventBuffer
@@ -53,6 +52,7 @@ from swarmpy.model.detailed_events import (
 from swarmpy.model.event import NodeEvent
 from swarmpy.model.object_events import object_event
 from swarmpy.model.task import Task
+from swarmpy.retry import retry
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
@@ -142,12 +142,12 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         return await next_or_deadline(watch, self._clock, self._clock.monotonic() + until - self._clock.now())
 
     async def _catch_up(self) -> None:
-        while True:
-            try:
-                return await self._read_barrier()
-            except SwarmError as error:
-                _log.debug("event_history_waiting_for_quorum", reason=error.message)
-                await self._clock.sleep(_RETRY_S)
+        await retry(
+            self._read_barrier,
+            self._clock,
+            delay_s=_RETRY_S,
+            on_retry=lambda error: _log.debug("event_history_waiting_for_quorum", reason=error.message),
+        )
 
     def _gaps(self, buffers: Iterable[EventBuffer], since: float) -> Iterator[NodeEvent]:
         """Yield a marker event for each reason why the history after `since` may be incomplete."""

@@ -8,8 +8,8 @@ from typing import Final, TypeVar
 import structlog
 
 from swarmpy.clock import Clock
-from swarmpy.errors import SwarmError
 from swarmpy.reasons import Reason
+from swarmpy.retry import retry
 
 DELAYS_S: Final = (5.0, 10.0, 20.0, 30.0)
 """The delays between attempts to reach an SFTP backup target.
@@ -24,12 +24,11 @@ _log: Final = structlog.get_logger()
 
 async def reconnecting(work: Callable[[], Awaitable[_T]], clock: Clock) -> _T:
     """Return the result of `work`, which is started again if it cannot reach an SFTP target."""
-    for delay_s in DELAYS_S:
-        try:
-            return await work()
-        except SwarmError as error:
-            if error.reason is not Reason.TARGET_DISCONNECTED:
-                raise
-            _log.info("backup_target_disconnected", delay_s=delay_s, reason=error.message)
-        await clock.sleep(delay_s)
-    return await work()
+    return await retry(
+        work,
+        clock,
+        when=lambda error: error.reason is Reason.TARGET_DISCONNECTED,
+        delay_s=lambda failures: DELAYS_S[min(failures, len(DELAYS_S)) - 1],
+        attempts=len(DELAYS_S) + 1,
+        on_retry=lambda error: _log.info("backup_target_disconnected", reason=error.message),
+    )

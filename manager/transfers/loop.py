@@ -27,6 +27,7 @@ from swarmpy.model.service import ServiceVersion
 from swarmpy.model.task import sanitize_text
 from swarmpy.model.volume_copy import VolumeCopy
 from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.retry import retry
 from swarmpy.units import format_duration
 
 POLL_INTERVAL_S: Final = 0.2
@@ -161,15 +162,18 @@ class TransferRunner:
         await self._write(transfer, partial(_enter, TransferStep.SWAPPING))
 
     async def _swap(self, transfer: VolumeTransfer) -> None:
-        while True:
-            try:
-                kept, copies = await self._retry(partial(self._swap_once, transfer))
-                break
-            except SwarmError as error:
-                if not transfer.is_in_place or error.code is Code.NOT_FOUND:
-                    raise _TransferError(error.message) from error
-                await self._set_message(transfer, error.message)
-                await self._clock.sleep(RETRY_DELAY_S)
+        try:
+            kept, copies = await retry(
+                lambda: self._retry(partial(self._swap_once, transfer)),
+                self._clock,
+                when=lambda error: transfer.is_in_place and error.code is not Code.NOT_FOUND,
+                delay_s=RETRY_DELAY_S,
+                on_retry=lambda error: self._set_message(transfer, error.message),
+            )
+        except SwarmError as error:
+            if transfer.is_in_place and error.code is not Code.NOT_FOUND:
+                raise  # the message could not be stored, which must not fail a swap that has begun
+            raise _TransferError(error.message) from error
         await self._write(transfer, partial(plan.commit, kept, copies))
 
     async def _swap_once(self, transfer: VolumeTransfer) -> tuple[Sequence[str], dict[str, VolumeCopy]]:
@@ -257,15 +261,14 @@ class TransferRunner:
 
     async def _retry(self, call: Callable[[], Awaitable[_T]]) -> _T:
         """Repeat a call while its node is unreachable, as it is for a few seconds when its worker restarts."""
-        for _ in range(MAX_ATTEMPTS - 1):
-            try:
-                return await call()
-            except SwarmError as error:
-                if error.code not in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED):
-                    raise
-                _log.info("volume_transfer_call_failed", reason=error.message)
-            await self._clock.sleep(RETRY_DELAY_S)
-        return await call()
+        return await retry(
+            call,
+            self._clock,
+            when=lambda error: error.code in (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED),
+            delay_s=RETRY_DELAY_S,
+            attempts=MAX_ATTEMPTS,
+            on_retry=lambda error: _log.info("volume_transfer_call_failed", reason=error.message),
+        )
 
     async def _wait(self, transfer: VolumeTransfer, obstacle: Callable[[StoreView, VolumeTransfer], str]) -> None:
         """Wait until `obstacle` returns no message, and show each of its messages to users."""
