@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 
 from scripts.cluster import Cluster, Namespaces, Node, until
-from scripts.keep_state import LOCAL, NODE, ROWS, local_objects, read_unlock_key
+from scripts.keep_state import LOCAL, NODE, ROWS, SAVED, dump_rows, local_objects, read_state, read_unlock_key
 from scripts.sample_state.volumes import BACKED_UP
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
@@ -27,47 +29,109 @@ ARCHIVES = [
     pytest.param(path, id=f"level-{level_of(path)}", marks=NEEDS_OF_LEVEL_8 if level_of(path) >= 8 else ())
     for path in STATES
 ]
+# The fields that users wrote, or that identify data. The others record activity, which continues after the start.
+LASTING_FIELDS = {
+    "clusters": ("spec", "data_key", "unlock_key"),
+    "nodes": ("spec",),
+    "services": ("spec", "spec_version", "previous_spec", "endpoint", "acknowledged_files", "image_volumes"),
+    "service_versions": ("task", "ports"),
+    "networks": ("spec", "subnet"),
+    "volume_claims": ("source", "node_id"),
+}
+LASTING_TABLES = ("configs", "secrets", "payloads", "users", "sso_issuers", "issuer_keys", "alert_mutes", "adoptions")
+
+
+@asynccontextmanager
+async def _cluster_at(root: Path) -> AsyncIterator[Cluster]:
+    cluster = Cluster(network=Namespaces(), root=root, environ={**os.environ, "SWARMPY_CONTAINERD": ""})
+    try:
+        yield cluster
+    finally:
+        await cluster.close()
+        try:
+            await asyncio.to_thread(cluster.stop)
+        finally:
+            await asyncio.to_thread(cluster.discard)
+
+
+async def _open(node: Node, root: Path) -> None:
+    node.start()
+    await node.ready()
+    if unlock_key := read_unlock_key(root):
+        await node.cli("swarm", "unlock", stdin=unlock_key.encode())
+    await _until_leading(node)
+
+
+async def _stop(node: Node) -> None:
+    await node.close()
+    node.terminate()
+    assert await asyncio.to_thread(node.wait_stopped) == []
 
 
 @pytest.mark.parametrize("archive", ARCHIVES)
-async def test_node_resumes_from_state_of_an_earlier_release(archive: Path) -> None:
+async def test_state_of_an_earlier_release_is_opened_used_and_opened_again(archive: Path) -> None:
+    level = level_of(archive)
     with unpack_at_original_path(archive) as root:
-        cluster = Cluster(network=Namespaces(), root=root, environ={**os.environ, "SWARMPY_CONTAINERD": ""})
-        node = cluster.new_node()
-        (root / NODE).rename(node.state_dir)
-        stored = json.loads((root / ROWS).read_text())
-        try:
-            node.start()
-            await node.ready()
-            if unlock_key := read_unlock_key(root):
-                await node.cli("swarm", "unlock", stdin=unlock_key.encode())
+        async with _cluster_at(root) as cluster:
+            node = cluster.new_node()
+            (root / NODE).rename(node.state_dir)
+            stored = json.loads((root / ROWS).read_text())
+            (root / "uploads").mkdir()  # level 12 mounts these from the node, outside its state directory
+            (root / "uploads.db").write_text("rows")
+            await _open(node, root)
             cluster.managers.append(node)
-            names = (row["spec"]["name"] for row in stored["services"].values())
-            await _goes_on(cluster, node, {name for name in names if not is_hook_job(name)})
+            assert await _service_names(node) == _stored_service_names(stored)
+            await _keeps_working(cluster, node)
             if (root / LOCAL).exists():
                 await _has_its_data(cluster, node, json.loads((root / LOCAL).read_text()))
             else:
                 await _keeps_hostnames_of_level_5(node)
-            if level_of(archive) >= 10:
+            await _stop(node)
+            _assert_nothing_lost(stored, dump_rows(read_state(node.state_dir, read_unlock_key(root))))
+
+            await _open(node, root)
+            await wait_for_tasks(cluster, "box", 2)
+            assert (await node.client.configs.get("later")).spec.data == b"x"
+            if level >= 10:
                 await node.cli("node", "reboot", "--cancel")  # other operations wait for node3 to come back
-            if level_of(archive) >= 8:
+            if level >= 8:
                 await _has_what_level_8_added(cluster, node, stored)
-            if level_of(archive) >= 9:
+            if level >= 9:
                 await wait_for_tasks(cluster, "site_pages", 1)
                 assert "Add the site" in (await node.cli("stack", "history", "site")).out
-            if level_of(archive) >= 10:
+            if level >= 10:
                 await _has_what_level_10_added(cluster, node)
-            if level_of(archive) >= 11:
+            if level >= 11:
                 await _has_what_level_11_added(node)
-        finally:
-            await cluster.close()
-            try:
-                await asyncio.to_thread(cluster.stop)
-            finally:
-                await asyncio.to_thread(cluster.discard)
+            if level >= 12:
+                await _has_what_level_12_added(cluster, node)
 
 
-async def _goes_on(cluster: Cluster, node: Node, services: set[str]) -> None:
+@pytest.mark.parametrize("archive", ARCHIVES)
+async def test_snapshot_of_an_earlier_release_is_restored(archive: Path) -> None:
+    with unpack_at_original_path(archive) as root:
+        async with _cluster_at(root) as cluster:
+            node = cluster.new_node()
+            node.start()
+            await node.ready()
+            await node.cli("swarm", "snapshot", "restore", str(root / SAVED))
+            await _until_leading(node)
+            stored = json.loads((root / ROWS).read_text())
+            assert await _service_names(node) == _stored_service_names(stored)
+            assert (await node.client.configs.get("settings")).spec.data == b"colour = red\n\x00\xff"
+
+
+def _assert_nothing_lost(stored, found) -> None:
+    """No new version of a service appears either, which is what would restart its tasks."""
+    lasting = {table: stored[table] for table in LASTING_TABLES if table in stored}
+    for table, fields in LASTING_FIELDS.items():
+        rows = stored.get(table, {}).items()
+        lasting[table] = {key: {name: row[name] for name in fields if name in row} for key, row in rows}
+    assert missing_fields(lasting, found) == []
+    assert found["service_versions"].keys() == stored["service_versions"].keys()
+
+
+async def _until_leading(node: Node) -> None:
     async def leads() -> bool:
         try:
             return (await node.client.cluster.get()).cluster.feature_level == features.LEVEL
@@ -75,7 +139,17 @@ async def _goes_on(cluster: Cluster, node: Node, services: set[str]) -> None:
             return False
 
     await until(leads, what="the manager leads, and the cluster is at this release's level")
-    assert {listed.service.name for listed in await node.client.services.list()} == services
+
+
+async def _service_names(node: Node) -> set[str]:
+    return {listed.service.name for listed in await node.client.services.list()}
+
+
+def _stored_service_names(stored) -> set[str]:
+    return {name for row in stored["services"].values() if not is_hook_job(name := row["spec"]["name"])}
+
+
+async def _keeps_working(cluster: Cluster, node: Node) -> None:
     await wait_for_tasks(cluster, "web", 3)
     await wait_for_tasks(cluster, "box", 2)
     assert (await node.cli("config", "inspect", "settings", "--format", "{{.Spec.Name}}")).out == "settings\n"
@@ -125,6 +199,13 @@ async def _has_what_level_11_added(node: Node) -> None:
     assert (await node.client.cluster.get()).cluster.spec.edge.proxy_protocol.sources
     assert any(receiver.kind == ReceiverKind.EMAIL for receiver in await node.client.alerts.list())
     assert (await node.client.nodes.get("node3")).description.program_faults
+
+
+async def _has_what_level_12_added(cluster: Cluster, node: Node) -> None:
+    await wait_for_tasks(cluster, "gallery_app", 1)  # with a volume in place of ./data
+    assert (await node.client.services.get("strict")).service.spec.kill_unhealthy
+    worker = await node.client.nodes.get("node2")
+    assert worker.clones and worker.former_boot_ids
 
 
 async def _keeps_hostnames_of_level_5(node: Node) -> None:
