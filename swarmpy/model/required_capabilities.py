@@ -6,16 +6,12 @@ from collections.abc import Collection, Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from swarmpy.model import features
 from swarmpy.model.host_programs import ProgramFault, ProgramUse, faults_for
 from swarmpy.model.kernel import MEMORY_CGROUP_FIX
-from swarmpy.model.logs.log_options import needs_newer_release
 from swarmpy.model.network import HOST, PREDEFINED, NetworkSpec
-from swarmpy.model.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability, Node
-from swarmpy.model.secret_variables import secret_variables
-from swarmpy.model.spec import DEFAULT_ISOLATION, Isolation, TaskSpec
+from swarmpy.model.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability
+from swarmpy.model.spec import Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode, Runtime
-from swarmpy.model.swarm_image import is_swarm_image
 
 _DISPLAY_NAMES: Final = {VOLUME_DRIVER_PREFIX: "volume driver", RUNTIME_PREFIX: "runtime"}
 """Display names of the capabilities that carry a name, by prefix."""
@@ -53,8 +49,6 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
         networks: the result of `network_capability` by network id; networks that need nothing are omitted.
     """
     needed: list[str] = [Capability.PROCESS if task.runtime is Runtime.PROCESS else Capability.CONTAINER]
-    if is_swarm_image(task.container.image):
-        needed.append(Capability.SWARM_IMAGES)
     if task.limits.memory_bytes:
         needed.append(Capability.LIMIT_MEMORY)
     if task.limits.nano_cpus:
@@ -67,30 +61,11 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
     if _needs_network_capability(task):
         needed.append(Capability.NETWORK)
     needed += dict.fromkeys(networks[joined.target] for joined in task.networks if joined.target in networks)
-    if files or any("subpath" in mount.options for mount in task.container.mounts):
-        needed.append(Capability.FILES)
-    if any(file.archive_part for file in files):
-        needed.append(Capability.PROJECT_FILES)
-    if secret_variables(task.container):
-        needed.append(Capability.SECRET_VARIABLES)
-    if needs_newer_release(task.log_driver):
-        needed.append(Capability.LOGS)
-    if task.container.isolation != DEFAULT_ISOLATION or any(mount.driver_options for mount in task.container.mounts):
-        needed += (Capability.ISOLATION, *needed_permissions(task.container.isolation))
+    needed += needed_permissions(task.container.isolation)
     if task.container.isolation.runtime not in ("", RUNC):
         needed.append(f"{RUNTIME_PREFIX}{task.container.isolation.runtime}")
     needed += sorted({f"{VOLUME_DRIVER_PREFIX}{mount.driver}" for mount in task.container.mounts if mount.driver})
     return tuple(needed)
-
-
-def accepts_zstd(feature_level: int, nodes: Iterable[Node]) -> bool:
-    """Return whether a swarm takes new layers that are compressed with zstd.
-
-    Any node may have to check a layer, including one that is down now. A node that has never connected has reported
-    no capabilities, and does not count.
-    """
-    reported = filter(None, (node.description.capabilities for node in nodes))
-    return feature_level >= features.FAST_UPLOADS and all(Capability.ZSTD_LAYERS in own for own in reported)
 
 
 def program_uses(task: TaskSpec) -> tuple[str, ...]:
@@ -186,12 +161,6 @@ def missing_capability_warning(needed: str) -> str:
 
 def _display_name(needed: str) -> str:
     """Return the display name of a named capability, such as `runtime nvidia`, or "" for other capabilities."""
-    if needed == Capability.SWARM_IMAGES:
-        return "release with swarm images (see `swarmpy swarm upgrade`)"
-    if needed == Capability.PROJECT_FILES:
-        return "release that mounts a project's files (see `swarmpy swarm upgrade`)"
-    if needed == Capability.SECRET_VARIABLES:
-        return "release that sets variables from secrets (see `swarmpy swarm upgrade`)"
     return next((f"{noun} {needed.removeprefix(p)}" for p, noun in _DISPLAY_NAMES.items() if needed.startswith(p)), "")
 
 

@@ -27,15 +27,15 @@ def needs(isolation: Isolation) -> tuple[str, ...]:
     ("isolation", "needed"),
     [
         (Isolation(), ()),
-        (Isolation(no_new_privileges=True, seccomp="unconfined", shm_bytes=1), ("isolation",)),
-        (Isolation(devices=DEVICES), ("isolation", "device:/dev/fuse", "device:/dev/dri/card0")),
-        (Isolation(privileged=True, devices=DEVICES), ("isolation", "privileged")),
-        (Isolation(device_rules=("c 1:1 r",)), ("isolation", "privileged")),
-        (Isolation(pid=HOST), ("isolation", "privileged")),
-        (Isolation(ipc=HOST), ("isolation", "privileged")),
-        (Isolation(uts=HOST), ("isolation", "privileged")),
-        (Isolation(cgroup=HOST), ("isolation", "privileged")),
-        (Isolation(pid=NamespaceMode.PRIVATE, ipc=NamespaceMode.NONE), ("isolation",)),
+        (Isolation(no_new_privileges=True, seccomp="unconfined", shm_bytes=1), ()),
+        (Isolation(devices=DEVICES), ("device:/dev/fuse", "device:/dev/dri/card0")),
+        (Isolation(privileged=True, devices=DEVICES), ("privileged",)),
+        (Isolation(device_rules=("c 1:1 r",)), ("privileged",)),
+        (Isolation(pid=HOST), ("privileged",)),
+        (Isolation(ipc=HOST), ("privileged",)),
+        (Isolation(uts=HOST), ("privileged",)),
+        (Isolation(cgroup=HOST), ("privileged",)),
+        (Isolation(pid=NamespaceMode.PRIVATE, ipc=NamespaceMode.NONE), ()),
     ],
 )
 def test_isolation_settings_require_capabilities(isolation: Isolation, needed: tuple[str, ...]) -> None:
@@ -56,12 +56,12 @@ def test_volume_plugin_requires_a_node_with_that_driver() -> None:
 
 def test_custom_runtime_requires_a_node_with_that_runtime() -> None:
     wanted = needs(Isolation(runtime="nvidia"))
-    assert explain_missing_capabilities(wanted, ("container", "isolation")) == "no runtime nvidia"
-    assert explain_missing_capabilities(wanted, ("container", "isolation", "runtime:nvidia")) == ""
+    assert explain_missing_capabilities(wanted, ("container",)) == "no runtime nvidia"
+    assert explain_missing_capabilities(wanted, ("container", "runtime:nvidia")) == ""
     assert (
         missing_capability_warning(wanted[-1]) == "no node has the runtime nvidia: the tasks will wait until one does"
     )
-    assert needs(Isolation(runtime="runc")) == ("container", "isolation")
+    assert needs(Isolation(runtime="runc")) == ("container",)
 
 
 def test_files_of_another_owner_need_a_node_that_runs_as_root() -> None:
@@ -69,8 +69,8 @@ def test_files_of_another_owner_need_a_node_that_runs_as_root() -> None:
         container = ContainerSpec(command=("serve",), configs=(FileReference(source="a", **fields),))
         return needed_capabilities(TaskSpec(runtime=Runtime.PROCESS, container=container))
 
-    assert needed(mode=0) == ("process", "files")
-    assert needed(gid="5") == ("process", "switch-user", "files")
+    assert needed(mode=0) == ("process",)
+    assert needed(gid="5") == ("process", "switch-user")
 
 
 def test_allowed_directory_covers_the_devices_below_it() -> None:
@@ -85,8 +85,8 @@ def test_allowed_directory_covers_the_devices_below_it() -> None:
 
 def test_missing_capabilities_are_explained() -> None:
     wanted = needs(Isolation(devices=DEVICES))
-    able = ("container", "isolation")
-    assert explain_missing_capabilities(wanted, ("container",)) == "no capability isolation"
+    able = ("container",)
+    assert explain_missing_capabilities(wanted, ("process",)) == "no capability container"
     assert (
         explain_missing_capabilities(wanted, (*able, "device:/dev/dri"))
         == "containers with /dev/fuse not allowed by node.toml"
@@ -105,5 +105,11 @@ def test_missing_capabilities_are_explained() -> None:
 
 
 def test_warnings_name_the_fix_for_an_unprivileged_node_and_a_missing_cgroup() -> None:
-    assert all(fix in missing_capability_warning("container") for fix in ("as root", "--process"))
+    assert all(
+        fix
+        in missing_capability_warning(
+            "container",
+        )
+        for fix in ("as root", "--process")
+    )
     assert "cgroup_enable=memory" in missing_capability_warning("limit-memory")
