@@ -19,6 +19,7 @@ from swarmpy.reasons import Reason
 
 _NOT_READY: Final = PendingReason("not ready", (Reason.NODE_NOT_READY,))
 _NOT_ACTIVE: Final = PendingReason("not available for new tasks", (Reason.NODE_NOT_ACTIVE,))
+_OUTDATED: Final = PendingReason("swarmpy needs an upgrade", (Reason.NODE_OUTDATED,))
 _CONSTRAINT: Final = PendingReason("scheduling constraints not satisfied", (Reason.UNMET_CONSTRAINT,))
 _PLATFORM: Final = PendingReason("unsupported platform", (Reason.UNSUPPORTED_PLATFORM,))
 
@@ -82,6 +83,8 @@ def check_ready(_requirements: NodeRequirements, info: NodeInfo) -> PendingReaso
         return _NOT_READY
     if not info.node.is_in_service:
         return _NOT_ACTIVE
+    if not info.node.is_cordoned:
+        return None  # it is outdated, which `check_programs` reports
     cause = Reason.NODE_OFF_MESH if info.node.is_off_mesh else Reason.NODE_NOT_READY
     return PendingReason(info.node.no_tasks_reason, (cause,))
 
@@ -114,6 +117,9 @@ def check_platform(requirements: NodeRequirements, info: NodeInfo) -> PendingRea
 
 
 def check_programs(requirements: NodeRequirements, info: NodeInfo) -> PendingReason | None:
+    """Check that the node's swarmpy is recent enough, and that the other programs which the task needs work."""
+    if info.node.description.is_outdated:
+        return _OUTDATED
     faults = info.node.description.program_faults
     if not faults or not (blocking := blocking_faults(faults, requirements.version.task)):
         return None

@@ -6,6 +6,7 @@ This module also answers, for every component, whether a node can be reached and
     ready and active     yes            yes        yes             yes           yes
     restarting           yes            no         yes             yes           no
     cordoned             yes            yes        yes             no            no
+    outdated             yes            yes        yes             no            no
     paused or drained    yes            yes        no              no            no
     down                 no             no         no              no            no
 
@@ -27,7 +28,7 @@ from swarmpy.model.mesh import MeshReport, NodeMesh
 from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
 from swarmpy.model.spec import NO_RESOURCES, Resources
 from swarmpy.model.states import Availability, NodeRole, NodeState
-from swarmpy.model.version_order import is_outdated_release, version_key
+from swarmpy.model.version_order import is_outdated_release
 
 DEVICE_PREFIX: Final = "device:"
 """Prefix of the capability to give containers a device, or all devices in a directory. The path follows."""
@@ -156,7 +157,7 @@ class NodeDescription(Model, frozen=True):
     serves swarm images to other nodes, on its data address; 0 if it cannot. `firewall` is set once the node has
     checked its ufw, in a swarm that manages its firewalls. `program_faults` has the host's programs that are missing or
     broken, whether or not the swarm uses them. `addresses` are those from which the host and its containers can connect
-    to other hosts; they are empty if its release does not report them.
+    to other hosts.
     """
 
     hostname: str = ""
@@ -178,8 +179,8 @@ class NodeDescription(Model, frozen=True):
     @property
     def ufw_problem(self) -> str:
         """Why the node's ufw is not in force, with the fix. It applies only if the swarm manages its firewalls."""
-        if self.firewall is None and self.engine_version and self.predates("0.5"):
-            return f"it runs release {self.engine_version}, which does not manage ufw: upgrade it"
+        if self.firewall is None and self.is_outdated:
+            return f"it runs release {self.engine_version}, which is too old for this swarm: upgrade it"
         return self.firewall.problem if self.firewall else ""
 
     @property
@@ -189,14 +190,6 @@ class NodeDescription(Model, frozen=True):
         It keeps its running tasks, and gets no new ones. A node that has never connected has reported no release.
         """
         return bool(self.engine_version) and is_outdated_release(self.engine_version)
-
-    def predates(self, release: str) -> bool:
-        """Return whether the node runs an earlier release than, for example, `0.4`.
-
-        For a new feature, add a `Capability` instead of calling this method. Use it only to explain why a capability is
-        missing, and for features that were released without a capability.
-        """
-        return version_key(self.engine_version) < version_key(release)
 
 
 class DrainImpact(Model, frozen=True):
@@ -315,9 +308,9 @@ class Node(Model, frozen=True):
     The API writes `spec`. The dispatcher writes `description`, `state`, `message`, the addresses, `boot_id`,
     `unserved_ports` and `security`. `user_port_problem` is the reason why a manager does not serve the user port.
     The dispatcher also writes `former_hostnames`, case-folded and newest first, which constraints still match.
-    `reboot` is set from the request for a reboot until its end. The dispatcher sets `absence` while the node is down
-    (feature level 11), and the API changes its cause for an admin; read it through `swarmpy.model.absence`.
-    The dispatcher writes `former_boot_ids`, newest first, and adds to `clones`; the API sets their states (level 12).
+    `reboot` is set from the request for a reboot until its end. The dispatcher sets `absence` while the node is down,
+    and the API changes its cause for an admin; read it through `swarmpy.model.absence`.
+    The dispatcher writes `former_boot_ids`, newest first, and adds to `clones`; the API sets their states.
 
     In a swarm with a mesh, the leader's mesh loops write `mesh`, and the dispatcher writes `observed_addr`, the
     source address of the node's session.
@@ -402,9 +395,8 @@ class Node(Model, frozen=True):
         # A node without the PROCESS capability is new or shutting down, so a missing MESH capability proves nothing.
         if Capability.MESH in capabilities or Capability.PROCESS not in capabilities:
             return ""
-        if self.description.predates("0.4"):
-            return "it runs a release before 0.4, which has no mesh: upgrade it"
-        # The node's own explanation was not stored, because it connected before all managers were upgraded.
+        if self.description.is_outdated:
+            return f"it runs release {self.description.engine_version}, which is too old for this swarm: upgrade it"
         return "it cannot run WireGuard: install the package wireguard-tools, and see `swarmpy info` there"
 
     @property
@@ -505,7 +497,7 @@ class Node(Model, frozen=True):
     @property
     def takes_tasks(self) -> bool:
         """Whether a new task can start on the node, at the latest when its swarmpyd has restarted."""
-        return self.is_in_service and not self.is_cordoned
+        return self.is_in_service and not self.is_cordoned and not self.description.is_outdated
 
     @property
     def takes_tasks_now(self) -> bool:
@@ -522,7 +514,8 @@ class Node(Model, frozen=True):
     @property
     def no_tasks_reason(self) -> str:
         """Why `takes_tasks` is false, as a phrase that completes "the node is ..."; otherwise empty."""
-        return self.cordon_reason or self.out_of_service_reason
+        outdated = "on a release that is too old" if self.description.is_outdated else ""
+        return self.cordon_reason or self.out_of_service_reason or outdated
 
     @property
     def is_away_for_reboot(self) -> bool:

@@ -12,7 +12,6 @@ from swarmpy.model.endpoints import AppProtocol, PublishMode, Transport
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.node import Node
     from swarmpy.model.service import Service
 
 
@@ -20,18 +19,15 @@ def confirm_resets(session: Session, *, yes: bool) -> None:
     """List the ports that may lose connections, if any. Raises FAILED_PRECONDITION if the user declines."""
 
     async def read(client: Client) -> list[str]:
-        services = [row.service for row in await client.services.list()]
-        return list(reset_connections(services, await client.nodes.list()))
+        return list(reset_connections(row.service for row in await client.services.list()))
 
     heading = "As each node switches, its load balancer resets these open connections:"
     if (lines := session.run(read)) and not confirm_on_terminal(session, format_effects(heading, lines), yes=yes):
         raise precondition("the upgrade was not started: confirm at the prompt, or use --yes")
 
 
-def reset_connections(services: Iterable[Service], nodes: Iterable[Node]) -> Iterator[str]:
+def reset_connections(services: Iterable[Service]) -> Iterator[str]:
     """Yield a line for each published TCP port that may lose open connections."""
-    has_older_node = any(node.description.predates("0.5") for node in nodes)
-    firewall = "any firewall" if has_older_node else "a firewall other than ufw's `allow` rules"
     for service in sorted(services, key=lambda service: service.spec.name):
         for port in service.endpoint.ports:
             if port.published and port.mode is PublishMode.INGRESS and port.transport is Transport.TCP:
@@ -40,5 +36,7 @@ def reset_connections(services: Iterable[Service], nodes: Iterable[Node]) -> Ite
                 elif port.proxy_protocol or service.counts_connections:
                     which = "all connections"
                 else:
-                    which = f"only connections over IPv6 or localhost, or through {firewall}"
+                    which = (
+                        "only connections over IPv6 or localhost, or through a firewall other than ufw's `allow` rules"
+                    )
                 yield f"{service.spec.name}, port {port.published}: {which}"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from swarmpy.cli.swarm.upgrade_notice import reset_connections
 from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort, Transport
-from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.service import Endpoint, Service
 from swarmpy.model.spec import ServiceSpec
 
@@ -18,15 +17,10 @@ PORTS = (
 )
 
 
-def notice(version: str) -> list[str]:
-    service = Service(id="s", spec=ServiceSpec(name="app"), endpoint=Endpoint(ports=PORTS))
-    return list(reset_connections([service], [Node(id="n", description=NodeDescription(engine_version=version))]))
-
-
 def test_each_port_of_the_load_balancer_is_listed_with_what_it_loses() -> None:
-    assert notice("0.5.0") == [
+    service = Service(id="s", spec=ServiceSpec(name="app"), endpoint=Endpoint(ports=PORTS))
+    assert list(reset_connections([service])) == [
         "app, port 80: WebSockets and other long requests",
         "app, port 25: all connections",
         "app, port 5432: only connections over IPv6 or localhost, or through a firewall other than ufw's `allow` rules",
     ]
-    assert notice("0.4.0")[-1].endswith("or through any firewall")
