@@ -103,6 +103,7 @@ from swarmpy.manager.raft.types import NO_MEMBER, Entry, EntryKind, LeadershipSt
 from swarmpy.manager.reboots.loop import RebootRunner
 from swarmpy.manager.recovery.history import HistoryMonitor
 from swarmpy.manager.recovery.recover import recover
+from swarmpy.manager.release_check import OldPeerGuard, refuse_old_swarm
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.scheduler.rebalancer import Rebalancer
 from swarmpy.manager.servers import GrpcServers
@@ -136,11 +137,12 @@ async def serve(settings: ManagerSettings, clock: Clock, random_bytes: RandomByt
     """Join or rejoin the Raft group, then run the manager until cancelled.
 
     Raises:
-        SwarmError: as `recover`, `load_or_join` and `Manager.run`.
+        SwarmError: as `recover`, `refuse_old_swarm`, `load_or_join` and `Manager.run`.
     """
     member_args = (settings.directory, settings.identity, str(settings.advertise))
     level, key = settings.feature_level, settings.node_key
     recover(*member_args, clock, random_bytes, feature_level=level, node_key=key)
+    await refuse_old_swarm(settings)
     record, sealer = await load_or_join(*member_args, clock, random_bytes, feature_level=level, node_key=key)
     await Manager(settings, record, sealer, clock, random_bytes).run()
 
@@ -210,6 +212,10 @@ class Manager:
         self._supervisor = self._create_supervisor()
         self._gateway = self._create_gateway_supervisor()
         self._servers = self._create_servers()
+
+    @cached_property
+    def _old_peers(self) -> OldPeerGuard:
+        return OldPeerGuard(self._clock)
 
     @cached_property
     def _pinger(self) -> NodePinger:
@@ -285,6 +291,7 @@ class Manager:
                 feature_level=settings.feature_level,
                 addr=self._address,
                 contact_addr=settings.identity.contact_addr,
+                check_peer=self._old_peers.check,
             ),
             rng=random.Random(self._random_bytes(8)),
             sealer=sealer,
@@ -311,6 +318,7 @@ class Manager:
                 group.create_task(members.run())
                 group.create_task(self._lock.run())
                 group.create_task(FeatureLevelGuard(self._store, self._settings.feature_level).run())
+                group.create_task(self._old_peers.run(self._store))
                 group.create_task(self._compaction.run())
                 group.create_task(self._supervise({AuxiliaryLoop.EVENT_HISTORY: lambda: self._events}).run())
                 group.create_task(self._supervise({AuxiliaryLoop.TOKEN_USES: lambda: self._servers.token_uses}).run())
@@ -529,6 +537,7 @@ class Manager:
             backup_calls=self._backup_calls,
             require_scheduler=self._require_scheduler,
             health=self._health,
+            check_raft_peer=self._old_peers.check,
         )
 
     def _create_gateway_supervisor(self) -> GatewaySupervisor:
@@ -553,4 +562,5 @@ class Manager:
             revision=self._store.revision,
             leader_addr=addr,
             user_port_problem=self._gateway.problem,
+            feature_level=self._settings.feature_level,
         )

@@ -31,6 +31,7 @@ from swarmpy.api.v1 import (
     operations_pb2_grpc,
     payloads_pb2_grpc,
     ping_pb2_grpc,
+    raft_pb2,
     restores_pb2_grpc,
     service_images_pb2_grpc,
     sso_pb2_grpc,
@@ -131,6 +132,7 @@ class GrpcServers:
     Attributes:
         api_store: the store for API handlers, which enforces the calling user's permissions.
         require_scheduler: returns the leader's scheduler, or raises UNAVAILABLE.
+        check_raft_peer: raises SwarmError if a manager with this hello may not exchange Raft messages.
     """
 
     settings: ManagerSettings
@@ -164,6 +166,7 @@ class GrpcServers:
     backup_calls: BackupCalls
     require_scheduler: Callable[[], Scheduler]
     health: Callable[[], node_pb2.HealthResponse]
+    check_raft_peer: Callable[[raft_pb2.RaftHello], None]
 
     @asynccontextmanager
     async def serve_local(self) -> AsyncIterator[None]:
@@ -204,7 +207,7 @@ class GrpcServers:
             AuthAndErrorInterceptor(admission.authorize),
             self._create_caller_interceptor(None),
             RedactionInterceptor(),
-            NodeRelayInterceptor(self.forwarder, self.store, identity.node_id, self._caller),
+            NodeRelayInterceptor(self.forwarder, identity.node_id, self._caller),
             self._create_forwarding_interceptor(),
         )
         server = grpc.aio.server(interceptors=interceptors, options=options)
@@ -228,8 +231,9 @@ class GrpcServers:
         sso_pb2_grpc.add_SessionWriterServicer_to_server(self.session_writer, server)
         tunnels_pb2_grpc.add_TunnelBrokerServicer_to_server(self._create_tunnel_broker(), server)
         tunnels_pb2_grpc.add_TunnelsServicer_to_server(TunnelsServicer(self.tunnels, caller_name), server)
-        level = self.settings.feature_level
-        RaftServicer(self.raft.inbound, peer_name, feature_level=level, addr=self._address).add_to(server)
+        level, check = self.settings.feature_level, self.check_raft_peer
+        raft = RaftServicer(self.raft.inbound, peer_name, feature_level=level, addr=self._address, check_peer=check)
+        raft.add_to(server)
         listen = self.settings.listen
         try:
             server.add_secure_port(str(listen), live_server_credentials(self.live_identity.current))

@@ -18,7 +18,6 @@ import grpc.aio
 from swarmpy.aio.cancellation import race
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.forwarding import CALLER_KEY, FORWARDED_KEY, LeaderForwarder
-from swarmpy.manager.store.store import Store
 from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import ANY_LEADER, RELAY_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY
@@ -34,7 +33,7 @@ class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
         caller: returns the calling node, given the RPC context.
     """
 
-    def __init__(self, forwarder: LeaderForwarder, store: Store, node_id: str, caller: Callable[[Any], str]) -> None:
+    def __init__(self, forwarder: LeaderForwarder, node_id: str, caller: Callable[[Any], str]) -> None:
         self._forwarder, self._node_id, self._caller = forwarder, node_id, caller
 
     async def intercept_service(self, continuation: Any, details: grpc.HandlerCallDetails) -> Any:

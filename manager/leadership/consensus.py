@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from typing import Final
 
 from swarmpy.errors import Code, SwarmError, precondition, unreached
+from swarmpy.manager.leadership.initial_state import has_old_level, wait_for_supported_level
 from swarmpy.manager.raft.types import LeadershipStatus, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.model.node import ManagerStatus
+from swarmpy.model.upgrade_path import old_manager_message
+
+LEVEL_WAIT_S: Final = 8.0
 
 
 class LeaderTracker:
@@ -36,8 +42,11 @@ class LeaderTracker:
 
     @property
     def is_leader(self) -> bool:
-        """Whether this manager is the leader and has applied everything committed before its term."""
-        return self._leadership.is_leader
+        """Whether this manager is the leader and has applied everything committed before its term.
+
+        A leader of older state accepts no write until it has raised the level.
+        """
+        return self._leadership.is_leader and not has_old_level(self._store.view())
 
     @property
     def leader_addr(self) -> str:
@@ -63,7 +72,8 @@ class LeaderTracker:
         """Wait until every write that was acknowledged before the call has been applied on this manager.
 
         Raises:
-            SwarmError: UNAVAILABLE, no quorum; FAILED_PRECONDITION, no other manager has contacted this one yet.
+            SwarmError: UNAVAILABLE, no quorum; FAILED_PRECONDITION, no other manager has contacted this one yet,
+                or the leader runs an earlier release that has not been finalized.
         """
         try:
             await self._barrier()
@@ -71,6 +81,12 @@ class LeaderTracker:
             if error.code is Code.UNAVAILABLE and (reason := self.unreachable_reason):
                 raise precondition(reason) from error
             raise
+        if has_old_level(self._store.view()):  # a leader of this release is about to raise it
+            try:
+                async with asyncio.timeout(LEVEL_WAIT_S):
+                    await wait_for_supported_level(self._store)
+            except TimeoutError as error:
+                raise precondition(old_manager_message(self.leader_addr)) from error
 
     @contextmanager
     def on_leader_change(self, callback: Callable[[], None]) -> Iterator[None]:

@@ -1,26 +1,33 @@
-"""Stores the first rows of a new cluster, which `swarm init` left in a file for the first leader."""
+"""The first step of a leader's term: stores a new cluster's first rows, or raises the level of an old one."""
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
 import msgspec
 import structlog
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.manager.store.protections import with_feature_level
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster, get_cluster
+from swarmpy.manager.store.watch import CompactedError
+from swarmpy.model.features import LAST_LEVEL
 from swarmpy.model.seed import SEED_FILE, ClusterSeed
+from swarmpy.model.upgrade import UpgradeState
 from swarmpy.security.sealing import unseal
 
 log = structlog.get_logger()
 
 
 class ClusterInitializer:
-    """Stores a new cluster's first rows from the seed file of `swarm init`, then deletes the file.
+    """Prepares the store for the control loops and the API, which need a cluster that is at least at `LAST_LEVEL`.
 
-    Nothing is stored if the store already has a cluster.
+    A new cluster's first rows come from the seed file of `swarm init`, which is then deleted. State that an older
+    release has left is raised to that level.
 
     Args:
         node_key: decrypts the file if the node was created locked; otherwise empty.
@@ -30,7 +37,7 @@ class ClusterInitializer:
         self._store, self._path, self._node_key = store, path, node_key
 
     async def run(self) -> None:
-        """Store the seed's rows, once.
+        """Store the seed's rows or raise the level, if either is needed.
 
         Raises:
             SwarmError: CORRUPT or NOT_FOUND, the store has no cluster and the seed file is damaged or missing.
@@ -46,6 +53,33 @@ class ClusterInitializer:
             await self._store.update(change)
             log.info("cluster_created", cluster=seed.cluster.id)
         self._path.unlink(missing_ok=True)
+        if has_old_level(self._store.view()):
+            await self._store.update(_raise_old_level)
+            log.info("feature_level_raised", level=LAST_LEVEL)
+
+
+def has_old_level(view: StoreView) -> bool:
+    """Return whether the cluster is below the lowest level that this release supports."""
+    return cluster_level(view) < LAST_LEVEL
+
+
+async def wait_for_supported_level(store: Store) -> None:
+    """Wait until the store has a cluster that is at least at `LAST_LEVEL`."""
+    while find_cluster(store.view()) is None or has_old_level(store.view()):
+        with contextlib.suppress(CompactedError), store.watch(CLUSTERS) as watch:  # the loop reads the store again
+            await watch.next()
+
+
+def _raise_old_level(tx: Transaction) -> None:
+    """Raise the level, whatever absent managers have reported, and end any upgrade between older releases.
+
+    Such an upgrade, or its rollback, would switch nodes to a release that cannot run at this level.
+    """
+    tx.update(CLUSTERS, with_feature_level(tx, get_cluster(tx), LAST_LEVEL))
+    for upgrade in [upgrade for upgrade in tx.all(UPGRADES) if not upgrade.has_ended or upgrade.not_restored]:
+        is_complete = upgrade.state in (UpgradeState.UPGRADED, UpgradeState.FINALIZED)
+        state = UpgradeState.FINALIZED if is_complete else UpgradeState.CANCELED
+        tx.update(UPGRADES, msgspec.structs.replace(upgrade, state=state, has_ended=True))
 
 
 def _read_seed(path: Path, node_key: bytes) -> ClusterSeed:

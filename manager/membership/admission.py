@@ -19,6 +19,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.node import ManagerStatus, Node, NodeSpec, with_spec
 from swarmpy.model.states import NodeRole
+from swarmpy.retry import retry
 
 log = structlog.get_logger()
 
@@ -134,20 +135,19 @@ class RaftMembershipApi:
     async def _add_learner(self, member_id: int) -> None:
         """Add a learner, retrying while another membership change is in progress."""
         change = MembershipChangeEntry(changes=(MemberChange(MemberChangeKind.ADD_LEARNER, member_id),))
-        deadline_s = self._clock.monotonic() + CHANGE_TIMEOUT_S
-        while True:
-            try:
-                await self._group.change_members(change)
-            except SwarmError as error:
-                if error.code is not Code.FAILED_PRECONDITION:
-                    raise
-                if self._clock.monotonic() >= deadline_s:
-                    raise SwarmError(
-                        Code.UNAVAILABLE, "another membership change is still in progress: try again in a moment"
-                    ) from error
-                await self._clock.sleep(RETRY_DELAY_S)
-            else:
-                return
+        try:
+            await retry(
+                lambda: self._group.change_members(change),
+                self._clock,
+                when=lambda error: error.code is Code.FAILED_PRECONDITION,
+                delay_s=RETRY_DELAY_S,
+                timeout_s=CHANGE_TIMEOUT_S,
+            )
+        except SwarmError as error:
+            if error.code is not Code.FAILED_PRECONDITION:
+                raise
+            message = "another membership change is still in progress: try again in a moment"
+            raise SwarmError(Code.UNAVAILABLE, message) from error
 
 
 def _get_manager_node(tx: Transaction, node_id: str) -> Node:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final, Protocol
 
-from swarmpy import legacy_messages
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.raft.types import ConfState, MembershipChangeEntry, RaftStatus, ReplicationMode
 from swarmpy.model.node import Node
@@ -77,7 +76,7 @@ def removal_blocker(status: RaftStatus, member_id: int, name: str, leaving: Coll
     if member_id not in status.conf.voters:
         return None
     if not remaining:
-        message = f"{name} {legacy_messages.LAST_MANAGER} another node first, so that the swarm's state is kept"
+        message = f"{name} is the last manager: promote another node first, so that the swarm's state is kept"
         return precondition(message, Reason.LAST_MANAGER)
     if has_quorum_without(status, (member_id, *leaving)):
         return None

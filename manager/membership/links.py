@@ -34,7 +34,6 @@ from swarmpy.manager.membership.loop import LONE_POLL_INTERVAL_S
 from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
-from swarmpy.model import features
 from swarmpy.model.node import Node
 
 # ruff: noqa: N802  # the method has the name that the proto gives it
@@ -61,10 +60,7 @@ def managers_to_probe(nodes: Collection[Node], status: RaftStatus, is_silent: Ca
         return {}
     responsive = voters & responsive_members(status)
     probed = [
-        (node, manager)
-        for node in nodes
-        if (manager := node.manager) is not None and manager.raft_id in responsive
-        if manager.raft_id == status.member_id or manager.feature_level >= features.MANAGER_PROBES
+        (node, manager) for node in nodes if (manager := node.manager) is not None and manager.raft_id in responsive
     ]
     has_successor = any(can_take_over(node) and manager.raft_id != status.member_id for node, manager in probed)
     return {manager.raft_id: manager.addr for _, manager in probed} if has_successor else {}

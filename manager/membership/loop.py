@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-import msgspec
 import structlog
 
 from swarmpy.clock import Clock, until_tick_s
@@ -25,6 +24,7 @@ from swarmpy.manager.membership.plan import (
     sync_manager_statuses,
 )
 from swarmpy.manager.raft.types import MemberChange, MemberChangeKind, MembershipChangeEntry
+from swarmpy.manager.store.protections import with_feature_level
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES, UPGRADES
 from swarmpy.manager.store.transaction import Transaction
@@ -165,6 +165,6 @@ def _write_rows(rows: list[Node], level: int | None, now_s: float) -> Callable[[
             revision = row.spec_revision if is_same else tx.revision
             tx.update(NODES, with_spec(row, row.spec, revision=revision, now_s=now_s))
         if level is not None:
-            tx.update(CLUSTERS, msgspec.structs.replace(get_cluster(tx), feature_level=level))
+            tx.update(CLUSTERS, with_feature_level(tx, get_cluster(tx), level))
 
     return change

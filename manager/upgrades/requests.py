@@ -9,9 +9,9 @@ import msgspec
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.membership.restarts import manager_problem, require_unlock_key, summarize
 from swarmpy.manager.operations import holds
-from swarmpy.manager.operations.waits import Operations, start_time
+from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.store.tables import NODES, UPGRADES
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.upgrades.plan import with_new_nodes, with_nodes
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.upgrade import (
@@ -32,7 +32,6 @@ def start(view: StoreView, archives: Sequence[UpgradeArchive], unlock_key: str, 
     Raises:
         SwarmError: INVALID_ARGUMENT or FAILED_PRECONDITION.
     """
-    require_feature_level(get_cluster(view), "upgrades", UPGRADES.level)
     _check_archives(archives)
     last = view.get(UPGRADES, UPGRADE_ID)
     if last is not None and not last.has_ended:
@@ -47,7 +46,7 @@ def start(view: StoreView, archives: Sequence[UpgradeArchive], unlock_key: str, 
         version=last.version if last else 0,
         release_version=archives[0].version,
         archives=tuple(archives),
-        started_at=start_time(view, now_s),
+        started_at=now_s,
     )
     Operations(view).admit(holds.of_upgrade(upgrade))
     require_unlock_key(view, unlock_key, "one that crashes during the upgrade")
@@ -86,7 +85,8 @@ def _check_archives(archives: Sequence[UpgradeArchive]) -> None:
 
 def _node_problem(node: Node, upgrade: Upgrade) -> str:
     is_skipped = node.is_down or Capability.UPGRADE not in node.description.capabilities
-    return manager_problem(node) or ("" if is_skipped else upgrade.mismatch(node))
+    needs_upgrade_to_run = node.description.is_outdated and not node.is_down  # its manager cannot be reachable before
+    return ("" if needs_upgrade_to_run else manager_problem(node)) or ("" if is_skipped else upgrade.mismatch(node))
 
 
 def _left_behind(view: StoreView, last: Upgrade) -> list[NodeUpgrade]:

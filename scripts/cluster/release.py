@@ -2,16 +2,11 @@
 
 from __future__ import annotations
 
-import os
-import re
-import shutil
 import subprocess
 import sysconfig
 import venv
 from pathlib import Path
 from typing import Final
-
-from swarmpy.linux import syscalls
 
 RELEASES: Final = {
     5: "a12943c",
@@ -31,18 +26,6 @@ def export_sources(commit: str, directory: Path, *paths: str) -> None:
     command = ["git", "archive", commit, *paths]
     packed = subprocess.run(command, cwd=Path(__file__).parents[2], capture_output=True, check=True)
     subprocess.run(["tar", "-x", "--no-same-owner", "-C", directory], input=packed.stdout, check=True)
-
-
-def backport_syscalls(sources: Path) -> None:
-    """Let releases up to 0.2.0 run on a Python without `os.pidfd_open`, by patching in the later fallback."""
-    if hasattr(os, "pidfd_open") or (sources / "swarmpy/linux/syscalls.py").exists():
-        return
-    future = "from __future__ import annotations\n"
-    for path in sources.rglob("*.py"):
-        text, count = re.subn(r"\b(os|signal)(?=\.(pidfd_\w+|memfd_create)\()", "backported", path.read_text())
-        if count:
-            path.write_text(text.replace(future, f"{future}from swarmpy import backported\n"))
-    shutil.copy(syscalls.__file__, sources / "swarmpy/backported.py")
 
 
 def python_for(sources: Path) -> Path:

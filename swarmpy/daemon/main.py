@@ -191,6 +191,19 @@ def _encode_storage_options(driver: str, file: NodeConfigFile) -> str:
     return json.dumps(dict(file.storage_options)) if file.storage_options and is_same_driver else ""
 
 
+def _self_test(state_dir: Path) -> NoReturn:
+    """Exit with the result that a node's current release checks before an upgrade to this one."""
+    for module in _SELF_TEST_MODULES:
+        importlib.import_module(f"swarmpy.{module}")
+    try:
+        # Loaded by name like the node's programs, because it is in a higher layer.
+        importlib.import_module("swarmpy.provision.self_test").check_swarm(state_dir)
+    except SwarmError as error:
+        sys.exit(error.message)
+    sys.stdout.write(f"swarmpyd {__version__}\n")
+    sys.exit(0)
+
+
 def main() -> NoReturn:
     """Parse the command line and exec the supervisor."""
     try:
@@ -198,12 +211,8 @@ def main() -> NoReturn:
     except (SwarmError, StartupError) as error:
         sys.stderr.write(f"swarmpyd: {error}\n")
         sys.exit(1)
-    # Before an upgrade, earlier releases run the new swarmpyd with this option and check its output.
     if _SELF_TEST in sys.argv:
-        for module in _SELF_TEST_MODULES:
-            importlib.import_module(f"swarmpy.{module}")
-        sys.stdout.write(f"swarmpyd {__version__}\n")
-        sys.exit(0)
+        _self_test(Path(settings.state_dir))
     needrestart.install_exception(proc.read(os.getpid(), "cgroup").decode(errors="replace"))
     if os.geteuid() == 0:
         full_disk.prepare(settings.state_dir)

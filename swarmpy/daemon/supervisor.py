@@ -104,8 +104,8 @@ def supervise(settings: Settings) -> int:
     if handover:
         handover.hold()
     if supervisor.successor:
-        # Give up the protection from the OOM killer before exec. The next swarmpyd may be release 0.5.0, which would
-        # let tasks inherit that protection.
+        # Give up the protection from the OOM killer before exec. A rollback may return a node that was upgraded
+        # directly to release 0.5.0, which would let tasks inherit that protection.
         oom_score.drop_protection(os.getpid())
         try:
             os.execv(supervisor.successor, [supervisor.successor, *json.loads(settings.arguments)])

@@ -363,6 +363,6 @@ def read_feature_level(environ: Mapping[str, str]) -> int:
         SwarmError: INVALID_ARGUMENT if the environment requests a level that this release does not support.
     """
     text = environ.get(LEVEL_ENV_VAR, "") or str(LEVEL)
-    if not text.isdecimal() or not 1 <= int(text) <= LEVEL:
-        raise invalid(f"{LEVEL_ENV_VAR}={text}: this release supports feature levels 1 to {LEVEL}")
+    if not text.isdecimal() or not LAST_LEVEL <= int(text) <= LEVEL:
+        raise invalid(f"{LEVEL_ENV_VAR}={text}: this release supports feature levels {LAST_LEVEL} to {LEVEL}")
     return int(text)

@@ -14,7 +14,7 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.kernel import MEMORY_CGROUP_FIX
 from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.validate.mesh import find_overlap, with_initial_mesh_range
-from swarmpy.model.version_order import version_key
+from swarmpy.model.version_order import is_outdated_release, version_key
 from swarmpy.provision.archive import ReleaseArchive
 from swarmpy.units import human_bytes, human_duration
 
@@ -43,6 +43,7 @@ class HostFacts(msgspec.Struct, frozen=True):
         probes: `open`, `closed` or `blocked` for each of that peer's ports.
         has_identity: it has joined a swarm, whether or not swarmpyd is running.
         node_state: Docker's `LocalNodeState`, or `stopped`; empty unless it `is_installed`.
+        installed_version: the release of its swarmpyd; empty unless it `is_installed`.
     """
 
     time_s: int
@@ -77,6 +78,7 @@ class HostFacts(msgspec.Struct, frozen=True):
     node_id: str = ""
     node_role: str = ""
     node_state: str = ""
+    installed_version: str = ""
 
 
 class FirstAddresses(NamedTuple):
@@ -215,6 +217,15 @@ def system_problems(facts: HostFacts, archives: Sequence[ReleaseArchive], min_ve
     ):
         if free < needed:
             yield f"{directory} has {human_bytes(free)} free, and needs {human_bytes(needed)}: free some space"
+
+
+def release_problems(facts: HostFacts) -> Iterator[str]:
+    """Yield a problem if the host's existing installation, which is never replaced, is too old for a swarm."""
+    if facts.installed_version and is_outdated_release(facts.installed_version):
+        yield (
+            f"it has release {facts.installed_version}, which is too old to join: run `swarmpy node uninstall` for "
+            "it, or upgrade it by hand"
+        )
 
 
 def kernel_warnings(facts: HostFacts) -> Iterator[str]:

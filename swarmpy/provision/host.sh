@@ -119,6 +119,7 @@ facts() {
     if [ -L "$top/current" ]; then echo "has_archive=true"; fi
     if [ -x /usr/local/bin/swarmpyd ]; then
         echo "is_installed=true"
+        echo "installed_version=$(/usr/local/bin/swarmpyd --version 2>/dev/null | sed -n 's/^swarmpyd //p')"
         swarmpy info --format '
 node_id={{.Swarm.NodeID}}
 node_role={{.Swarm.Role}}

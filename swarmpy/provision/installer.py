@@ -24,6 +24,7 @@ from swarmpy.client.remote import ContextConnection, RemoteSockets
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
 from swarmpy.model.firewall import manager_rule
 from swarmpy.model.mesh import MeshSpec
 from swarmpy.model.node import Node
@@ -156,7 +157,7 @@ class Installer:
         """
         manager = parse_address((await cluster.cluster.join_tokens()).addr, "the manager's address")
         nodes = {node.id: node for node in await cluster.nodes.list()}
-        spec = (await cluster.cluster.get()).cluster.spec
+        spec = await _supported_spec(cluster)
         mesh = spec.mesh
         manager_login = cluster.remote.manager_host if cluster.remote else None
         peer_ports = (manager, bootstrap_address(manager))
@@ -294,6 +295,7 @@ class Installer:
         joining = [host for host in hosts if not host.facts.node_id]
         results = await _for_each(joining, lambda host: self._check_programs(host, spec))
         for host, result in zip(joining, results, strict=True):
+            host.problems += checks.release_problems(host.facts)
             host.problems += [result.message] if isinstance(result, SwarmError) else result
 
         def identity(host: ExaminedHost) -> tuple[str, ...]:
@@ -451,6 +453,14 @@ async def _for_each(items: Sequence[Item], work: Callable[[Item], Awaitable[T]])
     async with asyncio.TaskGroup() as group:
         tasks = [group.create_task(attempt(item)) for item in items]
     return [task.result() for task in tasks]
+
+
+async def _supported_spec(client: Client) -> ClusterSpec:
+    """Return a swarm's spec. Raises FAILED_PRECONDITION if the swarm is too old for this release's nodes."""
+    cluster = (await client.cluster.get()).cluster
+    if cluster.feature_level < LAST_LEVEL:
+        raise _problems_error([f"the swarm is older than {LAST_RELEASE}: run `swarmpy swarm upgrade` for the steps"])
+    return cluster.spec
 
 
 def _problems_error(lines: Sequence[str], *, has_started: bool = False) -> SwarmError:

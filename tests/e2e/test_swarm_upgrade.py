@@ -5,25 +5,32 @@ from __future__ import annotations
 import asyncio
 import platform
 import re
+import shlex
 import subprocess
+from functools import partial
 from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from scripts.cluster import Node, until
+from scripts.cluster import ROOT, Node, until
+from scripts.cluster.release import RELEASES
 from swarmpy import __version__
+from swarmpy.aio.processes import run_process
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
+from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
 from swarmpy.model.spec import UpdateConfig
 from swarmpy.model.states import NodeState, UpdateState
 from swarmpy.model.upgrade import UpgradeArchive
-from tests.e2e.test_upgrade import LAST_LEVEL, release, stop_without_tasks  # noqa: F401  # a fixture
+from swarmpy.model.upgrade_path import SHORT_STEPS
+from tests.e2e.test_upgrade import LEVELS, SLEEP, outdated_issues, sources_of, start_on, stop_without_tasks
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.installations import (
     IS_DAEMON,
     InstalledCluster,
     failing_if,
+    install_release,
     installed_cluster,
     make_release,
     release_name,
@@ -37,7 +44,6 @@ from tests.support.swarm import process_spec, query_whoami, whoami_spec
 pytestmark = pytest.mark.e2e
 
 PORT = 8080
-LAST_VERSION = "0.8.0"
 NEW = "99.0.0"
 NEXT_LEVEL = "from swarmpy.model import features\nfeatures.LEVEL += 1"
 DEADLINE_S = 200.0
@@ -229,32 +235,140 @@ async def has_state(cluster: InstalledCluster, node: Node, state: NodeState) -> 
     return any(row.name == node.name and row.state is state for row in await cluster.list_nodes())
 
 
+@pytest.fixture
+def last(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return make_release(tmp_path / "last", LAST_RELEASE, sources=sources_of(LAST_RELEASE, tmp_path_factory))
+
+
 @pytest.mark.needs("git-history")
-@pytest.mark.parametrize("level", [LAST_LEVEL])
-async def test_last_release_is_upgraded_and_can_be_returned_to(release: Path, old: Path, tmp_path: Path) -> None:  # noqa: F811  # the imported fixture
-    last = make_release(tmp_path / "last", LAST_VERSION, sources=release)
+async def test_last_release_is_upgraded_can_be_returned_to_and_is_finalized(last: Path, old: Path) -> None:
     async with installed_cluster(last, last, spec=SLOW_HEARTBEAT_SPEC) as cluster:
         assert await level(cluster) == LAST_LEVEL
         tasks = await start_web(cluster)
         with HttpLoad("new", [f"{node.address}:{PORT}" for node in cluster.nodes]) as load:
             assert "2 upgraded" in await upgrade(cluster.manager, old)
             assert (await versions(cluster), await level(cluster)) == ([__version__] * 2, LAST_LEVEL)
-            await cluster.manager.cli("service", "create", "-d", "--name", "later", "--process", "sleep", "9999")
+            await cluster.manager.cli("service", "create", "--name", "later", *SLEEP)
             later = await wait_for_tasks(cluster, "later", 1)
             assert "2 restored" in await upgrade(cluster.manager, "--rollback")
+            assert await versions(cluster) == [LAST_RELEASE] * 2
+            (cluster.root / "saved").unlink()
+            assert "2 upgraded" in await upgrade(cluster.manager, old)
+            await upgrade(cluster.manager, "--finalize")
+            await until(lambda: has_level(cluster, features.LEVEL), what="the level is raised")
         assert (load.outcome.failed, load.outcome.failures) == (0, [])
-        assert await versions(cluster) == [LAST_VERSION] * 2
         assert [await wait_for_tasks(cluster, "web", 2), await wait_for_tasks(cluster, "later", 1)] == [tasks, later]
 
 
+class Admin:
+    """Runs printed commands with the CLI of one of several releases, whose archives are in `archives` by version.
+
+    Two things would need the internet, and are replaced: pipx selects the archive's CLI, and `--assemble` its file.
+    """
+
+    def __init__(self, node: Node, archives: dict[str, Path], version: str) -> None:
+        self._node, self._archives, self.version = node, archives, version
+        self._home = node.state_dir.with_name("admin")
+        for name, archive in archives.items():
+            install_release(archive, self._home / name)
+
+    async def run(self, command: str, status: int = 0) -> str:
+        program, *args = shlex.split(command)
+        if program == "pipx":
+            self.version = {f"git+file://$PWD@{RELEASES[LAST_LEVEL]}": LAST_RELEASE, ".": __version__}[args[-1]]
+            return ""
+        args = [str(self._archives[self.version]) if word == "--assemble" else word for word in args]
+        cli = (str(self._home / self.version / "current/bin" / program), "--state-dir", str(self._node.state_dir))
+        done = await run_process(*cli, *args, timeout_s=DEADLINE_S, cwd=self._home)
+        printed = (done.stdout + done.stderr).decode()
+        assert done.returncode == status, printed
+        return printed
+
+
+def quoted_commands(text: str) -> list[str]:
+    return re.findall("`([^`]+)`", text)
+
+
+def listed_commands(text: str) -> list[str]:
+    return re.findall("^  ((?:pipx|swarmpy) .*)$", text, re.MULTILINE)
+
+
 @pytest.mark.needs("git-history")
-@pytest.mark.parametrize("level", [features.UPGRADES - 1])
-async def test_manual_moves_a_pip_installation_onto_the_archive(release: Path, old: Path, new: Path) -> None:  # noqa: F811  # the imported fixture
+@pytest.mark.parametrize("version", ["0.5.0", "0.7.0"])
+async def test_older_swarm_is_refused_follows_the_steps_and_then_upgrades_a_node_that_returns(
+    version: str, last: Path, old: Path, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    """From 0.5.0, the admin follows the steps that the new CLI prints; from 0.7.0, first those of the self-test."""
+    older = make_release(tmp_path / "older", version, sources=sources_of(version, tmp_path_factory))
+    async with installed_cluster(older, older, spec=SLOW_HEARTBEAT_SPEC) as cluster:
+        manager, worker = cluster.nodes
+        admin = Admin(manager, {version: older, LAST_RELEASE: last, __version__: old}, version)
+        await admin.run(f"swarmpy service create --name web --mode global {shlex.join(SLEEP)}")
+        tasks = await wait_for_tasks(cluster, "web", 2)
+        pids = [node.pids() for node in cluster.nodes]
+
+        short_steps = await admin.run(f"swarmpy swarm upgrade {old}", status=1)
+        assert "canceled before any node was switched" in short_steps
+        for node in cluster.nodes:  # the line is not cut off
+            assert f"{node.name} failed: the self-test of {__version__} failed: {SHORT_STEPS}\n" in short_steps
+        steps = await upgrade(manager, "--assemble", status=1)
+        assert f"node1 runs {version}, node2 runs {version}" in steps
+        assert listed_commands(await upgrade(manager, old, status=1)) == listed_commands(steps)
+        assert listed_commands(await upgrade(manager)) == listed_commands(steps)
+        assert (await level(cluster), uploads(cluster)) == (LEVELS[version], [])
+        for node, before in zip(cluster.nodes, pids, strict=True):
+            assert (before.items() <= node.pids().items(), cluster.releases(node)) == (True, {release_name(older)})
+
+        cluster.stopped.add(worker)
+        await admin.run("swarmpy swarm update --dispatcher-heartbeat 1s")
+        await until(partial(is_marked_down, cluster, worker), what="the worker is down")
+        await admin.run("swarmpy swarm update --dispatcher-heartbeat 20s")
+        if version == "0.7.0":
+            *to_last, finalize = quoted_commands(SHORT_STEPS)
+            for command in to_last:
+                await admin.run(command)
+            assert "has not ended" in await admin.run(f"swarmpy swarm upgrade {old}", status=1)
+            await admin.run("pipx install --force .")
+            steps = await admin.run("swarmpy swarm upgrade --assemble", status=1)
+            assert (f"{LAST_RELEASE} is not finalized" in steps, listed_commands(steps)[0]) == (True, finalize)
+        for command in (*listed_commands(steps), "swarmpy swarm upgrade --finalize"):
+            await admin.run(command)
+        await until(lambda: has_level(cluster, features.LEVEL), what="the level is raised")
+        assert await versions(cluster) == [__version__, version]
+
+        await start_on(worker, ROOT)
+        cluster.stopped.clear()
+        (issue,) = await until(partial(outdated_issues, cluster), what="the worker is reported")
+        await manager.cli("service", "create", "--name", "later", "--constraint", "node.hostname==node2", *SLEEP)
+
+        async def shows_reason() -> bool:
+            return "swarmpy needs an upgrade" in (await manager.cli("service", "ps", "--no-trunc", "later")).out
+
+        await until(shows_reason, what="the new task waits")
+        for command in quoted_commands(issue.fix):
+            await admin.run(command)
+        assert (await versions(cluster), count_switches(cluster)) == ([__version__] * 2, [2, 1])
+        await wait_for_tasks(cluster, "later", 1)
+        assert (await wait_for_tasks(cluster, "web", 2), await outdated_issues(cluster)) == (tasks, [])
+
+
+async def is_marked_down(cluster: InstalledCluster, node: Node) -> bool:
+    """Kill a node's swarmpyd and worker, but not its tasks, and return whether the managers have noticed."""
+    for process in ("swarmpyd", "worker"):
+        if process in node.pids():
+            node.kill(process)
+    return await has_state(cluster, node, NodeState.DOWN)
+
+
+@pytest.mark.needs("git-history")
+async def test_manual_moves_a_pip_installation_onto_the_archive(
+    old: Path, new: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    release = sources_of(LAST_RELEASE, tmp_path_factory)
     (block,) = [one for one in blocks("docs/reference/upgrading.md") if "--strip-components" in one.text]
     async with installed_cluster(None, None, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         words = ["service", "create", "--name", "web", "--replicas", "2", "--detach", "--process", "sleep", "9999"]
         await cluster.manager.cli(*words)
-        assert "Leader" in (await cluster.manager.cli("node", "ls")).out  # its manager knows nothing of upgrades
         tasks = await wait_for_tasks(cluster, "web", 2)
         for node in cluster.nodes:
             programs = cluster.root / f"{node.name}-bin"

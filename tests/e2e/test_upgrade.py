@@ -1,4 +1,4 @@
-"""Upgrades: managers one by one, and nodes while their tasks run."""
+"""Upgrades by hand: from the last release node by node, and from older releases once their managers are stopped."""
 
 from __future__ import annotations
 
@@ -14,40 +14,61 @@ import aiohttp
 import pytest
 
 from scripts.cluster import ROOT, Cluster, Node, until
-from scripts.cluster.node import STOP_TIMEOUT_S
-from scripts.cluster.release import RELEASES, backport_syscalls, export_sources
+from scripts.cluster.node import COMMAND_TIMEOUT_S, STOP_TIMEOUT_S
+from scripts.cluster.release import RELEASES, export_sources, python_for
+from swarmpy import __version__
+from swarmpy.aio.processes import run_process
 from swarmpy.daemon import haproxy
-from swarmpy.errors import SwarmError
+from swarmpy.linux.json_lines import is_listening
 from swarmpy.model import features
-from swarmpy.model.config import ConfigSpec
+from swarmpy.model.issues import ClusterIssue, Condition
 from swarmpy.model.states import NodeRole
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import wait_for_tasks
 from tests.support.ports import free_port
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("git-history")]
-OLDER = {features.LEVEL_ENV_VAR: "1"}
-LAST_LEVEL: Final = max(RELEASES)
-TUNNELS_LEVEL: Final = 7
-"""The first release whose nodes serve `--node`."""
+OLDER = {features.LEVEL_ENV_VAR: str(features.LAST_LEVEL)}
+LEVELS: Final = {"0.1.0": 5, "0.3.0": 7, "0.4.0": 8, "0.5.0": 9, "0.6.0": 10, "0.7.0": 11, "0.8.0": 12}
+SLEEP: Final = ("--detach", "--process", "sleep", "9999")
 
 
-SPEC = ConfigSpec(name="site", data=b"x")
+@pytest.fixture
+def release(version: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    return sources_of(version, tmp_path_factory)
+
+
+def sources_of(version: str, tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """Return the sources of a release. Tests share them, so that they are compiled only once."""
+    directory = tmp_path_factory.getbasetemp() / f"release-{version}"
+    if not directory.exists():
+        directory.mkdir()
+        export_sources(RELEASES[LEVELS[version]], directory, "swarmpy", "manager", "worker")
+    return directory
+
+
+async def start_on(node: Node, sources: Path) -> None:
+    """Start a node on a release. If it is running, it is first stopped without its tasks."""
+    if "swarmpyd" in node.pids():
+        await asyncio.to_thread(stop_without_tasks, node)
+    await node.close()
+    node.sources = sources
+    node.start()
+    await node.ready()
+
+
+async def outdated_issues(cluster: Cluster) -> list[ClusterIssue]:
+    return [issue for issue in await cluster.client.cluster.issues() if issue.condition == Condition.NODE_OUTDATED]
 
 
 async def test_feature_level_rises_when_the_last_manager_is_upgraded() -> None:
     async with Cluster(managers=3, environ={**os.environ, **OLDER}) as cluster:
-        with pytest.raises(SwarmError, match="cannot store configs yet"):
-            await cluster.client.configs.create(SPEC)
-        for place, node in enumerate(cluster.managers):
+        for node in cluster.managers:
+            await until(lambda: _is_at(cluster, features.LAST_LEVEL), what="an older manager holds the level")
             del node.environ[features.LEVEL_ENV_VAR]
             await node.restart()
             await until(partial(_is_reachable, cluster, node.name), what=f"{node.name} is back")
-            if place < 2:
-                with pytest.raises(SwarmError, match="cannot store configs yet"):
-                    await cluster.client.configs.create(SPEC)
         await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
-        assert (await cluster.client.configs.create(SPEC)).name == "site"
 
         late = cluster.new_node()  # as old as all were at first
         late.start()
@@ -56,8 +77,8 @@ async def test_feature_level_rises_when_the_last_manager_is_upgraded() -> None:
         output = await late.cli("swarm", "join", "--token", tokens.manager, cluster.join_address, check=False)
         assert (output.status, output.err) == (
             1,
-            f"Error: this manager's release has feature level 1, the cluster is at {features.LEVEL}: "
-            "install a newer release of swarmpy on this node\n",
+            f"Error: this manager's release has feature level {features.LAST_LEVEL}, the cluster is at "
+            f"{features.LEVEL}: install a newer release of swarmpy on this node\n",
         )
         await cluster.join([late], NodeRole.WORKER)
 
@@ -71,68 +92,119 @@ async def _is_at(cluster: Cluster, level: int) -> bool:
     return (await cluster.client.cluster.get()).cluster.feature_level == level
 
 
-@pytest.fixture
-def release(level: int, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The sources of the release with this feature level. Tests share them, so that they are compiled only once."""
-    directory = tmp_path_factory.getbasetemp() / f"release-{level}"
-    if not directory.exists():
-        directory.mkdir()
-        export_sources(RELEASES[level], directory, "swarmpy", "manager", "worker")
-        backport_syscalls(directory)
-    return directory
-
-
 @pytest.mark.parametrize(
-    ("level", "order"),
-    # From the last release, `swarm upgrade` takes the worker first: see test_swarm_upgrade.py. The tests of routes
-    # below start from levels 8 and 10.
-    [(LAST_LEVEL, (0, 1)), (9, (0, 1)), (7, (1, 0)), (5, (0, 1))],
-    ids=["manager-first", "from-level-9", "from-level-7-worker-first", "from-level-5"],
+    "version",
+    [
+        features.LAST_RELEASE,
+        "0.5.0",
+        pytest.param("0.1.0", marks=pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="needs os.pidfd_open")),
+    ],
 )
-async def test_tasks_keep_running_while_their_nodes_are_upgraded(
-    release: Path, level: int, order: tuple[int, int]
-) -> None:
-    """The first node is stopped without its tasks, the other's swarmpyd is killed: the new one adopts the rest."""
+async def test_tasks_and_task_hosts_of_a_release_are_taken_over(release: Path, version: str) -> None:
+    """The only manager is stopped without its tasks, and the worker's swarmpyd is killed."""
     async with Cluster(workers=1, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
-        assert await _is_at(cluster, level), "the manager does not run the release's code"
-        words = ["service", "create", "--name", "web", "--replicas", "4", "--detach", "--process", "sleep", "9999"]
-        await cluster.manager.cli(*words)
+        manager, worker = cluster.nodes
+        assert await _is_at(cluster, LEVELS[version]), "the manager does not run the release's code"
+        await old_cli(manager, "service", "create", "--name", "web", "--replicas", "4", *SLEEP)
         tasks = await wait_for_tasks(cluster, "web", 4)
-        for replicas, place in enumerate(order, 5):
-            node = cluster[place]
-            if place == order[0]:
-                await asyncio.to_thread(stop_without_tasks, node)
-            else:
+        for replicas, node in ((6, manager), (8, worker)):
+            if node is worker:
                 node.kill("swarmpyd")
-            await node.close()
-            node.sources = ROOT
-            node.start()
-            await node.ready()
-            await until(partial(_scales, cluster, f"web={replicas}"), what="the node's own processes are the new ones")
+            await start_on(node, ROOT)
+            await until(partial(_is_upgraded, cluster, node), what="the node's own processes are the new ones")
+            await until(partial(_is_ready, cluster, worker), what="the worker is connected")
+            await until(partial(_scales, cluster, f"web={replicas}"), what="the service is scaled")
             after = await wait_for_tasks(cluster, "web", replicas)
             assert tasks.items() <= after.items()  # the same processes
             tasks = after
-            if replicas == 5 and node is cluster.manager:
+            if node is manager:
+                is_outdated = version != features.LAST_RELEASE
+                assert [issue.name for issue in await outdated_issues(cluster)] == [worker.name] * is_outdated
+                assert await _count_tasks(cluster, worker) == (2 if is_outdated else 3)
                 await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
-                if level < TUNNELS_LEVEL:
-                    await until(partial(_is_reported_as_too_old, cluster, cluster[1]), what="--node explains why")
-                await cluster.manager.cli("swarm", "ca", "--rotate", "--detach")
-                if level < features.ROOT_ROTATION:  # the rotation waits until the other node is upgraded
-                    assert (await cluster.client.cluster.get()).cluster.root_ca.next is not None
+                await manager.cli("swarm", "ca", "--rotate", "--detach")
+        assert (await _count_tasks(cluster, worker), await outdated_issues(cluster)) == (4, [])
         for node in cluster.nodes:
             node.restart_process("taskhost")  # the old one was adopted
             await node.ready()
-        assert await wait_for_tasks(cluster, "web", 6) == tasks
-        await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
+        assert await wait_for_tasks(cluster, "web", 8) == tasks
         await until(partial(_has_one_root, cluster), what="all nodes have followed another root certificate")
 
 
+@pytest.mark.parametrize("version", ["0.7.0"])
+async def test_manager_stays_out_of_a_running_old_swarm_but_opens_a_stopped_one(release: Path, version: str) -> None:
+    async with Cluster(managers=3, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
+        first, second, third = cluster.nodes
+        await old_cli(first, "service", "create", "--name", "web", "--mode", "global", *SLEEP)
+        tasks = await wait_for_tasks(cluster, "web", 3)
+
+        await asyncio.to_thread(stop_without_tasks, third)
+        files = await asyncio.to_thread(_manager_files, third)
+        await start_on(third, ROOT)
+        assert "cannot take part" in await until(partial(_manager_error, third), what="the manager refuses")
+        assert "Return this node to its previous release" in (await third.cli("node", "ls", check=False)).err
+        await until(partial(_is_upgraded, cluster, third), what="its worker is connected to the old leader")
+        assert await asyncio.to_thread(_manager_files, third) == files
+        await start_on(third, release)
+        await until(partial(_is_serving, third), what="the old release runs on that state")
+        assert (await wait_for_tasks(cluster, "web", 3), await _is_at(cluster, LEVELS[version])) == (tasks, True)
+
+        for node in cluster.nodes:
+            await asyncio.to_thread(stop_without_tasks, node)
+        await start_on(first, ROOT)
+        await until(partial(is_listening, str(first.state_dir / "run/control.sock")), what="it waits for a quorum")
+        await start_on(third, release)
+        assert "cannot take part" in await until(partial(_manager_error, first), what="it has met the old manager")
+        assert "feature_level_raised" not in first.log()
+
+        await asyncio.to_thread(stop_without_tasks, third)
+        for node in (first, second):
+            await start_on(node, ROOT)
+        await until(lambda: _is_at(cluster, features.LAST_LEVEL), what="the absent manager holds the level there")
+        await start_on(third, release)
+        assert "install a newer release" in await until(partial(_manager_error, third), what="its level guard stops it")
+        (issue,) = await until(partial(outdated_issues, cluster), what="the old manager is reported")
+        assert (issue.name, f"install release {__version__} on {third.name}" in issue.fix) == (third.name, True)
+        await start_on(third, ROOT)
+        await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
+        assert await wait_for_tasks(cluster, "web", 3) == tasks
+
+
+@pytest.mark.parametrize("version", ["0.7.0"])
+async def test_new_cluster_is_forced_from_old_state_while_an_old_manager_runs(release: Path) -> None:
+    async with Cluster(managers=2, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
+        node = cluster.manager
+        await old_cli(node, "service", "create", "--name", "web", "--constraint", "node.hostname==node1", *SLEEP)
+        tasks = await wait_for_tasks(cluster, "web", 1)
+        await start_on(node, ROOT)
+        await until(partial(_manager_error, node), what="the manager refuses")
+        await node.cli("swarm", "init", "--force-new-cluster")
+        await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
+        assert await wait_for_tasks(cluster, "web", 1) == tasks
+
+
+@pytest.mark.parametrize("version", ["0.7.0"])
+async def test_old_node_does_not_join_until_it_is_upgraded(release: Path) -> None:
+    async with Cluster(spec=SLOW_HEARTBEAT_SPEC) as cluster:
+        node = cluster.new_node()
+        await start_on(node, release)
+        await old_cli(node, "swarm", "join", "--token", (await cluster.join_tokens()).worker, cluster.join_address)
+
+        async def is_refused() -> bool:
+            return "release 0.7.0 is too old to join this swarm: install" in await old_cli(node, "info")
+
+        await until(is_refused, what="the node shows why it has no session")
+        assert not await _is_ready(cluster, node)
+        await start_on(node, ROOT)
+        await until(partial(_is_upgraded, cluster, node), what="the join is complete")
+
+
 @pytest.mark.needs("haproxy")
-@pytest.mark.parametrize("level", [features.HEADER_LIMITS - 1])  # the first release whose rules are kept
+@pytest.mark.parametrize("version", ["0.4.0"])  # the first release whose rules are kept
 async def test_an_upgrade_cuts_no_connection_to_a_route_and_a_reboot_brings_the_new_rules(release: Path) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster, aiohttp.ClientSession() as session:
         node, port = cluster.manager, free_port()
-        await node.cli("swarm", "update", "--route-http-port", str(port), "--route-https-port", str(free_port()))
+        await old_cli(node, "swarm", "update", "--route-http-port", str(port), "--route-https-port", str(free_port()))
 
         async def serves(host: str) -> bool:
             try:
@@ -144,20 +216,16 @@ async def test_an_upgrade_cuts_no_connection_to_a_route_and_a_reboot_brings_the_
         async def add_service(host: str) -> None:
             program = f"exec {sys.executable} -m http.server --bind {node.address} $PORT"
             options = ("--name", host.partition(".")[0], "--route", f"{host}:8000", "--tls", "off", "--detach")
-            await node.cli("service", "create", *options, "--process", "--", "/bin/sh", "-c", program)
+            await old_cli(node, "service", "create", *options, "--process", "--", "/bin/sh", "-c", program)
             await until(partial(serves, host), what=f"{host} is served")
 
         async def restart() -> None:
-            await node.close()
-            node.sources = ROOT
-            node.start()
-            await node.ready()
+            await start_on(node, ROOT)
             await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
 
         await add_service("old.test")
         config, pid = node.state_dir / "run" / haproxy.CONFIG, node.pid("haproxy")
         old_rules = config.read_text()
-        await asyncio.to_thread(stop_without_tasks, node)
         await restart()
         await add_service("new.test")
         assert (node.pid("haproxy"), config.read_text()) == (pid, old_rules)
@@ -171,28 +239,24 @@ async def test_an_upgrade_cuts_no_connection_to_a_route_and_a_reboot_brings_the_
 
 
 @pytest.mark.needs("haproxy")
-@pytest.mark.parametrize("level", [features.PROXY_PROTOCOL - 1])
+@pytest.mark.parametrize("version", ["0.6.0"])
 async def test_an_upgraded_swarm_gets_the_proxy_protocol_without_a_restart_of_haproxy(release: Path) -> None:
-    async with Cluster(workers=1, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
-        node, older = cluster.nodes
+    async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
+        node = cluster.manager
         http, https, proxy_http, proxy_https = (free_port() for _ in range(4))
-        await node.cli("swarm", "update", f"--route-http-port={http}", f"--route-https-port={https}")
+        await old_cli(node, "swarm", "update", f"--route-http-port={http}", f"--route-https-port={https}")
         route = ("--name=web", "--route=web.test:8000,tls=off", "--replicas=0", "--detach")
-        await node.cli("service", "create", *route, "--process", "--", "/bin/sleep", "1000")
+        await old_cli(node, "service", "create", *route, "--process", "--", "/bin/sleep", "1000")
 
         async def problems() -> list[str] | None:
             nodes = (await node.client.routes.list()).nodes
-            is_current = len(nodes) == 2 and all(status.is_current for status in nodes)
+            is_current = len(nodes) == 1 and all(status.is_current for status in nodes)
             return [problem for status in nodes for problem in status.problems] or ["none"] if is_current else None
 
-        await until(problems, what="both nodes serve the route")
+        await until(problems, what="the node serves the route")
         config, pid = node.state_dir / "run" / haproxy.CONFIG, node.pid("haproxy")
         old_rules = config.read_text()
-        await asyncio.to_thread(stop_without_tasks, node)
-        await node.close()
-        node.sources = ROOT
-        node.start()
-        await node.ready()
+        await start_on(node, ROOT)
         await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
 
         async def has_addresses() -> bool:
@@ -200,63 +264,50 @@ async def test_an_upgraded_swarm_gets_the_proxy_protocol_without_a_restart_of_ha
 
         await until(has_addresses, what="the upgraded node's addresses are stored")
         ports = (f"--route-proxy-protocol-http-port={proxy_http}", f"--route-proxy-protocol-https-port={proxy_https}")
-        refused = await node.cli("swarm", "update", "--route-proxy-protocol-from=192.0.2.0/24", *ports, check=False)
-        assert "does not report its addresses" in refused.err
         await node.cli("swarm", "update", "--route-proxy-protocol-from=192.0.2.7", *ports)
-        (problem,) = await until(problems, what="both nodes have the setting")
-        assert "too old for the PROXY protocol" in problem
-        assert ["haproxy-proxy-protocol" in each.pids() for each in (node, older)] == [True, False]
+        assert await until(problems, what="the node has the setting") == ["none"]
+        assert "haproxy-proxy-protocol" in node.pids()
         assert (node.pid("haproxy"), config.read_text()) == (pid, old_rules)
 
         await node.cli("system", "restart-haproxy")
         await until(lambda: config.read_text() != old_rules, what="a restart brings the new rules")
 
 
-NEWER_COMMANDS: Final = {
-    6: (
-        "swarm update --autolock",
-        "swarm ca --rotate --detach",
-        "service create --detach --no-resolve-image --name a --runtime crun alpine",
-        "service create --detach --name a --mode global --process sleep 9",
-        f"config create --template-driver golang a {__file__}",
-        f"secret create a {__file__}",
-    ),
-    7: ("service create --detach --no-resolve-image --name a --volume-affinity require alpine", "service release b"),
-    8: (
-        "service proceed b",
-        "service acknowledge b",
-        "service create --detach --no-resolve-image --name a --mount src=a,dst=/a --backup-keep 1d alpine",
-        "backup target add main /nonexistent",
-    ),
-    9: ("swarm update --defaults safe", "swarm update --route-large-headers=false"),
-    11: ("swarm update --route-proxy-protocol-from 192.0.2.7",),
-}
-"""Commands by the feature level that they need."""
+async def old_cli(node: Node, *args: str) -> str:
+    """Run a command with the CLI of the release that the node runs, and return what it printed."""
+    module = "start" if (node.sources / "swarmpy/cli/start.py").exists() else "main"
+    program = f"from swarmpy.cli.{module} import main; main()"
+    command = (str(python_for(node.sources)), "-I", "-c", program, "--state-dir", str(node.state_dir), *args)
+    done = await run_process(*command, timeout_s=COMMAND_TIMEOUT_S)
+    assert done.returncode == 0, done.stderr
+    return (done.stdout + done.stderr).decode()
 
 
-@pytest.mark.parametrize("level", [level for level in RELEASES if level < max(NEWER_COMMANDS)])
-async def test_upgraded_follower_rejects_features_its_leader_lacks(release: Path, level: int) -> None:
-    async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
-        follower = cluster.new_node()
-        follower.sources = ROOT
-        follower.start()
-        await follower.ready()
-        await cluster.join([follower], NodeRole.MANAGER)
-        assert await cluster.leader() is cluster.manager
-        await follower.cli("service", "create", "--detach", "--name", "b", "--process", "sleep", "999")
-        for command in (one for needed, some in NEWER_COMMANDS.items() if needed > level for one in some):
-            output = await follower.cli(*command.split(), check=False)
-            assert output.status == 1, command
-            assert "upgrade all managers first" in output.err, command
-        await follower.cli("swarm", "update", "--task-history-limit", "3")
-        output = await follower.cli("ps", "--node", follower.name, check=False)
-        reached_the_node = "containers are disabled on this node"
-        assert (reached_the_node if level >= TUNNELS_LEVEL else "the leader runs an older release") in output.err
+def _manager_files(node: Node) -> dict[Path, bytes]:
+    return {path: path.read_bytes() for path in (node.state_dir / "manager").rglob("*") if path.is_file()}
 
 
-async def _is_reported_as_too_old(cluster: Cluster, node: Node) -> bool:
-    output = await cluster.manager.cli("ps", "--node", node.name, check=False)
-    return f"node {node.name} runs an older release" in output.err
+def _manager_error(node: Node) -> str:
+    report = node.status()["processes"]["manager"]
+    return report["error"] if report["state"] == "failed" else ""
+
+
+async def _is_serving(node: Node) -> bool:
+    return (await node.cli("node", "ls", check=False)).status == 0
+
+
+async def _is_ready(cluster: Cluster, node: Node) -> bool:
+    return any(row.name == node.name and row.is_ready for row in await cluster.list_nodes())
+
+
+async def _is_upgraded(cluster: Cluster, node: Node) -> bool:
+    rows = (row for row in await cluster.list_nodes() if row.name == node.name and row.is_ready)
+    return any(row.description.engine_version == __version__ for row in rows)
+
+
+async def _count_tasks(cluster: Cluster, node: Node) -> int:
+    node_id = (await cluster.client.nodes.get(node.name)).id
+    return sum(task.node_id == node_id for task in await cluster.client.tasks.list())
 
 
 async def _has_one_root(cluster: Cluster) -> bool:

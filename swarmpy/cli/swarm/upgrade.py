@@ -20,8 +20,11 @@ from swarmpy.cli.swarm.unlock import read_unlock_key
 from swarmpy.cli.swarm.upgrade_notice import confirm_resets
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.node import Capability
 from swarmpy.model.upgrade import NodeUpgrade, Upgrade, UpgradeAction, UpgradeArchive, UpgradeState, UpgradeStep
+from swarmpy.model.upgrade_path import explain_steps, is_upgradable
+from swarmpy.model.version_order import version_key
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -33,7 +36,7 @@ COLUMNS: Final = {"NODE": "Node", "STEP": "Step", "FROM": "From", "TO": "To", "M
 EPILOG: Final = """\b
 Examples:
   swarmpy swarm upgrade --assemble           to this CLI's release
-  swarmpy swarm upgrade swarmpy-0.5.0-linux-x86_64.tar.gz
+  swarmpy swarm upgrade swarmpy-0.9.0-linux-x86_64.tar.gz
   swarmpy swarm upgrade                      show the progress
   swarmpy swarm upgrade --finalize
 """
@@ -70,17 +73,13 @@ def upgrade(
     if snapshot and not starts:
         raise usage_error("--snapshot needs an ARCHIVE or --assemble")
     if starts:
-        from swarmpy.provision.archive import read_archive
-
-        found, own_snapshot = _start(
-            session, list(map(read_archive, paths)) or _assemble(session), snapshot, yes=flags["yes"]
-        )
+        found, own_snapshot = _start(session, _releases(session, paths), snapshot, yes=flags["yes"])
     elif actions:
         if actions[0] is UpgradeAction.FINALIZE:
-            _show_new_waits(session)
+            _show_protection_changes(session)
         found, own_snapshot = session.run(lambda client: client.upgrades.control(actions[0])), None
     else:
-        _show(session, session.run(lambda client: client.upgrades.get()), as_json=as_json)
+        _show(session, as_json=as_json)
         return
     if not detach:
         note = "The managers continue: see `swarmpy swarm upgrade`."
@@ -91,6 +90,38 @@ def upgrade(
     if found.state is UpgradeState.CANCELED:
         _remove_snapshot(session, own_snapshot)
     _report(session, found)
+
+
+def _releases(session: Session, paths: Sequence[Path]) -> list[ReleaseArchive]:
+    """Read the archives in `paths`, or else assemble them. Raises FAILED_PRECONDITION if the swarm is too old."""
+    from swarmpy.provision.archive import read_archive
+
+    releases = list(map(read_archive, paths))
+    if not _is_first_step(releases) and (steps := session.run(_missing_steps)):
+        raise precondition(steps)
+    return releases or _assemble(session)
+
+
+def _is_first_step(releases: Sequence[ReleaseArchive]) -> bool:
+    """Return whether the archives have an earlier release, to which an older swarm may be upgraded."""
+    return bool(releases) and version_key(releases[0].manifest.version) <= version_key(LAST_RELEASE)
+
+
+async def _missing_steps(client: Client) -> str:
+    """Return the steps that must precede an upgrade to this release, or "" if the swarm needs none."""
+    nodes = await client.nodes.list()
+    if is_upgradable((await client.cluster.get()).cluster.feature_level, nodes):
+        return ""
+    return explain_steps(nodes, await _latest_upgrade(client))
+
+
+async def _latest_upgrade(client: Client) -> Upgrade | None:
+    try:
+        return await client.upgrades.get()
+    except SwarmError as error:
+        if error.code is not Code.NOT_SUPPORTED:
+            raise
+        return None  # managers before 0.4.0 carry out no upgrades, and their users need the steps too
 
 
 def _assemble(session: Session) -> list[ReleaseArchive]:
@@ -131,6 +162,8 @@ def _start(
     session.run(lambda client: client.upgrades.check(archives, unlock_key=unlock_key))
     own_snapshot = None
     if is_new:
+        if not _is_first_step(releases):
+            _show_protection_changes(session)
         confirm_resets(session, yes=yes)
         nodes = session.run(lambda client: client.nodes.list())
         session.run(lambda client: client.upgrades.check_space(archives, nodes))
@@ -210,24 +243,26 @@ def _report(session: Session, found: Upgrade) -> None:
     if found.state is UpgradeState.UPGRADED:
         if found.nodes_at(UpgradeStep.SKIPPED):
             session.echo("To retry the skipped nodes, run `swarmpy swarm upgrade --resume`.")
-        _show_new_waits(session)
         session.echo("Check your services, then run `swarmpy swarm upgrade --finalize`. Until then, --rollback works.")
 
 
-def _show(session: Session, found: Upgrade | None, *, as_json: bool) -> None:
+def _show(session: Session, *, as_json: bool) -> None:
+    found = session.run(_latest_upgrade)
     if as_json:
         show_json(session, _document(found))
         return
-    if found is None:
+    if found is not None:
+        session.echo(f"Upgrade {found.summary}\n")
+        show_list(session, COLUMNS, [_row(node) for node in found.nodes], format_="table", quiet=False)
+    if steps := session.run(_missing_steps):
+        session.echo(f"Note: {steps}")
+    elif found is None:
         session.echo("There has been no upgrade. Start one with `swarmpy swarm upgrade --assemble`.")
-        return
-    session.echo(f"Upgrade {found.summary}\n")
-    show_list(session, COLUMNS, [_row(node) for node in found.nodes], format_="table", quiet=False)
-    if found.state is UpgradeState.UPGRADED:
-        _show_new_waits(session)
+    elif found.state is UpgradeState.UPGRADED:
+        _show_protection_changes(session)
 
 
-def _show_new_waits(session: Session) -> None:
+def _show_protection_changes(session: Session) -> None:
     from swarmpy.cli.swarm.upgrade_notes import describe_protection_changes
 
     for line in session.run(describe_protection_changes):

@@ -58,9 +58,9 @@ async def serve(path, servicer, *interceptors):
 async def managers(tmp_path):
     """Yield a stub for the follower of the leader `m1`, that leader, and the follower's consensus."""
     leader, consensus = Leader(), FakeConsensus(leader_addr="m1")
-    async with running_store() as store, serve(tmp_path / "1", leader) as to_leader:
+    async with serve(tmp_path / "1", leader) as to_leader:
         forwarder = LeaderForwarder(consensus, lambda _: to_leader, FakeClock())
-        relay = NodeRelayInterceptor(forwarder, store, "follower", lambda _: "worker")
+        relay = NodeRelayInterceptor(forwarder, "follower", lambda _: "worker")
         async with serve(tmp_path / "2", Follower(), relay) as channel:
             yield dispatcher_pb2_grpc.DispatcherStub(channel), leader, consensus
 

@@ -34,9 +34,9 @@ async def test_old_release_stops_when_the_feature_level_rises_above_it() -> None
 
 def test_a_node_can_act_as_an_older_release() -> None:
     assert features.read_feature_level({}) == features.LEVEL
-    assert features.read_feature_level({features.LEVEL_ENV_VAR: "1"}) == 1
-    for wrong in ("0", "x", str(features.LEVEL + 1)):
+    assert features.read_feature_level({features.LEVEL_ENV_VAR: str(features.LAST_LEVEL)}) == features.LAST_LEVEL
+    for wrong in (str(features.LAST_LEVEL - 1), "x", str(features.LEVEL + 1)):
         with pytest.raises(
-            SwarmError, match=f"{features.LEVEL_ENV_VAR}={wrong}: this release supports feature levels 1 to"
+            SwarmError, match=f"{features.LEVEL_ENV_VAR}={wrong}: this release supports feature levels 12 to"
         ):
             features.read_feature_level({features.LEVEL_ENV_VAR: wrong})

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model import features
 from swarmpy.model.absence import MAX_MISSED_HEARTBEATS
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import NodeRole
@@ -86,12 +85,10 @@ async def test_a_short_cut_causes_no_transfer():
         assert not group.transfers
 
 
-@pytest.mark.parametrize("kind", ["older", "demoted"])
-async def test_an_unsuitable_successor_is_not_asked(kind):
+async def test_a_demoted_successor_is_not_asked():
     async with managers(3) as group:
         node = group.store.view().get(NODES, "2")
-        older = replace(node, manager=replace(node.manager, feature_level=features.MANAGER_PROBES - 1))
-        changed = older if kind == "older" else replace(node, spec=replace(node.spec, role=NodeRole.WORKER))
+        changed = replace(node, spec=replace(node.spec, role=NodeRole.WORKER))
         await group.store.update(lambda tx: tx.update(NODES, changed))
         group.cut((1, 3))
         await group.wait(8)

@@ -27,14 +27,24 @@ from tests.support.clock import FakeClock, settle
 from tests.support.raft_group import FakeGroup
 from tests.support.store import put, running_store
 
-OLD = "0.4.0-old"
-ARCHIVE = UpgradeArchive("0.5.0", "x86_64", "a" * 64)
+OLD = "0.9.0-old"
+ARCHIVE = UpgradeArchive("0.10.0", "x86_64", "a" * 64)
 NEW = ARCHIVE.release
 DESCRIPTION = NodeDescription(
-    engine_version="0.4.0", platform=Platform("linux", "x86_64"), capabilities=tuple(Capability)
+    engine_version="0.9.0", platform=Platform("linux", "x86_64"), capabilities=tuple(Capability)
 )
 RESUME, ROLLBACK, FINALIZE = UpgradeAction
-VERSIONS = ("0.5.0.dev1", "0.5.0a2", "0.5.0b1", "0.5.0rc1", "0.5.0rc10", "0.5.0", "0.5.0.post1", "0.5.1rc1", "0.10.0")
+VERSIONS = (
+    "0.10.0.dev1",
+    "0.10.0a2",
+    "0.10.0b1",
+    "0.10.0rc1",
+    "0.10.0rc10",
+    "0.10.0",
+    "0.10.0.post1",
+    "0.10.1rc1",
+    "0.100.0",
+)
 FIVE = "m1 m2 m3 w1 w2"
 
 
@@ -109,7 +119,7 @@ class Swarm:
 
     @property
     def progress(self) -> str:
-        return self.plan.summary.removeprefix("to 0.5.0, ")
+        return self.plan.summary.removeprefix("to 0.10.0, ")
 
     @property
     def messages(self) -> dict[str, str]:
@@ -400,7 +410,7 @@ async def test_rollback_reports_a_node_that_has_no_previous_release(swarm) -> No
     await upgraded(swarm)
     await swarm.control(ROLLBACK)
     assert await swarm.run() == "rolled back: 4 restored, 1 skipped"
-    assert "ran 0.5.0 before this upgrade" in swarm.messages["w1"]
+    assert "ran 0.10.0 before this upgrade" in swarm.messages["w1"]
 
 
 @pytest.mark.parametrize("is_rollback", [False, True])
@@ -424,7 +434,7 @@ async def test_recovered_plan_does_not_downgrade_a_node_that_has_had_a_later_upg
     await swarm.run_until_restart_of("w1")
     await swarm.stop_loop()
     await put(swarm.store, UPGRADES, after_recovery(swarm.plan))
-    await swarm.change("w2", description=replace(DESCRIPTION, engine_version="0.6.0"))
+    await swarm.change("w2", description=replace(DESCRIPTION, engine_version="0.11.0"))
     await swarm.control(RESUME)
     assert await swarm.run() == "upgraded (not finalized): 4 upgraded, 1 skipped"
     assert "cannot be downgraded" in swarm.messages["w2"]
@@ -452,10 +462,10 @@ async def test_rollback_pauses_if_a_node_vanishes_since_the_next_might_too(swarm
 @pytest.mark.parametrize(
     ("archives", "message"),
     [
-        ([replace(ARCHIVE, version="0.3.9")], "m1 runs 0.4.0, and cannot be downgraded to 0.3.9"),
+        ([replace(ARCHIVE, version="0.8.9")], "m1 runs 0.9.0, and cannot be downgraded to 0.8.9"),
         ([replace(ARCHIVE, architecture="aarch64")], "m1 needs an archive for x86_64"),
         ([ARCHIVE, replace(ARCHIVE, sha256="b" * 64)], "only one for each architecture"),
-        ([ARCHIVE, UpgradeArchive("0.6.0", "aarch64", "b" * 64)], "archives of one version"),
+        ([ARCHIVE, UpgradeArchive("0.11.0", "aarch64", "b" * 64)], "archives of one version"),
         ([replace(ARCHIVE, sha256="../raft")], "64 hexadecimal digits"),
     ],
 )
@@ -488,14 +498,19 @@ async def test_upgrade_is_refused_while_a_manager_is_down_or_another_upgrade_is_
         await swarm.start()
     await swarm.set_down("m3", False)
     await upgraded(swarm)
-    with pytest.raises(SwarmError, match=r"the upgrade to 0\.5\.0 has not ended"):
-        await swarm.start(UpgradeArchive("0.6.0", "x86_64", "b" * 64))
+    with pytest.raises(SwarmError, match=r"the upgrade to 0\.10\.0 has not ended"):
+        await swarm.start(UpgradeArchive("0.11.0", "x86_64", "b" * 64))
 
 
-async def test_upgrade_is_refused_while_a_manager_cannot_store_the_plan(tmp_path) -> None:
-    async with swarm_of("m1", tmp_path, feature_level=UPGRADES.level - 1) as swarm:
-        with pytest.raises(SwarmError, match="cannot store upgrades yet"):
-            await swarm.start()
+async def test_outdated_manager_is_upgraded_although_its_manager_has_stopped(swarm) -> None:
+    status = replace(swarm.store.view().get(NODES, "m3").manager, reachable=False)
+    await swarm.change("m3", manager=status)
+    with pytest.raises(SwarmError, match="manager m3 is unreachable"):
+        await swarm.start()
+    await swarm.change("m3", description=replace(DESCRIPTION, engine_version="0.5.0"))
+    await swarm.start()
+    await swarm.run()
+    assert swarm.nodes["m3"].running == NEW
 
 
 async def test_autolocked_managers_are_upgraded_only_with_their_key(tmp_path) -> None:
