@@ -1,1 +1,1 @@
-"""The host's programs, which a package manager may remove, break or upgrade at any time."""
+"""Faults of the host: programs that a package manager has removed, broken or upgraded, and disks that fail."""

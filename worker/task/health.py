@@ -75,6 +75,11 @@ class TaskHealth:
         """Whether the task keeps running although its health check fails or cannot run."""
         return bool(self.obstacle) if self.failure is None else not self.failure.decision.stops_task
 
+    def record_readiness(self, verdict: HealthState, output: str) -> None:
+        """Record the verdict of the readiness check, or of the port probes that stand in for it."""
+        self.ready = verdict is HealthState.HEALTHY
+        self.not_ready_reason, self.reason = "" if self.ready else output, Reason.NONE
+
     def readiness(self, http_status: int) -> Readiness:
         """Return what to report for a running task. `http_status` is its last status in the smoke test."""
         if self.failure is not None:

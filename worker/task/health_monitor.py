@@ -1,57 +1,45 @@
-"""Health and readiness monitoring for running tasks, which updates their state with the results."""
+"""Health and readiness checks of running tasks, which update their state with the results.
+
+`port_monitor.py` probes their ports, and `smoke_tester.py` runs their smoke tests.
+"""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine
-from dataclasses import replace
 from functools import partial
 from typing import Final
 
 import structlog
 
 from swarmpy.clock import Clock
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import SwarmError
 from swarmpy.model.container import CheckResult, HealthState
-from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
 from swarmpy.model.health_policy import admits_other_tasks, decide_unhealthy, recovery_time_s
-from swarmpy.model.smoke_test import SmokeTestResult, compare_statuses, is_server_error, is_working
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.executor.protocol import Executor
-from swarmpy.worker.health import smoke_test
 from swarmpy.worker.health.check_runner import CheckRunner
-from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, with_host_ports
-from swarmpy.worker.health.other_listeners import describe_listeners, may_still_open
-from swarmpy.worker.health.port_wait import ListeningPortTracker
-from swarmpy.worker.health.probe import (
-    NOT_RUN_PREFIX,
-    HealthCheckStateMachine,
-    OutputThrottle,
-    ProbeResult,
-    not_run_result,
-    run_probe_loop,
-)
+from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
+from swarmpy.worker.health.probe import HealthCheckStateMachine, OutputThrottle, ProbeResult, run_probe_loop
 from swarmpy.worker.task.error_boundary import error_boundary
 from swarmpy.worker.task.health import HealthFailure
 from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.operations import TaskOperations
+from swarmpy.worker.task.port_monitor import PortMonitor
+from swarmpy.worker.task.smoke_tester import SmokeTester
 from swarmpy.worker.task.state import Process
+from swarmpy.worker.task.task_prober import TaskProber
 from swarmpy.worker.task.tracked_task import TrackedTask
 
 RETRY_DELAY_S: Final = 5.0
 """Initial delay before retrying to read a task's check configuration. It doubles on each failure."""
 
 _MAX_RETRY_DELAY_S: Final = 600.0
-UNAVAILABLE_RETRY_DELAY_S: Final = 0.5
-"""Delay before retrying a probe when the executor was unavailable."""
-
 _MIN_OBSTACLE_S: Final = 10.0
 _QUIET_START_S: Final = 3.0
 """Most checks fail for a moment after the start, which is not worth a report."""
 
-_IN_PROBATION: Final = "listening, and gets traffic once it has stayed up for a few seconds"
 _log = structlog.get_logger()
 
 
@@ -72,6 +60,9 @@ class HealthMonitor:
         self.group: asyncio.TaskGroup | None = None
         self._on_health = on_health
         self._contact = contact
+        self._prober = TaskProber(operations, clock)
+        smoke_tester = SmokeTester(operations, self._prober, clock, self._publish)
+        self._ports = PortMonitor(self._prober, smoke_tester, clock, self._publish)
 
     def watch(self, tracked: TrackedTask, *, again_s: float = RETRY_DELAY_S) -> None:
         """Start probing a running task. A task without checks is healthy and ready immediately.
@@ -99,7 +90,7 @@ class HealthMonitor:
         if plan.health is not None:
             self._spawn(tracked, self._watch_health(tracked, plan.health, has_readiness=plan.readiness is not None))
         if plan.readiness is not None and plan.readiness.inferred:
-            self._start_port_monitor(tracked, plan.readiness)
+            self._spawn(tracked, self._ports.watch_readiness(tracked, plan.readiness))
         elif plan.readiness is not None:
             machine = HealthCheckStateMachine(plan.readiness, self._clock.monotonic(), passed=health.ready)
             probe = self._runner(tracked, plan.readiness).run
@@ -110,7 +101,7 @@ class HealthMonitor:
         self._start_port_check_if_due(tracked)
 
     def _runner(self, tracked: TrackedTask, check: HealthCheckConfig, *, is_health: bool = False) -> CheckRunner:
-        probe = partial(self._probe, tracked, is_health=is_health)
+        probe = partial(self._prober.probe, tracked, is_health=is_health)
         return CheckRunner(check, probe, lambda: tracked.assignment.check_context)
 
     def _spawn(self, tracked: TrackedTask, monitor: Coroutine[None, None, None]) -> None:
@@ -211,54 +202,6 @@ class HealthMonitor:
             _log.warning("task_restart_not_assessed", task=tracked.id, error=error.message)
             return True
 
-    def _start_port_monitor(self, tracked: TrackedTask, check: HealthCheckConfig) -> None:
-        ports = tuple(dict.fromkeys(port.target_port for port in check.ports))
-        if not tracked.health.ready and not tracked.health.closed_ports:  # new, or started by an earlier release
-            tracked.health.closed_ports = ports
-        wait = ListeningPortTracker(
-            ports, tracked.health.closed_ports, self._clock.monotonic(), ready=tracked.health.ready
-        )
-        self._spawn(tracked, self._watch_ports(tracked, check, wait))
-
-    async def _watch_ports(self, tracked: TrackedTask, check: HealthCheckConfig, wait: ListeningPortTracker) -> None:
-        """Probe the closed ports until each has a listener, and update the task's readiness after each probe."""
-        while wait.closed or not wait.ready:
-            output = await self._probe_ports(tracked, check, wait)
-            if wait.ready and (due := _due_smoke_test(tracked, wait)):
-                tracked.health.closed_ports = (*wait.closed, due[1].target_port)
-                await self._pass_smoke_test(tracked, *due, has_check=False)
-            # A task whose ports are all open may have to stay up for a probation period before it is ready. Until then
-            # its ports are still reported as closed, so it gets no traffic, but its DNS names resolve.
-            if wait.closed or wait.ready:
-                tracked.health.closed_ports = wait.closed
-            verdict = HealthState.HEALTHY if wait.ready else HealthState.STARTING
-            self._on_readiness(tracked, verdict, output or _IN_PROBATION)
-            if wait.closed or not wait.ready:
-                await self._clock.sleep(wait.next_delay_s())
-
-    async def _pass_smoke_test(self, tracked: TrackedTask, test: SmokeTest, port: HostPort, *, has_check: bool) -> None:
-        """Return once the task passes its smoke test. Until then, report why it fails."""
-        probed = tracked.status.previous_http_status
-        previous = probed if probed > 0 else test.previous_status  # the old task may have stopped, or been too busy
-        request = smoke_test.smoke_test_request(test, port, previous)
-        has_worked = is_working(tracked.previous_final_status) or bool(test.redirects and test.redirects.has_worked)
-        send = partial(self._probe, tracked)
-        while test.is_http or previous > 0:
-            result = await send(request)
-            failure = smoke_test.describe_failure(test, previous, result)
-            final = await smoke_test.follow_redirects(test, request, result, send) if has_worked else result
-            if final is not result and is_server_error(final.http_status):
-                result, failure = final, smoke_test.describe_failed_redirect(test, final)
-            status = smoke_test.status_of(result)
-            self._operations.publish(tracked, save=False, http_status=status, previous_http_status=previous)
-            only_warns = (tracked.assignment.smoke_test or test).only_warns
-            if only_warns or compare_statuses(previous, status, has_check=has_check) is not SmokeTestResult.FAIL:
-                break
-            tracked.health.smoke_test_failure = failure
-            self._publish(tracked)
-            await self._clock.sleep(smoke_test.RETRY_DELAY_S)
-        tracked.health.smoke_test, tracked.health.smoke_test_failure = None, ""
-
     def _start_port_check_if_due(self, tracked: TrackedTask) -> None:
         """Start probing a task's ports once its health and readiness checks have passed.
 
@@ -267,69 +210,7 @@ class HealthMonitor:
         check = tracked.health.port_check
         if check is not None and tracked.health.has_passed and tracked.health.ready:
             tracked.health.port_check = None
-            self._spawn(tracked, self._report_closed_ports(tracked, check))
-
-    async def _report_closed_ports(self, tracked: TrackedTask, check: HealthCheckConfig) -> None:
-        ports = tuple(dict.fromkeys(port.target_port for port in check.ports))
-        wait = ListeningPortTracker(ports, ports, self._clock.monotonic(), ready=True)
-        while wait.closed or tracked.health.awaits_smoke_test:
-            await self._probe_ports(tracked, check, wait)
-            if due := _due_smoke_test(tracked, wait):
-                await self._pass_smoke_test(tracked, *due, has_check=True)
-            tracked.health.closed_ports, tracked.health.awaits_smoke_test = wait.closed, False
-            self._publish(tracked)
-            if wait.closed:
-                await self._clock.sleep(wait.next_delay_s())
-
-    async def _probe_ports(self, tracked: TrackedTask, check: HealthCheckConfig, wait: ListeningPortTracker) -> str:
-        """Probe the closed ports once, record the result in `wait`, and return the probe's output."""
-        closed = frozenset(wait.closed)
-        result = ProbeResult(True)
-        explain = wait.take_explanation_turn(self._clock.monotonic())
-        if closed:
-            ports = tuple(port for port in check.ports if port.target_port in closed)
-            result = await self._probe(tracked, replace(check, ports=ports, explain=explain))
-        # If the task has a health or readiness check, a port counts as closed only if it refuses the connection. A
-        # timeout proves nothing, since a firewall may drop the probe.
-        found = closed - result.refused if tracked.health.has_checks else result.listening
-        wait.record(closed if result.passed else found, tracked.assignment.port_history, self._clock.monotonic())
-        if explain or not wait.closed:
-            history, own = tracked.assignment.port_history, (*check.ports, *tracked.status.host_ports)
-            test = history.smoke_test if history is not None else None
-            if test is not None and test.scheme and TargetPort(test.port) in wait.closed:
-                # The port of an HTTP route is closed. Report listeners on the task's other target ports too.
-                own = tuple(port for port in own if port.target_port in wait.closed)
-            tracked.health.other_listeners = describe_listeners(result.listeners, own, wait.closed)
-            tracked.health.may_still_open = may_still_open(
-                result.listeners, wait.closed, check.exposed, is_initializing=tracked.status.is_initializing
-            )
-        return result.output
-
-    async def _probe(self, tracked: TrackedTask, check: HealthCheckConfig, *, is_health: bool = False) -> ProbeResult:
-        """Probe the task's host ports, and probe again if it turns out to listen on different ones."""
-        result = await self._probe_with_retry(tracked, with_host_ports(check, tracked.status.host_ports), is_health)
-        if result.ports:
-            self._operations.publish(tracked, host_ports=result.ports)
-            result = await self._probe_with_retry(tracked, with_host_ports(check, result.ports), is_health)
-        return result
-
-    async def _probe_with_retry(self, tracked: TrackedTask, check: HealthCheckConfig, is_health: bool) -> ProbeResult:
-        """Probe until a result counts. It never does if the executor was unavailable or the task was paused.
-
-        Under a health policy, neither does any health check that the node has kept from running.
-        """
-        while True:
-            thawed = tracked.thawed
-            if thawed is not None:
-                await thawed.wait()
-            result, is_unavailable = await _probe_once(self._operations.required_executor(tracked), tracked, check)
-            is_excused = result.is_nodes_fault and is_health and tracked.assignment.health is not None
-            if is_excused:
-                tracked.health.node_fault = result.output.removeprefix(NOT_RUN_PREFIX)
-            if is_excused or is_unavailable:
-                await self._clock.sleep(UNAVAILABLE_RETRY_DELAY_S if is_unavailable else check.start_interval_s)
-            elif result.passed or tracked.thawed is thawed:
-                return result
+            self._spawn(tracked, self._ports.report_closed_ports(tracked, check))
 
     def _on_unhealthy(self, tracked: TrackedTask, failure: HealthFailure) -> None:
         tracked.health.failure = failure
@@ -354,7 +235,7 @@ class HealthMonitor:
             self._on_health(tracked.assignment, verdict)
 
     def _publish_slow_start(self, tracked: TrackedTask) -> None:
-        """Report the output of a check that has not passed yet. Managers that send no context would not mask it."""
+        """Report the output of a check that has not passed yet. Only a task with a check context does so."""
         status, health = tracked.status, tracked.health
         is_slow = status.state is TaskState.STARTING and abs(self._clock.now() - status.at) >= _QUIET_START_S
         if is_slow and tracked.assignment.check_context is not None:
@@ -362,8 +243,7 @@ class HealthMonitor:
             self._operations.publish(tracked, save=False, not_ready_reason=problem, reason=reason)
 
     def _on_readiness(self, tracked: TrackedTask, verdict: HealthState, output: str) -> None:
-        tracked.health.ready = verdict is HealthState.HEALTHY
-        tracked.health.not_ready_reason, tracked.health.reason = "" if tracked.health.ready else output, Reason.NONE
+        tracked.health.record_readiness(verdict, output)
         self._publish(tracked)
 
     def _publish(self, tracked: TrackedTask) -> None:
@@ -378,18 +258,3 @@ class HealthMonitor:
             self._operations.publish(tracked, not_ready_reason=tracked.health.obstacle)
         self._start_port_check_if_due(tracked)
         self._poke(tracked)
-
-
-def _due_smoke_test(tracked: TrackedTask, wait: ListeningPortTracker) -> tuple[SmokeTest, HostPort] | None:
-    """Return the task's smoke test if the tested port is open, else None. The task may just be slow to start."""
-    test = tracked.health.smoke_test
-    return test if test and test[1].target_port not in wait.closed else None
-
-
-async def _probe_once(executor: Executor, tracked: TrackedTask, check: HealthCheckConfig) -> tuple[ProbeResult, bool]:
-    """Probe once. Return the result, and whether the executor was unavailable."""
-    try:
-        with error_boundary(f"check task {tracked.id}"):
-            return await executor.probe(tracked.assignment, tracked.status.host_ports, check), False
-    except SwarmError as error:
-        return not_run_result(error.message, is_nodes_fault=True), error.code is Code.UNAVAILABLE
