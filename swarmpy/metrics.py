@@ -1,6 +1,13 @@
 """A minimal asyncio HTTP server for each process's Prometheus /metrics endpoint. It has no authentication.
 
-prometheus_client is imported on the first request, because it takes 3 MB and most nodes are never scraped.
+prometheus_client formats the response. It is imported on the first request, because most nodes are never scraped. Its
+own server, `start_http_server`, is not used:
+
+- Every node would pay for it from the start: 2.9 MB in the worker, and 1.8 MB in the manager. Stopping it takes up to
+  0.5 s, which each restart would add.
+- It starts a thread for each connection, without a limit or a timeout, and anyone may connect.
+- It runs the collectors in that thread, but they read state that belongs to the event loop.
+- It cannot bind an address that does not exist yet.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""The HTTP probe of health checks, smoke tests and a deploy's final test: one GET on a connection of its own."""
+"""The HTTP probe of health checks, smoke tests and a deploy's final test: one GET on a connection of its own.
+
+The status line alone decides, and aiohttp cannot be limited to that. It rejects a response without a complete header
+block, such as that of `echo HTTP/1.0 200 OK | nc -l`, and one with a malformed header or a wrong `Content-Length`. A
+task that serves its clients would then be restarted as unhealthy. It also repeats a request whose connection was
+closed. Its import would add 8 MB to a node that pulls from no registry, and a probe would take 0.3 ms of CPU time
+instead of 0.2.
+"""
 
 from __future__ import annotations
 

@@ -49,6 +49,9 @@ def http(port: HostPort, timeout_s: float = 5.0) -> HealthCheckConfig:
     ("answer", "passed", "output"),
     [
         (b"HTTP/1.1 200 OK\r\n\r\nbody", True, "GET /x: status 200"),
+        (b"HTTP/1.0 200 OK\n", True, "GET /x: status 200"),
+        (b"HTTP/1.1 200 OK\r\nX Y: 1\r\n\r\n", True, "GET /x: status 200"),
+        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok\n more", True, "GET /x: status 200"),
         (b"HTTP/1.1 302 Found\r\n\r\n", True, "GET /x: status 302"),
         (b"HTTP/1.1 404 Not Found\r\n\r\n", False, "GET /x: status 404"),
         (b"HTTP/1.1 503 Busy\r\n\r\n", False, "GET /x: status 503"),
