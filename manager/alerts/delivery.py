@@ -31,6 +31,7 @@ from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.issues import Condition
+from swarmpy.retry import retry
 from swarmpy.security import sealing
 
 HEARTBEAT_INTERVAL_S: Final = 60.0
@@ -211,12 +212,12 @@ class AlertSender:
 
     async def _record_sent(self, alert: Alert) -> None:
         """Store that a message was delivered, retrying until the write succeeds, so that it is not sent twice."""
-        while True:
-            try:
-                return await self._store.update(partial(_mark_sent, alert))
-            except SwarmError as error:
-                _log.info("alert_write_failed", reason=error.message)
-                await self._clock.sleep(FIRST_RETRY_S)
+        await retry(
+            lambda: self._store.update(partial(_mark_sent, alert)),
+            self._clock,
+            delay_s=FIRST_RETRY_S,
+            on_retry=lambda error: _log.info("alert_write_failed", reason=error.message),
+        )
 
 
 def seal_url(tx: Transaction, receiver_id: str, url: str, random_bytes: RandomBytes) -> bytes:

@@ -1,17 +1,13 @@
 """The backups before an update of a ready-made image, and the rollback with data."""
 
 import asyncio
-import io
 import random
 from functools import partial
-from pathlib import Path
 
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.legacy.deploy import back_up_before_update
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store.tables import TOKENS
 from swarmpy.model.access import Grant, Role, Token
@@ -25,7 +21,6 @@ from swarmpy.model.states import ModeKind, MountType, TaskState
 from swarmpy.model.volume_transfer import TransferStep
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.policy import PACKAGE, policy_of
-from swarmpy.stack.plan import DeployAction, DeployStep
 from tests.sim import test_transfers
 from tests.sim.production.model import ADMIN, DATABASE
 from tests.sim.production.stack_releases import APP, Releases, service
@@ -392,25 +387,6 @@ async def test_an_update_outside_a_deploy_warns_that_it_has_no_backup(world):
     spec = to_proto(replace(old.spec, task=db(2).spec.task))
     response = await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
     assert any("no backup was made" in warning for warning in response.warnings)
-
-
-@scenario
-async def test_the_client_runs_the_backups_for_older_managers(world):
-    await deployed(world, db())
-    output, cluster = io.StringIO(), world.cluster
-    session, existing = Session(out=output, err=output, environ={}, state_dir=Path()), cluster.service("app_db")
-
-    async def back_up(number):
-        step = DeployStep(DeployAction.UPDATE, existing.name, existing, db(number).spec)
-        await cluster.during(back_up_before_update(session, connect(cluster), [step], [existing]))
-
-    world.target.refusals["save"] = precondition("no space left on device")
-    await back_up(1)
-    with pytest.raises(SwarmError, match=r"no space left on device.*--no-backup"):
-        await back_up(2)
-    world.target.refusals.clear()
-    await back_up(2)
-    assert output.getvalue().startswith(f"Backed up volume app_data: backup {world.target.points[DATA][0].short_id}")
 
 
 async def stop_wiki(world) -> None:

@@ -17,10 +17,12 @@ from typing import Final, Protocol
 import msgspec
 
 from swarmpy.manager.policy.pending_reasons import RESOURCES, PendingReason
+from swarmpy.manager.store.protections import with_feature_level
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.endpoints import HostPort
 from swarmpy.model.job import append_run
@@ -225,6 +227,10 @@ class FakeWorkers:
         )
 
 
+def finalize_upgrade(tx: Transaction) -> None:
+    tx.update(CLUSTERS, with_feature_level(tx, get_cluster(tx), features.LEVEL))
+
+
 class FakeCluster:
     """The control API, allocator, scheduler and workers, over a store, one step at a time."""
 
@@ -239,7 +245,7 @@ class FakeCluster:
         await self.store.update(lambda tx: [tx.create(NODES, node(name)) for name in names])
 
     async def limit_history(self, limit: int) -> None:
-        cluster = Cluster(id="cluster", spec=ClusterSpec(task_history_limit=limit))
+        cluster = Cluster(id="cluster", feature_level=features.LEVEL, spec=ClusterSpec(task_history_limit=limit))
         await self.store.update(lambda tx: tx.create(CLUSTERS, cluster))
 
     async def change_node(

@@ -15,12 +15,13 @@ from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model import features
 from swarmpy.model.cluster import Cluster, ClusterSpec
 from swarmpy.model.spec import Mount, Placement, Resources, UpdateConfig
-from swarmpy.model.states import Availability, Defaults, MountType, UpdateOrder
+from swarmpy.model.states import Availability, Defaults, MountType, UpdateOrder, VolumeAffinity
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from tests.support.clock import FakeClock
-from tests.support.cluster import FakeCluster, random_source, run_control_loops, service_spec
+from tests.support.cluster import FakeCluster, finalize_upgrade, random_source, run_control_loops, service_spec
 from tests.support.store import put, running_store
 
+PREFER = {"volume_affinity": VolumeAffinity.PREFER}
 PER_SLOT = "db-{{.Task.Slot}}"
 NFS = {"type": "nfs", "device": ":/export"}
 
@@ -61,10 +62,10 @@ class Swarm(FakeCluster):
         await self.settle()
 
     async def report_volumes(self, node, *names):
-        """Report volumes by name only, as release 0.4.0 does."""
-        report = VolumeReport(dict.fromkeys(names, VolumeCopy()), has_identities=False)
-        self.recorder.set_volumes(node, report)
-        await self.settle()
+        """Report these volumes on a node. A user has removed any others that it had."""
+        claims = (claim for claim in self.store.view().all(VOLUME_CLAIMS) if claim.node_id == node and claim.copy)
+        removed = [claim.copy.removal_key(claim.source) for claim in claims if claim.source not in names]
+        await self.report_copies(node, removed, **dict.fromkeys(names, VolumeCopy(created_at=1.0)))
 
     async def report_copies(self, node, removed=(), **copies):
         self.recorder.set_volumes(node, VolumeReport(copies, frozenset(removed)))
@@ -76,14 +77,8 @@ class Swarm(FakeCluster):
             self.recorder.set_volumes(node, VolumeReport(directories=directories, files=frozenset(files)))
         await self.settle()
 
-    async def set_level(self, level):
-        cluster = self.store.view().get(CLUSTERS, "cluster")
-        await self.store.update(lambda tx: tx.update(CLUSTERS, replace(cluster, feature_level=level)))
-        await self.settle()
-
-    async def set_defaults(self, defaults):
-        cluster = self.store.view().get(CLUSTERS, "cluster")
-        await put(self.store, CLUSTERS, replace(cluster, spec=replace(cluster.spec, defaults=defaults)))
+    async def finalize(self):
+        await self.store.update(finalize_upgrade)
         await self.settle()
 
     def nodes(self, service_id="db"):

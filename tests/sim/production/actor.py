@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 from collections.abc import Awaitable, Callable
 
-from swarmpy.client.convergence import Convergence
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store.tables import SERVICES
@@ -64,7 +64,7 @@ class Actor:
             service = from_proto(response.service, Service)
             subject = f"{service.name} v{service.spec_version} {service.spec.task.container.image}"
             subject += f" {LiveSettings.of(service.spec)}" if service.name == WEB else ""
-            model.waits[service.name] = Convergence(service)
+            model.waits[service.name] = ProgressTracker(service)
         model.log.append(f"{caller.user}: {method} {subject} {warnings or ''}")
         return response
 

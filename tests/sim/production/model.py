@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.client.convergence import Convergence
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.route import RouteSpec, TlsMode
@@ -119,7 +119,7 @@ class Model:
     data_nodes: dict[str, str] = field(default_factory=dict)
     excused: set[str] = field(default_factory=set)
     left_behind: set[str] = field(default_factory=set)
-    waits: dict[str, Convergence] = field(default_factory=dict)
+    waits: dict[str, ProgressTracker] = field(default_factory=dict)
     doomed: set[str] = field(default_factory=set)
     violations: list[str] = field(default_factory=list)
     services: list[str] = field(default_factory=lambda: list(SERVICE_NAMES))

@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from swarmpy.client.convergence import Convergence
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.manager.store.tables import SECRETS, SWARM_IMAGES, TASKS
@@ -220,7 +220,7 @@ class Operations(Actor):
             deployed = replace(before.spec, task=deploy.after.spec.task)
             is_same = lasting_template(before.spec) == lasting_template(deployed)  # a restart loses nothing
             assert is_same, "rule 1: a stack's rollback discarded a later version"
-            self.model.waits[after.name] = Convergence(after)
+            self.model.waits[after.name] = ProgressTracker(after)
             self.model.excused.update(one for one in self.model.data_nodes if one in " ".join(step.warnings))
             self._check_undo(before, step.warnings)
 

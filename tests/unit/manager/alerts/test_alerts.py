@@ -19,7 +19,7 @@ from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.transport import DeliveryError
 from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.leadership.control_loops import RECOVERY_S, AuxiliaryLoops
-from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS, CLUSTERS, NODES, SERVICES, TASKS
+from swarmpy.manager.store.tables import ALERTS, CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.model import features
 from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, MAX_RECEIVERS
 from swarmpy.model.cluster import Cluster
@@ -291,13 +291,6 @@ async def test_names_are_unique_and_the_number_of_receivers_is_limited(rig):
         await rig.add()
     with pytest.raises(SwarmError, match="remove one first"):
         await rig.add()
-
-
-async def test_nothing_is_stored_while_a_manager_is_too_old(rig):
-    await put(rig.store, CLUSTERS, Cluster(id="c", feature_level=features.ALERTS - 1))
-    with pytest.raises(SwarmError, match="upgrade all managers"):
-        await rig.add()
-    assert not rig.store.view().all(ALERT_RECEIVERS)
 
 
 async def test_a_bug_in_finding_issues_is_listed_and_alerted_once_across_leaders(rig):

@@ -18,7 +18,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.messages import MailMessage, alert_message
 from swarmpy.manager.alerts.smtp import REFUSED_RETRY_S, alternate_families, ehlo_name, send_mail
 from swarmpy.manager.alerts.transport import DeliveryError, Endpoint
-from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS, CLUSTERS
+from swarmpy.manager.store.tables import ALERTS, CLUSTERS
 from swarmpy.model import features
 from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
 from swarmpy.model.cluster import Cluster
@@ -125,13 +125,6 @@ async def test_bad_settings_are_rejected_without_quoting_the_password(rig, optio
         await rig.add_email(**options)
     assert caught.value.code is Code.INVALID_ARGUMENT
     assert "hunter2" not in caught.value.message
-
-
-async def test_no_email_receiver_is_stored_while_a_manager_is_too_old(rig):
-    await put(rig.store, CLUSTERS, Cluster(id="c", feature_level=features.EMAIL_RECEIVERS - 1))
-    with pytest.raises(SwarmError, match="upgrade all managers"):
-        await rig.add_email()
-    assert not rig.store.view().all(ALERT_RECEIVERS)
 
 
 async def test_the_mail_password_is_encrypted(rig):

@@ -9,9 +9,8 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.errors import SwarmError
-from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, CLUSTERS, NODES, SERVICES, TASKS, TOKENS
+from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, NODES, SERVICES, TASKS, TOKENS
 from swarmpy.model.access import Token, TokenKind
-from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.service import Service
 from swarmpy.model.spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
@@ -174,13 +173,6 @@ async def test_headers_are_encrypted_and_sent(rig):
     assert rig.endpoints[URL].headers == {"Authorization": "Bearer hunter2"}
     assert (await rig.status()).header_names == ["Authorization"]
     assert "hunter2" not in f"{list(rig.store.view().all(ALERT_RECEIVERS))} {await rig.status()} {rig.endpoints}"
-
-
-async def test_mutes_and_options_wait_for_older_managers(rig):
-    await put(rig.store, CLUSTERS, Cluster(id="c", feature_level=7))
-    for call in (mute(rig, "cluster"), rig.add(stacks=["shop"])):
-        with pytest.raises(SwarmError, match="upgrade all managers"):
-            await call
 
 
 async def test_a_token_alerts_before_it_expires_and_until_it_is_revoked(rig):

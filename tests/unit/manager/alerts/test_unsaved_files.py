@@ -4,7 +4,6 @@ from functools import partial
 
 import pytest
 
-from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.data_overrides import acknowledge_data
 from swarmpy.manager.store.tables import NODES, SERVICES
@@ -50,12 +49,6 @@ async def test_acknowledged_paths_are_not_reported_for_later_tasks(api):
     assert issues(api, UnsavedFiles("web", "t2", ("/a.db",), ("/app/x",))) == []
     (issue,) = issues(api, UnsavedFiles("web", "t2", ("/a.db", "/app/new.db")))
     assert "written /app/new.db outside" in issue.cause
-
-
-async def test_nothing_is_stored_before_all_managers_know_it(api):
-    await set_feature_level(api, 9)
-    with pytest.raises(SwarmError, match="upgrade"):
-        await api.store.update(partial(acknowledge_data, "web", reports(UnsavedFiles("web", "t", ("/a.db",)))))
 
 
 @pytest.mark.parametrize("known", [{}, {"n": StatsReport(unsaved_files=None)}])

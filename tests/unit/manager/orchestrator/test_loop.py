@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 
 import msgspec
 import pytest
@@ -35,9 +36,9 @@ def orchestrator(cluster: FakeCluster, seed: int = 0) -> Orchestrator:
     return Orchestrator(cluster.store, clock=cluster.clock, random_bytes=random_source(seed))
 
 
-async def new_cluster(store: Store) -> FakeCluster:
+async def new_cluster(store: Store, nodes: Sequence[str] = NODES) -> FakeCluster:
     cluster = FakeCluster(store, FakeClock())
-    await cluster.add_nodes(*NODES)
+    await cluster.add_nodes(*nodes)
     return cluster
 
 
@@ -201,13 +202,15 @@ async def test_update_waits_only_for_the_proof_and_the_monitor_period(order: Upd
 
 async def test_paused_update_resumes_with_the_next_update() -> None:
     async with running_store() as store:
-        cluster = await new_cluster(store)
+        cluster = await new_cluster(store, NODES[:1])  # so that a failed task gets no second try
         cluster.workers.script = lambda task: TaskBehavior.FAIL if task.spec_version == 2 else TaskBehavior.SERVE
         slow = TaskSpec(restart=RestartPolicy(delay_s=60.0))
         await cluster.create_service(service_spec(replicas=3, task=slow))
         async with run_control_loops(orchestrator(cluster)):
             await cluster.settle()
-            await cluster.update_service("web", service_spec(replicas=3, task=slow, image="app:2"))
+            await cluster.update_service(
+                "web", service_spec(replicas=3, task=slow, image="app:2", update=UpdateConfig(monitor_s=6))
+            )
             await cluster.settle()
             status = cluster.service("web").update_status
             assert status.state is UpdateState.PAUSED
@@ -222,12 +225,12 @@ async def test_paused_update_resumes_with_the_next_update() -> None:
 
 async def test_rollback_uses_its_own_policy_and_status() -> None:
     async with running_store() as store:
-        cluster = await new_cluster(store)
+        cluster = await new_cluster(store, NODES[:1])  # so that a failed task gets no second try
         task = TaskSpec(restart=RestartPolicy(delay_s=60.0))
         rollback = UpdateConfig(parallelism=0, monitor_s=2.0)
 
         def spec(image: str) -> ServiceSpec:
-            made = service_spec(replicas=4, task=task, update=UpdateConfig(delay_s=100.0), image=image)
+            made = service_spec(replicas=4, task=task, update=UpdateConfig(delay_s=100.0, monitor_s=6), image=image)
             return msgspec.structs.replace(made, rollback=rollback)
 
         await cluster.create_service(spec("app:2"))
@@ -251,9 +254,9 @@ async def test_rollback_uses_its_own_policy_and_status() -> None:
 
 async def test_failing_update_is_rolled_back_if_configured() -> None:
     async with running_store() as store:
-        cluster = await new_cluster(store)
+        cluster = await new_cluster(store, NODES[:1])  # so that a failed task gets no second try
         cluster.workers.script = lambda task: TaskBehavior.FAIL if task.spec_version == 2 else TaskBehavior.SERVE
-        update = UpdateConfig(failure_action=FailureAction.ROLLBACK)
+        update = UpdateConfig(failure_action=FailureAction.ROLLBACK, monitor_s=6)
         task = TaskSpec(restart=RestartPolicy(delay_s=60.0))
         good = service_spec(replicas=3, task=task, update=update)
         await cluster.create_service(good)

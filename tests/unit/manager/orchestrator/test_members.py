@@ -237,11 +237,3 @@ async def test_a_node_that_returns_gets_time_to_report_that_its_member_has_died(
         await swarm.clock.advance(STATUS_REPORT_S)
         await swarm.settle()
         assert 1 not in versions(swarm)
-
-
-async def test_nothing_waits_while_a_manager_could_not_override_it():
-    async with three_nodes(level=7) as swarm:
-        await swarm.deploy(members())
-        await swarm.set_node("c", availability=Availability.DRAIN)
-        await swarm.deploy(members("db:2"))
-        assert (versions(swarm), waiting(swarm)) == ({1: 2, 2: 2}, None)

@@ -35,9 +35,10 @@ async def deploy_shop(world, policy=TWICE, *, is_safe=True):
 
 
 @pytest.mark.parametrize("rebooted", [("db", "web"), ("db",)])
-async def test_reboots_and_the_wait_for_a_dependency_use_up_no_attempt(rebooted):
+@pytest.mark.parametrize("is_safe", [True, False])
+async def test_reboots_and_the_wait_for_a_dependency_use_up_no_attempt(rebooted, is_safe):
     async with new_world() as world:
-        await deploy_shop(world)
+        await deploy_shop(world, is_safe=is_safe)
         for _ in range(2):
             for name in rebooted:
                 await end_tasks(world, name)
@@ -51,12 +52,11 @@ async def test_reboots_and_the_wait_for_a_dependency_use_up_no_attempt(rebooted)
 @pytest.mark.parametrize(
     ("level", "is_safe", "policy", "reason"),
     [
-        (features.HEALTH_POLICIES - 1, True, TWICE, Reason.TASK_LOST),
-        (features.LEVEL, False, TWICE, Reason.TASK_LOST),
+        (features.LAST_LEVEL, False, TWICE, Reason.TASK_LOST),
         (features.LEVEL, True, RestartPolicy(condition=RestartCondition.NONE), Reason.TASK_LOST),
         (features.LEVEL, True, TWICE, Reason.NONE),
     ],
-    ids=["older managers", "Docker's defaults", "never restarted", "a crash"],
+    ids=["Docker's defaults before finalization", "never restarted", "a crash"],
 )
 async def test_the_restart_policy_holds_otherwise(level, is_safe, policy, reason):
     async with new_world(level) as world:

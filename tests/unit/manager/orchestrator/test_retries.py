@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.client.convergence import Convergence
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.manager.api.update_effects import resume_update
 from swarmpy.manager.orchestrator.history import expired_tasks
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
@@ -20,9 +20,9 @@ ONCE = RestartPolicy(condition=RestartCondition.NONE)
 TWICE = RestartPolicy(max_attempts=1, delay_s=0.0)
 
 
-def started(policy, script, level=features.RETRIES):
+def started(policy, script):
     planning = PlannerHarness(script=script)
-    planning.tables.create(CLUSTERS, Cluster(id="c", feature_level=level))
+    planning.tables.create(CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
     planning.tables.put(NODES, node("a"))
     spec = service_spec()
     planning.create(replace(spec, task=replace(spec.task, restart=policy), mode=replace(spec.mode, replicas=3)))
@@ -46,7 +46,7 @@ def serving(planning):
 def test_only_the_exhausted_slot_restarts_with_fresh_attempts(policy, tries):
     does = {1: TaskBehavior.SERVE, 2: TaskBehavior.FAIL, 3: TaskBehavior.SERVE}
     planning = started(policy, lambda task: does[task.slot])
-    state = Convergence(redeploy(planning))
+    state = ProgressTracker(redeploy(planning))
     state.reset(planning.service(), planning.tasks())
     assert not state.progress().failure, "the old failure is not this deploy's result"
     planning.settle()
@@ -59,11 +59,8 @@ def test_only_the_exhausted_slot_restarts_with_fresh_attempts(policy, tries):
     assert serving(planning) == {1: 1, 2: 1, 3: 1}
 
 
-@pytest.mark.parametrize(
-    ("does", "level"), [(TaskBehavior.COMPLETE, features.RETRIES), (TaskBehavior.FAIL, features.RETRIES - 1)]
-)
-def test_nothing_starts_after_a_success_or_while_a_manager_is_too_old(does, level):
-    planning = started(ONCE, lambda task: does, level)
+def test_nothing_starts_after_a_success():
+    planning = started(ONCE, lambda task: TaskBehavior.COMPLETE)
     redeploy(planning)
     assert planning.plan() == []
 

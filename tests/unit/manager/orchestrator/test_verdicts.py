@@ -5,7 +5,7 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.client.convergence import Convergence
+from swarmpy.client.tracker import ProgressTracker
 from swarmpy.manager.orchestrator.judge import unstored_verdict
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
@@ -137,7 +137,7 @@ async def serving_world(**fields):
 async def test_a_certain_failure_of_a_first_version_ends_early_for_all_readers(program, reason, within_s):
     async with new_world() as world:
         await world.deploy(program)
-        wait = Convergence(world.cluster.service("web"))
+        wait = ProgressTracker(world.cluster.service("web"))
         verdict, seconds = await world.decided()
         assert (verdict.state, verdict.reason, seconds <= within_s) == (BAD, reason, True)
         assert verdict.may_recover == (reason in (Reason.KEEPS_FAILING, Reason.SMOKE_TEST_FAILED))
@@ -175,7 +175,10 @@ async def test_a_bad_version_recovers_and_a_later_wait_gives_it_time():
     async with new_world() as world:
         await world.deploy(exits(1, when=lambda task: is_broken))
         assert (await world.decided())[0].state is BAD
-        patient, impatient = Convergence(world.cluster.service("web")), Convergence(world.cluster.service("web"))
+        patient, impatient = (
+            ProgressTracker(world.cluster.service("web")),
+            ProgressTracker(world.cluster.service("web")),
+        )
         impatient.end_recovery_wait()
         assert (world.progress(patient).failure, bool(world.progress(impatient).failure)) == ("", True)
         is_broken = False
@@ -238,7 +241,7 @@ async def test_crashes_beside_a_task_that_has_stayed_up_write_no_verdict():
 async def test_good_versions_are_not_failures(program, fields, is_update):
     async with serving_world(**fields) if is_update else new_world() as world:
         await world.deploy(program, **fields)
-        wait = Convergence(world.cluster.service("web"))
+        wait = ProgressTracker(world.cluster.service("web"))
         assert (await world.decided(1 + is_update, within_s=120))[0].state is GOOD
         assert world.progress(wait).verified
 
@@ -269,8 +272,8 @@ async def test_the_failure_action_follows_the_same_verdict(program, reason, with
         assert world.verdict(2) == verdict
 
 
-@pytest.mark.parametrize("fields", [{"is_safe": False}, {"update": UpdateConfig(monitor_s=8)}])
-async def test_docker_defaults_and_an_explicit_monitor_period_allow_no_retry(fields):
+async def test_an_explicit_monitor_period_allows_no_retry():
+    fields = {"update": UpdateConfig(monitor_s=8)}
     async with serving_world(**fields) as world:
         await world.deploy(exits(3, when=lambda task: not task.restarts), **fields)
         assert (await world.decided(2))[0].reason == Reason.EXITED_EARLY
@@ -295,16 +298,16 @@ async def test_two_failing_services_do_not_excuse_each_other():
         assert (await world.decided())[0].state is BAD
 
 
-async def test_below_the_feature_level_a_verdict_is_derived_and_not_stored():
-    async with new_world(features.VERDICTS - 1) as world:
+async def test_a_verdict_can_be_derived_for_a_service_that_has_none():
+    async with new_world() as world:
         await world.deploy(serves)
         for seconds, state in ((5, PENDING), (10, GOOD)):
             await world.run(seconds)
-            service = world.cluster.service("web")
+            service = replace(world.cluster.service("web"), verdict=None)
             derived = unstored_verdict(
                 ServiceContext(world.store.view, service, world.clock.now(), Observations.none(service))
             )
-            assert (service.verdict, derived.state) == (None, state)
+            assert derived.state is state
 
 
 @pytest.mark.parametrize("has_listened", [True, False])

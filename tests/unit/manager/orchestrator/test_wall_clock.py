@@ -10,7 +10,7 @@ from swarmpy.manager.orchestrator.departures import HANDOVER_TIMEOUT_S
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.model.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.spec import RestartPolicy, UpdateConfig
-from swarmpy.model.states import Availability, UpdateState
+from swarmpy.model.states import Availability, UpdateOrder, UpdateState
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
 from tests.support.store import running_store
@@ -48,7 +48,7 @@ async def test_handover_timeout_survives_clock_jumps(by_s: float) -> None:
     async with running_store() as store:
         cluster = FakeCluster(store, FakeClock())
         await cluster.add_nodes("a", "b")
-        await cluster.create_service(service_spec(replicas=1))
+        await cluster.create_service(service_spec(replicas=1, update=UpdateConfig(order=UpdateOrder.START_FIRST)))
         async with run_control_loops(orchestrator(cluster)):
             await cluster.settle()
             (old,) = cluster.running("web")

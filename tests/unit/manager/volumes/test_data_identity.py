@@ -37,9 +37,9 @@ LOSSES = {
 
 
 @asynccontextmanager
-async def stopped_database(defaults=Defaults.SAFE, level=9, **fields):
+async def stopped_database(defaults=Defaults.SAFE, **fields):
     """Yield a swarm whose database has written to `DATA` on node a, and was then scaled to zero."""
-    async with three_nodes(level, defaults) as swarm:
+    async with three_nodes(defaults=defaults) as swarm:
         await swarm.report_copies("a", db=DATA)
         await swarm.deploy(database(**fields))
         assert swarm.nodes() == ["a"]
@@ -61,7 +61,7 @@ def only_claim(swarm):
         (Defaults.SAFE, {"volume_affinity": VolumeAffinity.NONE}, False),
         (Defaults.SAFE, {"source": "/srv/db"}, False),
         (Defaults.SAFE, {"replicas": 2}, False),
-        (Defaults.DOCKER, {}, False),
+        (Defaults.DOCKER, {}, True),
     ],
 )
 async def test_by_default_only_a_single_replica_waits_for_its_node(defaults, fields, waits, change):
@@ -158,20 +158,6 @@ async def test_data_stays_missing_if_a_task_that_ran_on_it_is_reported_late():
         assert (only_claim(swarm).copy, only_claim(swarm).is_missing) == (DATA, True)
 
 
-async def test_existing_volume_is_adopted_when_the_feature_level_rises():
-    async with stopped_database(Defaults.DOCKER, level=8) as swarm:
-        assert only_claim(swarm).copy is None
-        await swarm.set_level(9)
-        assert only_claim(swarm).copy == DATA
-
-
-async def test_node_of_an_earlier_release_reports_names_only():
-    async with stopped_database() as swarm:
-        await swarm.report_volumes("a", "db")
-        await swarm.deploy(database())
-        assert swarm.nodes() == ["a"]
-
-
 @pytest.mark.parametrize(
     ("copy", "expected"),
     [
@@ -248,16 +234,14 @@ async def test_restored_swarm_waits_for_all_nodes_and_refuses_a_copy_that_one_ha
         assert bool(swarm.nodes()) == starts, "the loss of the later copy does not make the earlier one current"
 
 
-@pytest.mark.parametrize(
-    ("has_kept_running", "level", "keeps"), [(True, 12, True), (False, 12, False), (True, 11, False)]
-)
-async def test_replica_that_has_run_through_a_restore_keeps_its_copy(has_kept_running, level, keeps):
-    async with three_nodes(level, Defaults.SAFE) as swarm:
+@pytest.mark.parametrize("keeps", [True, False])
+async def test_replica_that_has_run_through_a_restore_keeps_its_copy(keeps):
+    async with three_nodes() as swarm:
         await swarm.report_copies("a", db=DATA)
         await swarm.deploy(database())
         cluster = get_cluster(swarm.store.view())
         await put(swarm.store, CLUSTERS, replace(cluster, recovered_at=swarm.clock.now() + 0.5))
-        swarm.recorder.set_running_tasks("a", {swarm.newest().id} if has_kept_running else set())
+        swarm.recorder.set_running_tasks("a", {swarm.newest().id} if keeps else set())
         await swarm.report_copies("a", db=DATA)
         await swarm.report_copies("b", db=VolumeCopy(created_at=5.0, used_at=30.0, used_by="db/1"))
         assert [issue.cause for issue in issues(swarm)] == keeps * ["db.1 was started without its volume db on node b"]
@@ -266,7 +250,7 @@ async def test_replica_that_has_run_through_a_restore_keeps_its_copy(has_kept_ru
 
 
 async def test_copy_that_a_replica_waits_for_is_not_reported_as_left_behind():
-    async with stopped_database(level=12) as swarm:
+    async with stopped_database() as swarm:
         later = VolumeCopy(created_at=25.0, used_at=30.0, used_by="db/1")
         left = left_behind_copy(only_claim(swarm), "b", "b", later, swarm.clock.now())
         await swarm.report_copies("b", db=later)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from swarmpy.manager.store.tables import VOLUME_CLAIMS
+from msgspec.structs import replace
+
+from swarmpy.manager.store.tables import TASKS, VOLUME_CLAIMS
 from swarmpy.manager.volumes.data_moves import data_image
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
@@ -28,11 +30,13 @@ async def test_latest_image_is_found_until_the_volume_is_removed():
         assert data_image(swarm.store.view(), database(image="db")) == ""
 
 
-async def test_upgrade_records_the_image_of_the_running_task():
-    async with three_nodes(level=9) as swarm:
+async def test_a_stored_claim_without_an_image_gets_that_of_its_running_task():
+    async with three_nodes() as swarm:
         await swarm.deploy(database(image=OLD))
-        assert [claim.image for claim in swarm.store.view().all(VOLUME_CLAIMS)] == [""]
-        await swarm.set_level(10)
+        (claim,) = swarm.store.view().all(VOLUME_CLAIMS)
+        await put(swarm.store, VOLUME_CLAIMS, replace(claim, image=""))
+        await put(swarm.store, TASKS, replace(swarm.newest(), message="changed"))
+        await swarm.settle()
         await swarm.remove("db")
         assert data_image(swarm.store.view(), database(image="db")) == OLD
 

@@ -13,7 +13,7 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.volumes.data_moves import inherited_claims, node_warnings, spec_warnings
 from swarmpy.model.states import Availability, NodeState, UpdateOrder, VolumeAffinity
 from tests.support.cluster import TaskBehavior
-from tests.support.volume_swarm import NFS, PER_SLOT, database, three_nodes
+from tests.support.volume_swarm import NFS, PER_SLOT, PREFER, database, three_nodes
 
 MOVES = "db.1 will start on another node with no data, because its data (volume db) stays on node a"
 WAITS = "db.1 will not run, because its data (volume db) stays on node a"
@@ -42,7 +42,7 @@ def mounted_at(target):
 
 
 async def move_to_b(swarm):
-    await swarm.deploy(database())
+    await swarm.deploy(database(**PREFER))
     await swarm.set_node("a", state=NodeState.DOWN)
     await swarm.set_node("a", state=NodeState.READY)
     assert swarm.nodes() == ["b"]
@@ -53,7 +53,11 @@ async def move_to_b(swarm):
     [
         (database(image="db:2"), []),
         (database(constraints=("node.id==a",)), []),
-        (database(constraints=("node.id!=a",)), [f"{MOVES}: node a no longer meets the constraint node.id!=a"]),
+        (database(constraints=("node.id!=a",)), [f"{WAITS}: node a no longer meets the constraint node.id!=a"]),
+        (
+            database(constraints=("node.id!=a",), **PREFER),
+            [f"{MOVES}: node a no longer meets the constraint node.id!=a"],
+        ),
         (database(memory=200, **REQUIRE), [f"{WAITS}: the node is too small for the reservation"]),
         (mounted_at("/data/"), []),
         (
@@ -88,7 +92,7 @@ async def test_a_paused_node_matters_only_to_an_update_that_replaces_the_task():
         await swarm.deploy(database())
         await swarm.set_node("a", availability=Availability.PAUSE)
         assert warnings_for(swarm, replace(database(), labels={"a": "b"})) == []
-        assert warnings_for(swarm, database(image="db:2")) == [f"{MOVES}: the node is paused"]
+        assert warnings_for(swarm, database(image="db:2")) == [f"{WAITS}: the node is paused"]
 
 
 @pytest.mark.parametrize(
@@ -105,7 +109,7 @@ async def test_replicas_that_share_a_local_volume_get_a_warning(fields, warns):
         assert bool(spec_warnings(swarm.store.view(), database(replicas=2, **fields), None)) is warns
 
 
-@pytest.mark.parametrize(("fields", "expected"), [({}, MOVES), (REQUIRE, WAITS)])
+@pytest.mark.parametrize(("fields", "expected"), [(PREFER, MOVES), ({}, WAITS), (REQUIRE, WAITS)])
 async def test_a_drain_and_a_removal_name_the_data_that_they_leave(fields, expected):
     async with three_nodes() as swarm:
         await swarm.deploy(database(**fields))
@@ -125,7 +129,7 @@ async def test_data_left_behind_is_an_issue_until_it_is_acknowledged():
     async with three_nodes() as swarm:
         await move_to_b(swarm)
         for number in range(2, 6):
-            await swarm.deploy(database(image=f"db:{number}"))
+            await swarm.deploy(database(image=f"db:{number}", **PREFER))
         assert impact(swarm, "a") == ["db.1 has left earlier data in volume db on node a"]
         await swarm.remove_node("a")
         await swarm.settle()
@@ -134,7 +138,7 @@ async def test_data_left_behind_is_an_issue_until_it_is_acknowledged():
         assert "`swarmpy service acknowledge db`" in found.fix and found.condition in ALERT_AFTER_S
 
         assert await swarm.store.update(partial(acknowledge_data, "db", {})) == ["volume db on node a"]
-        await swarm.deploy(database())
+        await swarm.deploy(database(**PREFER))
         assert (issue(swarm, "data_left_behind"), swarm.claims()) == (None, [("db", "b")])
         with pytest.raises(SwarmError, match="nothing to acknowledge"):
             await swarm.store.update(partial(acknowledge_data, "db", {}))
@@ -150,7 +154,7 @@ async def test_removing_the_old_volume_ends_the_issue():
 async def test_going_back_to_the_old_data_reports_the_newer_data():
     async with three_nodes() as swarm:
         await move_to_b(swarm)
-        await swarm.deploy(database(constraints=("node.id==a",)))
+        await swarm.deploy(database(constraints=("node.id==a",), **PREFER))
         assert issue(swarm, "data_left_behind").cause == "db.1 was started without its volume db on node b"
 
 
@@ -158,7 +162,7 @@ async def test_a_renamed_service_reports_the_data_of_its_predecessor():
     async with three_nodes() as swarm:
         await swarm.deploy(database())
         await swarm.remove("db")
-        await swarm.deploy(database(name="pg", constraints=("node.id==b",)))
+        await swarm.deploy(database(name="pg", constraints=("node.id==b",), **PREFER))
         assert issue(swarm, "data_left_behind").cause == "pg.1 was started without its volume db on node a"
 
 

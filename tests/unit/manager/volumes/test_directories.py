@@ -79,8 +79,7 @@ async def test_a_single_replica_waits_for_its_directory_until_it_is_released(awa
         (database(LOCAL, **PREFER), {}),
         (database(LOCAL, volume_affinity=VolumeAffinity.NONE), {}),
         (database(LOCAL, replicas=2), {}),
-        (database(LOCAL), {"defaults": Defaults.DOCKER}),
-        (database(LOCAL), {"level": features.LOCAL_DIRECTORIES - 1}),
+        (database(LOCAL), {"defaults": Defaults.DOCKER, "level": features.LAST_LEVEL}),
     ],
 )
 async def test_other_services_still_move(spec, settings):
@@ -124,9 +123,9 @@ async def test_a_stalled_disk_moves_no_task_away_from_a_database_outside_its_vol
 
 
 async def test_finalizing_an_upgrade_holds_a_running_replica_without_a_restart():
-    async with reporting_swarm(features.LOCAL_DIRECTORIES - 1) as swarm:
+    async with reporting_swarm(features.LAST_LEVEL, Defaults.DOCKER) as swarm:
         await start_on_c(swarm, database(LOCAL))
-        await swarm.set_level(features.LOCAL_DIRECTORIES)
+        await swarm.finalize()
         await swarm.set_node("c", state=NodeState.DOWN)
         assert len(swarm.tasks("db")) == 1
 

@@ -14,7 +14,6 @@ from swarmpy.manager.volumes.hostnames import claimed_hostname
 from swarmpy.manager.volumes.location import locate
 from swarmpy.manager.volumes.reports import with_reports
 from swarmpy.model import features
-from swarmpy.model.node import Capability
 from swarmpy.model.states import Availability, Defaults, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
 from tests.support.store import put
@@ -22,12 +21,8 @@ from tests.support.volume_swarm import PER_SLOT, database, three_nodes
 
 
 @asynccontextmanager
-async def one_node(level=features.LEVEL, defaults=Defaults.SAFE, lacking=""):
+async def one_node(level=features.LEVEL, defaults=Defaults.SAFE):
     async with three_nodes(level, defaults) as swarm:
-        description = swarm.store.view().get(NODES, "a").description
-        capabilities = tuple(name.value for name in Capability if name != lacking)
-        node = replace(swarm.store.view().get(NODES, "a"), description=replace(description, capabilities=capabilities))
-        await put(swarm.store, NODES, node)
         for name in "bc":
             await swarm.set_node(name, availability=Availability.PAUSE)
         yield swarm
@@ -54,10 +49,10 @@ async def test_each_replica_keeps_its_own_name_through_an_update_a_removal_and_a
 
 
 async def test_upgrade_adopts_the_name_of_the_running_task():
-    async with one_node(level=9) as swarm:
+    async with one_node(features.LAST_LEVEL, Defaults.DOCKER) as swarm:
         await swarm.deploy(database())
         old = swarm.newest()
-        await swarm.set_level(10)
+        await swarm.finalize()
         assert swarm.newest() == old and not old.hostname
         await swarm.deploy(database(image="db:2"))
         assert swarm.newest().hostname == default_task_hostname(old.id)
@@ -66,8 +61,7 @@ async def test_upgrade_adopts_the_name_of_the_running_task():
 @pytest.mark.parametrize(
     ("settings", "fields"),
     [
-        ({"defaults": Defaults.DOCKER}, {}),
-        ({"lacking": Capability.KEPT_HOSTNAMES}, {}),
+        ({"defaults": Defaults.DOCKER, "level": features.LAST_LEVEL}, {}),
         ({}, {"volume_affinity": VolumeAffinity.NONE}),
         ({}, {"order": UpdateOrder.START_FIRST}),
     ],

@@ -10,12 +10,12 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.store.tables import VOLUME_CLAIMS
 from swarmpy.manager.volumes import recorder
-from swarmpy.model.required_levels import required_levels
+from swarmpy.model import features
 from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState, VolumeAffinity
 from swarmpy.model.volume_claim import VolumeClaim
 from tests.support.cluster import TaskBehavior
 from tests.support.store import put
-from tests.support.volume_swarm import NFS, PER_SLOT, database, start_on_c, three_nodes
+from tests.support.volume_swarm import NFS, PER_SLOT, PREFER, database, start_on_c, three_nodes
 
 
 @pytest.mark.parametrize("order", UpdateOrder)
@@ -72,9 +72,10 @@ async def test_a_rollback_to_another_volume_returns_to_its_node():
 
 
 async def test_services_that_use_one_volume_name_keep_their_own_nodes():
-    async with three_nodes() as swarm:
+    async with three_nodes(features.LAST_LEVEL) as swarm:
         await swarm.deploy(database())
         await swarm.deploy(database(name="other"))
+        await swarm.finalize()
         await swarm.deploy(database(image="db:2"))
         assert (swarm.nodes(), swarm.nodes("other")) == (["a"], ["b"])
 
@@ -129,19 +130,19 @@ async def test_a_task_waits_for_capacity_that_is_being_freed_on_its_node():
 @pytest.mark.parametrize("fields", [{"availability": Availability.DRAIN}, {"state": NodeState.DOWN}])
 async def test_prefer_moves_the_task_and_reports_where_its_data_is(fields):
     async with three_nodes() as swarm:
-        await swarm.deploy(database())
+        await swarm.deploy(database(**PREFER))
         await swarm.set_node("a", **fields)
         assert (swarm.nodes(), swarm.newest().volume_warning) == (["b"], "its data is on node a (volume db)")
         left = swarm.service("db").data_left_behind
         assert (left.slot, left.source, left.old_node, left.new_node) == (1, "db", "a", "b")
 
         await swarm.set_node("a", availability=Availability.ACTIVE, state=NodeState.READY)
-        await swarm.deploy(database(image="db:2"))
+        await swarm.deploy(database(image="db:2", **PREFER))
         assert (swarm.nodes(), swarm.newest().volume_warning) == (["b"], "earlier data is on node a (volume db)")
         assert swarm.service("db").data_left_behind == left
 
         await swarm.report_volumes("a")
-        await swarm.deploy(database(image="db:3"))
+        await swarm.deploy(database(image="db:3", **PREFER))
         assert (swarm.nodes(), swarm.newest().volume_warning) == (["b"], "")
         assert swarm.claims() == [("db", "b")]
 
@@ -249,22 +250,6 @@ async def test_claims_of_removed_services_are_bounded(monkeypatch):
         assert swarm.claims() == [("/3", "a"), ("old", "a")]
 
 
-async def test_existing_services_get_affinity_during_an_upgrade():
-    async with three_nodes(level=6) as swarm:
-        await start_on_c(swarm, database(PER_SLOT))
-        await swarm.deploy(database(PER_SLOT, image="db:2"))
-        assert (swarm.nodes(), swarm.claims()) == (["c"], [])
-        await swarm.set_level(7)
-        assert swarm.claims() == [("db-1", "c")]
-        await swarm.set_node("c", availability=Availability.DRAIN)
-        assert swarm.newest().state is TaskState.PENDING
-
-
-def test_an_explicit_affinity_needs_upgraded_managers():
-    assert max(level for _, level in required_levels(database(volume_affinity=VolumeAffinity.REQUIRE))) == 7
-    assert not [level for _, level in required_levels(database(PER_SLOT)) if level > 6]
-
-
 async def test_a_renamed_service_waits_for_the_old_task_on_its_volume():
     async with three_nodes() as swarm:
         await swarm.deploy(database())
@@ -316,15 +301,15 @@ async def test_claims_on_directories_that_a_service_no_longer_mounts_are_bounded
 
 async def test_a_task_does_not_wait_for_capacity_that_a_paused_update_holds():
     async with three_nodes() as swarm:
-        await start_on_c(swarm, database(memory=40))
-        await swarm.deploy(database(replicas=0, memory=40))
+        await start_on_c(swarm, database(memory=40, **PREFER))
+        await swarm.deploy(database(replicas=0, memory=40, **PREFER))
         other = partial(database, "x", name="other", memory=40, constraints=("node.id==c",))
         await swarm.deploy(other(order=UpdateOrder.START_FIRST))
         swarm.workers.script = lambda task: (
             TaskBehavior.NEVER_READY if task.service_id == "other" else TaskBehavior.SERVE
         )
         await swarm.deploy(other(order=UpdateOrder.START_FIRST, image="db:2"))
-        await swarm.deploy(database(memory=40))
+        await swarm.deploy(database(memory=40, **PREFER))
         assert swarm.newest().state is TaskState.PENDING
         await swarm.clock.advance(700)
         await swarm.settle()

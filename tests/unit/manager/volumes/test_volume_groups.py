@@ -14,6 +14,7 @@ from swarmpy.manager.hooks.jobs import job_spec
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import group_of_service
+from swarmpy.model import features
 from swarmpy.model.rollout import UpdateHook
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceMode
@@ -168,11 +169,11 @@ async def test_a_reader_that_is_created_first_finds_the_data_of_a_removed_stack(
         assert where(swarm, "nginx", "again") == ["cc", "cc"]
 
 
-async def test_switching_the_defaults_moves_nothing_until_a_reader_is_replaced():
-    async with three_nodes() as swarm:
+async def test_finalizing_an_upgrade_moves_nothing_until_a_reader_is_replaced():
+    async with three_nodes(features.LAST_LEVEL) as swarm:
         await deploy_all(swarm, app(), nginx())
         before = swarm.running("app"), swarm.running("nginx")
-        await swarm.set_defaults(Defaults.SAFE)
+        await swarm.finalize()
         assert (swarm.running("app"), swarm.running("nginx")) == before
         assert where(swarm, "app", "nginx") == ["a", "b"]
         await swarm.deploy(nginx(image="v2"))
@@ -180,9 +181,9 @@ async def test_switching_the_defaults_moves_nothing_until_a_reader_is_replaced()
 
 
 async def test_writers_with_data_on_different_nodes_stay_there_with_a_warning():
-    async with three_nodes() as swarm:
+    async with three_nodes(features.LAST_LEVEL) as swarm:
         await deploy_all(swarm, app(), user("worker", "media"))
-        await swarm.set_defaults(Defaults.SAFE)
+        await swarm.finalize()
         await deploy_all(swarm, user("worker", "media", image="v2"), app(image="v2"))
         assert where(swarm, "app", "worker") == ["a", "b"]
         (warning,) = spec_warnings(swarm.store.view(), swarm.service("app").spec, app())
@@ -304,16 +305,6 @@ async def test_a_task_waits_while_other_services_fill_its_groups_node():
         assert swarm.newest("nginx").pending_reason == reason
         await swarm.remove("filler")
         assert where(swarm, "nginx") == ["a"]
-
-
-async def test_a_waiting_task_starts_when_the_swarm_returns_to_dockers_defaults():
-    async with safe_swarm() as swarm:
-        await swarm.deploy(app())
-        await swarm.set_node("a", availability=Availability.PAUSE)
-        await swarm.deploy(nginx())
-        assert swarm.newest("nginx").pending_reason.endswith("the node is paused")
-        await swarm.set_defaults(Defaults.DOCKER)
-        assert where(swarm, "nginx") == ["b"]
 
 
 @pytest.mark.parametrize(
