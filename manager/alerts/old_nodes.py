@@ -2,19 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarmpy import __version__
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import UPGRADES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.issues import Remedy
 from swarmpy.model.node import Capability, Node
 from swarmpy.model.upgrade import UPGRADE_ID, UpgradeState
 from swarmpy.model.upgrade_path import MANUAL
-
-_UPGRADE: Final = Remedy(("swarm", "upgrade", "--assemble"), "upgrade the nodes that do not run the CLI's release")
 
 
 def for_outdated_node(view: StoreView, node: Node) -> IssueAdvice:
@@ -29,6 +24,6 @@ def for_outdated_node(view: StoreView, node: Node) -> IssueAdvice:
     if upgrade is not None and upgrade.state in (UpgradeState.UPGRADING, UpgradeState.UPGRADED):
         remedy, fix = remedies.RESUME_UPGRADE, f"run {remedies.RESUME_UPGRADE.quoted}"
     else:
-        remedy = _UPGRADE
-        fix = f"with the CLI of {__version__}, run {_UPGRADE.quoted} and then {remedies.FINALIZE_UPGRADE.quoted}"
+        remedy = remedies.UPGRADE_OLD_NODES
+        fix = f"with the CLI of {__version__}, run {remedy.quoted} and then {remedies.FINALIZE_UPGRADE.quoted}"
     return IssueAdvice(cause, f"{fix}. If that skips the node, {by_hand}", (remedy,))

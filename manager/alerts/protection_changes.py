@@ -10,10 +10,11 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.manager.policy.remedies import accept_protections
 from swarmpy.manager.store.tables import SECRETS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
+from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.payloads import ARCHIVE_LABEL
 from swarmpy.model.protection_changes import ProtectionChange, opt_outs, protection_changes
 from swarmpy.model.service import Service
@@ -29,7 +30,7 @@ def protection_issues(view: StoreView) -> Iterator[ClusterIssue]:
     names = list(dict.fromkeys(change.service.name for change in changes))
     shown = [change for change in changes if change.service.name in names[:_MAX_SERVICES]]
     more = f"; and {len(names) - _MAX_SERVICES} more services" if len(names) > _MAX_SERVICES else ""
-    accept = Remedy(("service", "acknowledge", *names[:_MAX_SERVICES]), "accept the new behavior")
+    accept = accept_protections(names[:_MAX_SERVICES])
     yield ClusterIssue(
         key=issue_key(Condition.RULES_CHANGED, cluster.id),
         severity=Severity.WARNING.value,

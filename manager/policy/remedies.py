@@ -24,9 +24,16 @@ RESUME_CONVERSION: Final = Remedy(("swarm", "update", "--mesh", "--yes", "--deta
 FINALIZE_UPGRADE: Final = Remedy(("swarm", "upgrade", "--finalize"), "keep the new release")
 RESUME_UPGRADE: Final = Remedy(("swarm", "upgrade", "--resume"), "retry the node, and continue the upgrade")
 ROLL_BACK_UPGRADE: Final = Remedy(("swarm", "upgrade", "--rollback"), "return every node to its previous release")
+UPGRADE_OLD_NODES: Final = Remedy(
+    ("swarm", "upgrade", "--assemble"), "upgrade the nodes that do not run the CLI's release"
+)
 ACCEPT_OLDER_STATE: Final = Remedy(
     ("swarm", "update", "--accept-older-state"), "give up the changes since the managers' state", gives_up_data=True
 )
+
+
+def accept_protections(names: Iterable[str]) -> Remedy:  # COMPAT(0.10.0)
+    return Remedy(("service", "acknowledge", *names), "accept the services' new behavior")
 
 
 def activate_node(view: StoreView, node: Node) -> Remedy:

@@ -222,8 +222,8 @@ def test_a_broken_update_pauses_for_the_same_reason_under_any_leader(
     if order is UpdateOrder.STOP_FIRST and parallelism and all_but_last and all_but_last <= failing:
         assume(len(all_but_last) / replicas > ratio)  # the next test has the other case, which ends at a deadline
     rng = random.Random(seed)
-    update = UpdateConfig(parallelism=parallelism, order=order, max_failure_ratio=ratio)
-    once = TaskSpec(restart=RestartPolicy(delay_s=300.0))
+    update = UpdateConfig(parallelism=parallelism, order=order, max_failure_ratio=ratio, monitor_s=6)
+    once = TaskSpec(restart=RestartPolicy(condition=RestartCondition.NONE))
     planning = cluster(script=script)
     planning.create(service_spec(replicas=replicas, update=update, task=once))
     planning.settle()
@@ -254,7 +254,7 @@ def test_tolerated_failures_do_not_stop_the_last_old_task_for_an_unproven_versio
     planning.create(service_spec(replicas=2, update=update, task=slow))
     planning.settle()
     planning.update(service_spec(replicas=2, update=update, image="app:2", task=slow))
-    end_at = planning.now + progress_deadline_s(planning.service()) + 60
+    end_at = planning.now + 2 * progress_deadline_s(planning.service()) + 60  # the slot gets a second try
     while planning.now < end_at:
         if leader_changes:
             planning, leader_changes = planning.fork(), leader_changes - 1

@@ -12,7 +12,7 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.access.caller import acting_as
 from swarmpy.manager.api.operations import OperationsServicer
 from swarmpy.manager.operations.waits import list_operations
-from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUPS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.backup_policy import BackupMode
 from swarmpy.model.mesh import MeshPhase, MeshSpec
@@ -25,7 +25,6 @@ from swarmpy.model.volume_transfer import TransferStep
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import NODE_NAMES
 from tests.sim.production.model import ADMIN, DATABASE, QUORUM, WEB
-from tests.sim.production.shop import Shop
 from tests.sim.test_backups import BY_HAND, DUMP, EVERY_MINUTE, BackupWorld
 from tests.sim.test_transfers import DATA
 from tests.sim.test_transfers import scenario as transfer_scenario
@@ -143,17 +142,6 @@ async def test_a_reboot_waits_for_an_older_conversion(world):
     await world.until(lambda: "conversion" not in world.operations(), lambda: not world.rebooted())
     await world.all_ended()
     assert world.rebooted() == {world.home: 1}
-
-
-@scenario
-async def test_a_reboot_is_not_queued_behind_a_conversion_while_an_older_manager_could_start_it(world):
-    await world.start("conversion")
-    await world.until(world.restarted)
-    await Shop.change(world, CLUSTERS, "c", feature_level=8)
-    with pytest.raises(SwarmError, match="the conversion to the mesh has not ended"):
-        await world.reboot(world.home)
-    with pytest.raises(SwarmError, match="upgrade all managers"):
-        await world.cancel_conversion()
 
 
 @scenario

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.backups.coverage import coverage
-from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, SERVICES
+from swarmpy.manager.store.tables import BACKUPS, SERVICES
 from swarmpy.model.image_volumes import own_volumes, volume_name
 from swarmpy.model.spec import ServiceMode
 from swarmpy.model.states import Availability, Defaults, FailureAction, UpdateState
@@ -33,7 +33,6 @@ def app(suffix="-volume", mounts=()):
 class World(test_companions.World):
     async def start(self, spec=None, **changes) -> None:
         """Start the application on `other`."""
-        await self.use(Defaults.SAFE)
         async with self.only(self.other):
             await self.create(spec or app(), APP, **changes)
 
@@ -122,9 +121,8 @@ async def test_volume_of_release_0_5_goes_to_the_first_of_several_replicas(world
 @scenario
 async def test_redis_gets_its_volume_on_the_node_that_has_its_files(world):
     redis = replace(app().task, container=replace(app().task.container, image="redis:8", args=()))
-    async with world.only(world.other):
+    async with world.without_protections(), world.only(world.other):
         await world.create(replace(app(), task=redis), APP)
-    await world.use(Defaults.SAFE)
     await world.cluster.wait(30)
     assert not world.cluster.service(APP).image_volumes
     async with world.only(world.third):
@@ -132,11 +130,3 @@ async def test_redis_gets_its_volume_on_the_node_that_has_its_files(world):
     await world.cluster.wait(60)
     (task,) = world.cluster.serving(APP)
     assert (task.node, task.volumes) == (world.other, [volume_name(STACK, APP, "/data")])
-
-
-@scenario
-async def test_nothing_is_stored_while_a_manager_is_of_the_last_release(world):
-    (cluster,) = world.cluster.store.view().all(CLUSTERS)
-    await world.change_row(CLUSTERS, cluster.id, feature_level=9)
-    await world.start()
-    assert world.nodes_of(APP) and not any(one.image_volumes for one in world.cluster.store.view().all(SERVICES))

@@ -16,8 +16,7 @@ from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.alerts.operations import LONG_WAIT_S, UNFINALIZED_UPGRADE_S
 from swarmpy.manager.api.operations import OperationsServicer
 from swarmpy.manager.backups import plan
-from swarmpy.manager.store.tables import CLUSTERS, UPGRADES
-from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.store.tables import UPGRADES
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.backup import BackupWork
 from swarmpy.model.issues import ClusterIssue, Condition
@@ -121,15 +120,6 @@ async def test_a_cancel_survives_a_change_of_leader_and_may_be_repeated_with_its
         await world.until(lambda: not world.operations())
         assert await servicer.CancelOperation(request, None) == first
     assert world.status().backup.error == "it was canceled"
-
-
-@scenario
-async def test_a_backup_is_not_canceled_while_an_older_manager_would_ignore_that(world):
-    await world.back_up()
-    await world.start_endless_backup()
-    cluster = get_cluster(world.cluster.store.view())
-    await world.cluster.store.update(lambda tx: tx.update(CLUSTERS, replace(cluster, feature_level=8)))
-    assert "upgrade" in (await world.refusal(BACKUP)).message
 
 
 @scenario

@@ -16,7 +16,6 @@ from swarmpy.manager.orchestrator.schedules import CronScheduler
 from swarmpy.manager.scheduler.rebalancer import Rebalancer
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.hook import HookState
 from swarmpy.model.host_programs import ProgramFault
@@ -62,14 +61,14 @@ from tests.sim.production.virtual_time import VirtualTimeLoop
 from tests.support.cluster import random_source
 
 APP, HOME, OTHER = "app", "w1", "w2"
-REPORTED, UNNOTICED, NOT_STORED = "reported", "unnoticed", "not stored"
+REPORTED, UNNOTICED = "reported", "unnoticed"
 OUTAGE_S = 700.0
 """Longer than each default deadline, except the hour that a task has for its preparation."""
 JOB = ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=1)
 DATA = (Mount(MountType.VOLUME, "data", "/data"),)
 START_FIRST, STOP_FIRST = (UpdateConfig(order=order) for order in (UpdateOrder.START_FIRST, UpdateOrder.STOP_FIRST))
 
-each_fault = pytest.mark.parametrize("fault", [REPORTED, UNNOTICED, NOT_STORED])
+each_fault = pytest.mark.parametrize("fault", [REPORTED, UNNOTICED])
 
 
 class World(Shop):
@@ -136,8 +135,7 @@ class World(Shop):
             assert not service.update_status.state.is_paused
         issues = await cluster.issues()
         assert "abandon-data" not in repr((issues, list(cluster.store.view().all(TASKS))))
-        if self.fault != NOT_STORED:
-            assert {issue.condition for issue in issues if issue.kind == "node"} == {Condition.PROGRAM_UNUSABLE}
+        assert {issue.condition for issue in issues if issue.kind == "node"} == {Condition.PROGRAM_UNUSABLE}
         assert all("runc" in issue.cause for issue in issues if issue.kind == "service"), issues
 
     async def repair(self) -> None:
@@ -168,7 +166,6 @@ def scenario(test):
                 random_source(1),
             )
             await Releases(cluster).use_safe_defaults()
-            await world.change(CLUSTERS, "c", feature_level=features.PROGRAM_FAULTS - (fault == NOT_STORED))
             cluster.extra_loops += [
                 lambda _: HookRunner(store, clock, random_bytes, no_lines).run(),
                 lambda _: CronScheduler(store, clock).run(),

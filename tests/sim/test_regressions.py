@@ -3,11 +3,9 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.errors import SwarmError
 from swarmpy.manager.deploys import applying, undoing
 from swarmpy.manager.deploys.refusals import INTERNAL_ERROR
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES, STACK_DEPLOYS, TASKS
-from swarmpy.model import features
+from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS
 from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
 from swarmpy.model.deploy_run import DeployEventKind
 from swarmpy.model.deploys import DeployResult
@@ -357,19 +355,6 @@ async def test_a_broken_rename_fails_as_soon_as_a_broken_update(world, shared):
     assert duration_s(renamed) < 20  # of which the restored version is watched for 12 s
 
 
-@scenario
-async def test_below_the_feature_level_nothing_new_is_stored(world):
-    await world.change(CLUSTERS, "c", feature_level=features.BASELINES - 1)
-    migration = without_check(service("migrate", 1, mode=JOB), command=("sleep", "1"))
-    app = await site(world, migration)
-    deploy = await app.deploy(backend("api", 2, fate="-loopback"), proxy("api"), migration)
-    assert (deploy.result, deploy.run.regression_test, world.cluster.requests) == (SUCCEEDED, 0, [])
-    assert world.cluster.service("app_api").baseline is None and world.cluster.service("app_migrate").verdict is None
-    assert not any(task.listening_ports for task in world.cluster.store.view().all(TASKS))
-    with pytest.raises(SwarmError, match="has no --allow-regressions"):
-        await connect(world.cluster).deploys.run("app", [backend("api", 3)], allow_regressions=True)
-
-
 @pytest.mark.parametrize(
     ("fate", "state", "reason"), [("-quits", VerdictState.GOOD, ""), ("-crash", VerdictState.BAD, Reason.JOB_FAILED)]
 )
@@ -383,11 +368,9 @@ async def test_a_job_has_a_stored_verdict(world, fate, state, reason):
     assert world.cluster.service("app_migrate").current_verdict == verdict
 
 
-@pytest.mark.parametrize("level", [features.VERDICTS - 1, features.LEVEL])
 @scenario
-async def test_a_young_replica_of_an_old_service_without_a_verdict_fails_no_deploy(world, level):
+async def test_a_young_replica_of_an_old_service_without_a_verdict_fails_no_deploy(world):
     app = await deployed(world, service("web", 1))
-    await world.change(CLUSTERS, "c", feature_level=level)
     web = world.cluster.service("app_web")
     await world.change(SERVICES, web.id, verdict=None, created_at=web.created_at - 900, updated_at=web.updated_at - 900)
     (process,) = world.cluster.serving("app_web")
@@ -396,7 +379,7 @@ async def test_a_young_replica_of_an_old_service_without_a_verdict_fails_no_depl
     await deploys.end(await deploys.begin("app", await deploys.ticket(), ["app_web"]))
     await world.until(lambda: app.latest.ended_at)
     assert app.latest.result is SUCCEEDED
-    assert (world.cluster.service("app_web").verdict is not None) == (level >= features.VERDICTS)
+    assert world.cluster.service("app_web").verdict is not None
 
 
 @scenario

@@ -26,6 +26,8 @@ async def test_a_service_that_gets_its_name_back_runs_on_the_latest_data(world: 
     await rename(world, DATABASE, "second")
     await world.set_availability(world.home, Availability.DRAIN)
     await world.cluster.wait(10)
+    await world.cluster.call(ADMIN, "ReleaseService", ref="second")
+    await world.cluster.wait(10)
     (new_home,) = world.nodes_of("second")
     await world.set_availability(world.home, Availability.ACTIVE)
     await rename(world, "second", "third")
@@ -43,7 +45,9 @@ async def test_a_service_that_returns_ignores_a_later_volume_of_its_name_elsewhe
     world.model.excused.add(DATA)
     spec = initial_spec(DATABASE)
     elsewhere = replace(spec.task, placement=Placement(constraints=(f"node.id=={world.other}",)))
-    await world.create(spec, "unrelated", task=elsewhere)
+    elsewhere = replace(elsewhere, container=replace(elsewhere.container, args=("unrelated",)))
+    async with world.without_protections():
+        await world.create(spec, "unrelated", task=elsewhere)
     await world.cluster.call(ADMIN, "RemoveService", ref="unrelated")
     world.model.excused.add(DATA)
     await rename(world, DATABASE, DATABASE)
@@ -57,6 +61,8 @@ async def test_data_that_went_missing_under_an_earlier_name_does_not_block_a_mov
     world.disks.delete(world.home, DATA)
     spec = initial_spec(DATABASE)
     await world.create(spec, "second", task=replace(spec.task, placement=Placement((f"node.id=={world.home}",))))
+    await world.cluster.call(ADMIN, "ReleaseService", ref="second")
+    await world.cluster.wait(10)
     await world.update("second", placement=Placement())
     await world.move()
     assert not (await world.ended()).error

@@ -6,6 +6,7 @@ import pytest
 
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
+from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.rollout_status import RolloutStage
@@ -199,7 +200,7 @@ async def test_a_task_with_data_stays_with_it(world):
 async def test_there_is_no_second_try_until_an_upgrade_is_finalized(world):
     app, _ = await with_failing_node(world, "health check")
     (cluster,) = world.cluster.store.view().all(CLUSTERS)
-    await world.change(CLUSTERS, cluster.id, feature_level=features.SECOND_TRIES - 1)
+    await world.change(CLUSTERS, cluster.id, feature_level=features.LAST_LEVEL, spec=ClusterSpec())
     assert (await app.deploy(web(2))).result is DeployResult.ROLLED_BACK
 
 

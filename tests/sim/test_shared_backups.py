@@ -24,12 +24,13 @@ async def add_worker(world, node: str, policy) -> None:
     """Start another service with the database's volume. Its name sorts after the database's."""
     world.model.excused.add(DATA)
     spec = world.cluster.service(DATABASE).spec
-    container = replace(spec.task.container, mounts=spec.task.container.mounts[:1])
+    container = replace(spec.task.container, mounts=spec.task.container.mounts[:1], args=(WORKER,))
     task = replace(spec.task, container=container, placement=Placement(constraints=(f"node.hostname=={node}",)))
-    await world.cluster.call(
-        ADMIN, "CreateService", spec=to_proto(replace(spec, name=WORKER, task=task, backup=policy))
-    )
-    await world.cluster.wait(10)
+    async with world.without_protections():  # the worker would otherwise follow the database's data
+        await world.cluster.call(
+            ADMIN, "CreateService", spec=to_proto(replace(spec, name=WORKER, task=task, backup=policy))
+        )
+        await world.cluster.wait(10)
 
 
 @scenario

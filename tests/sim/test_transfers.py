@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.manager.store.tables import CLUSTERS, NODES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.transfers.loop import START_TIMEOUT_S
 from swarmpy.model.spec import Mount, Placement, RestartPolicy, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, RestartCondition, TaskState
@@ -306,7 +306,8 @@ async def test_an_import_gets_its_replica_although_the_volume_is_removed_meanwhi
         await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
 
     world.model.excused.add(DATA)
-    await world.update(placement=Placement(constraints=(f"node.id=={world.third}",)))  # an older copy stays at home
+    elsewhere = Placement(constraints=(f"node.id=={world.third}",), volume_affinity=Affinity.PREFER)
+    await world.update(placement=elsewhere)  # an older copy stays at home
     await world.update(placement=Placement(volume_affinity=Affinity.REQUIRE))
     world.disks.durations_s["swap"] = 5.0
     await world.import_(world.third)
@@ -338,7 +339,9 @@ async def test_the_copy_of_a_canceled_import_is_not_taken_for_newer_data(world: 
 async def test_a_replica_that_has_failed_over_during_the_copy_ends_the_move(world: World) -> None:
     async def drain() -> None:
         world.model.excused.add(DATA)
-        await world.update(placement=Placement(constraints=(f"node.id=={world.third}",)))
+        await world.update(
+            placement=Placement(constraints=(f"node.id=={world.third}",), volume_affinity=Affinity.PREFER)
+        )
 
     world.disks.faults["copy"] = drain
     await world.move()
@@ -465,6 +468,7 @@ async def _downgrade(world: World, node_id: str, version: str) -> None:
 
 async def _leave_data_on_the_target(world: World) -> None:
     world.model.excused.add(DATA)
+    await world.update(placement=Placement(volume_affinity=Affinity.PREFER))
     await world.set_availability(world.home, Availability.DRAIN)
     await world.cluster.wait(15)
     await world.set_availability(world.home, Availability.ACTIVE)
@@ -476,13 +480,11 @@ REFUSALS = {
     "shop_db cannot run there": _constrain,
     "also has data in directory /srv/wal": _bind_directory,
     "reader cannot run there": _add_reader,
-    "runs a release before 0.4.0": lambda w: _downgrade(w, w.other, "0.3.0"),
-    "can corrupt the files that are moved to it": lambda w: _downgrade(w, w.other, "0.4.0"),
+    "is too old for this swarm": lambda w: _downgrade(w, w.other, "0.7.0"),
     "would not let it start again": lambda w: w.update(restart=RestartPolicy(condition=RestartCondition.NONE)),
     "its availability is pause": lambda w: w.set_availability(w.other, Availability.PAUSE),
     "the node is down": lambda w: w.lose(w.other),
     "the move of volume shop_data has not ended": lambda w: w.move(to_node=w.third),
-    "upgrade all managers first": lambda w: w.change(CLUSTERS, "c", feature_level=7),
 }
 
 

@@ -117,13 +117,13 @@ class DataOperations(Actor):
 
     @operation(1)
     async def rename_database(self) -> None:
-        """Deploy the database under its other name. With the safe defaults, the user may forget the old service."""
+        """Deploy the database under its other name. The user may forget the old service."""
         model, old = self.model, self.cluster.service(self.model.database)
         name = RENAMED_DATABASE if old.name == DATABASE else DATABASE
         create = partial(self._call, ADMIN, "CreateService", spec=to_proto(replace(old.spec, name=name)))
         model.disturb(self.cluster, DATA)
         model.doomed.clear()
-        is_guarded = old.has_safe_defaults and self.cluster.clock.now() > old.created_at + 15
+        is_guarded = self.cluster.clock.now() > old.created_at + 15
         is_created = is_guarded and self.rng.random() < 0.5 and await create(may_refuse=True)
         await self.cluster.wait(self.rng.choice([0, 1]))
         await self._call(ADMIN, "RemoveService", ref=old.name)

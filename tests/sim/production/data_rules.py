@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import defaultdict
 
 from swarmpy.manager.store.tables import BACKUPS, NODES, SWARM_IMAGES, TASKS, UPGRADES, VOLUME_TRANSFERS
-from swarmpy.manager.store.view import cluster_spec
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.states import TaskState
 from swarmpy.model.upgrade import UpgradeState
 from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
@@ -40,9 +40,9 @@ class DataObserver(TaskObserver):
         self.lineage = self._model.lineage = Lineage(cluster)
         self._checked_backups: set[str] = set()
         self._authors: dict[int, str] = {}  # the hostname behind each write to a volume of one replica
-        self._readers: dict[int, str] = {}  # by write: the last hostname to use it under Docker's defaults
+        self._readers: dict[int, str] = {}  # by write: the last hostname to use it before the rules began
         self._last_hostnames: dict[tuple[str, str], str] = {}  # by service and volume
-        self._default_hostnames: dict[str, str] = {}  # the service of each hostname that Docker's defaults gave out
+        self._default_hostnames: dict[str, str] = {}  # the service of each hostname from before the rules began
         self._ticked_writes: dict[str, int] = {}
 
     def ticked(self) -> None:
@@ -81,15 +81,15 @@ class DataObserver(TaskObserver):
         service = process.version.name
         own = self._last_hostnames.get((service, volume))
         self._last_hostnames[service, volume] = process.hostname
-        is_safe = cluster_spec(self.cluster.store.view()).has_safe_defaults
-        if not is_safe or process.id in self._model.placed_without_hostnames:
+        is_early = get_cluster(self.cluster.store.view()).awaits_protections
+        if is_early or process.id in self._model.placed_without_hostnames:
             self._default_hostnames[process.hostname] = service
-            self._readers[write] = process.hostname  # the safe defaults adopt the name that a replica has then
+            self._readers[write] = process.hostname  # the rules adopt the name that a replica has then
             return
         beside = [one for one in self._running() if one.node == process.node and volume in one.volumes]
         author = self._authors.get(write, process.hostname)
         is_known = process.hostname in (author, self._readers.get(write))  # a restore brings the author's name back
-        # Under Docker's defaults, another service has not taken over this one's name, any more than a sharer would.
+        # Before the rules began, another service has not taken over this one's name, any more than a sharer would.
         is_known |= process.hostname == own and self._default_hostnames.get(author, service) != service
         if sum(other.hostname == process.hostname for other in beside) > 1:
             self._report(f"rule 18: two tasks use {volume} as {process.hostname}")

@@ -8,17 +8,15 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model.shared_volumes import GROUP_LABEL
 from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Mount, ServiceMode, ServiceSpec, TaskSpec
-from swarmpy.model.states import Availability, Defaults, MountType
+from swarmpy.model.states import Availability, MountType
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import MANAGER
 from tests.sim.production.model import ADMIN, image
 from tests.sim.production.rules import TaskObserver
 from tests.sim.production.worker import LOCAL_DISK, Process
-from tests.support.store import put
 
 DATA, UPLOADS = f"{LOCAL_DISK}db", f"{LOCAL_DISK}uploads"
 HELD = {"db": DATA, "app": UPLOADS, "cron": UPLOADS, "nginx": UPLOADS}
@@ -41,8 +39,6 @@ class Directories(Actor):
     """Each service has a role, such as `db`, which it keeps when it is renamed."""
 
     async def start(self) -> None:
-        (cluster,) = self.cluster.store.view().all(CLUSTERS)
-        await put(self.cluster.store, CLUSTERS, replace(cluster, spec=replace(cluster.spec, defaults=Defaults.SAFE)))
         self._names = {role: f"site_{role}" for role in _SOURCES}
         await self._set_availability(MANAGER, Availability.DRAIN)  # the only manager cannot be lost
         await self._create(list(_SOURCES))

@@ -5,14 +5,17 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
+from functools import partial
 
 from msgspec.structs import replace
 
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.policy.update_policy import is_rollback
-from swarmpy.manager.store.tables import SECRETS, SWARM_IMAGES, TASKS
+from swarmpy.manager.store.tables import SECRETS, SERVICES, SWARM_IMAGES, TASKS
+from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
+from swarmpy.model import features
 from swarmpy.model.deploy_run import DeployEventKind, DesiredService
 from swarmpy.model.deploys import StackDeploy
 from swarmpy.model.rollout import RolloutPolicy
@@ -34,6 +37,7 @@ from tests.sim.production.model import ADMIN, DEPLOYER, OPERATOR, SERVICE_NAMES,
 from tests.sim.production.project_files import with_files
 from tests.sim.production.terminal import connect
 from tests.sim.production.worker import TICK_S, is_bad, listening_port
+from tests.support.cluster import finalize_upgrade
 from tests.support.images import ImageBuilder
 from tests.support.swarm_images import documents_of, part_of
 
@@ -43,6 +47,11 @@ DETACH_TIMEOUT_S = 120.0
 def _would_publish_again(service: Service) -> bool:
     """Return whether the previous spec has another port. An operator has no exception for one, and is refused."""
     return not LiveSettings.of(service.previous_spec).published <= LiveSettings.of(service.spec).published
+
+
+def _accept_protections(service_id: str, tx: Transaction) -> None:
+    if (service := tx.get(SERVICES, service_id)) is not None:
+        tx.update(SERVICES, replace(service, has_acknowledged_protections=True))
 
 
 class Operations(Actor):
@@ -84,14 +93,17 @@ class Operations(Actor):
 
     @operation(0.25)
     async def switch_defaults(self) -> None:
-        """Switch the swarm's defaults, firewalls and settings for routes. Only safe defaults keep sharers together."""
+        """Switch the swarm's defaults, firewalls and settings for routes.
+
+        Docker's defaults put off the rules for data and health until `finalize_upgrade`, and sharers need those rules.
+        """
         has_sharers = len(self.model.services) > len(SERVICE_NAMES)
         defaults = Defaults.SAFE if has_sharers or self.rng.random() < 0.75 else Defaults.DOCKER
-        self.model.update_protection(self.cluster, is_safe=defaults is Defaults.SAFE)
+        is_early = defaults is Defaults.DOCKER and get_cluster(self.cluster.store.view()).awaits_protections
+        self.model.update_protection(self.cluster, have_begun=not is_early)
+        if not is_early:
+            await self.finalize_upgrade()
         before, cluster = self._specs(), get_cluster(self.cluster.store.view())
-        if not cluster.spec.has_safe_defaults:
-            placed = (task.id for task in self.cluster.store.view().all(TASKS) if task.node_id and not task.hostname)
-            self.model.placed_without_hostnames.update(placed)
         spec = replace(cluster.spec, defaults=defaults, firewall=defaults is Defaults.SAFE)
         balancers = ProxyProtocolSpec(("198.51.100.1/32" if defaults is Defaults.SAFE else "198.51.100.2/32",))
         spec = replace(
@@ -99,6 +111,18 @@ class Operations(Actor):
         )
         await self._call(ADMIN, "UpdateCluster", version=cluster.version, spec=to_proto(spec))
         assert self._specs() == before, "rule 1: switching the defaults changed a service"
+
+    async def finalize_upgrade(self) -> None:
+        """Raise the feature level, and acknowledge the changes that this causes."""
+        store = self.cluster.store
+        if get_cluster(store.view()).feature_level == features.LEVEL:
+            return
+        self.model.log.append("the upgrade is finalized")
+        placed = (task.id for task in store.view().all(TASKS) if task.node_id and not task.hostname)
+        self.model.placed_without_hostnames.update(placed)
+        await store.update(finalize_upgrade)
+        for service in list(store.view().all(SERVICES)):
+            await store.update(partial(_accept_protections, service.id))
 
     @operation(1)
     async def build_slowly(self) -> None:

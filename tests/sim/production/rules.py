@@ -23,7 +23,6 @@ from swarmpy.model.history import VersionOutcome
 from swarmpy.model.issues import Condition
 from swarmpy.model.rollout_progress import is_update_open, requested_action
 from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.service import Service
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
 from swarmpy.model.verdict import VerdictState
 from tests.sim.production.cluster import MANAGER, SimulatedCluster
@@ -159,25 +158,13 @@ def _check_crashes(cluster: SimulatedCluster) -> None:
             assert has_crashed, f"rule 6: task {task.id} counts as crashed: {task.error or task.desired_reason}"
 
 
-def _looks_like_a_worker(cluster: SimulatedCluster, service: Service) -> bool:
-    """Return whether a service has kept a task without a listener through a change, and no stored task had a listener.
-
-    With Docker's defaults, the managers must accept that: a background worker may have a port that it does not use.
-    """
-    tasks = [task for task in cluster.store.view().find(TASKS, "service_id", service.id) if task.ready_since]
-    kept = [task for task in tasks if task.is_endpoint and task.closed_ports and task.created_at < service.updated_at]
-    has_listened = any(not task.closed_ports and task.spec_version < old.spec_version for task in tasks for old in kept)
-    return bool(kept) and not has_listened and not service.has_safe_defaults
-
-
 def _check_verdicts(cluster: SimulatedCluster) -> None:
     view = cluster.store.view()
     for service in view.all(SERVICES):
         if (verdict := service.current_verdict) is None:
             continue
         name, image = service.name, service.spec.task.container.image
-        is_wrong = verdict.is_proven and is_bad(image) and not _looks_like_a_worker(cluster, service)
-        assert not is_wrong, f"rule 10: {name} is good with {image}"
+        assert not (verdict.is_proven and is_bad(image)), f"rule 10: {name} is good with {image}"
         assert (verdict.state is VerdictState.BAD) == bool(verdict.message), f"rule 10: {name} has {verdict}"
         is_paused = is_update_open(service) and service.update_status.state.is_paused
         if is_paused and requested_action(service) is not RolloutAction.PAUSE:

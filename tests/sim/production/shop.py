@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import functools
 import random
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.tables import CLUSTERS, NODES, TASKS
+from swarmpy.model import features
 from swarmpy.model.node import ManagerStatus
 from swarmpy.model.reboot import RebootStep
 from swarmpy.model.rollout import RolloutPolicy
@@ -92,6 +94,13 @@ class Shop:
 
     async def change(self, table, row_id: str, **changes) -> None:
         await self.cluster.store.update(lambda tx: tx.update(table, replace(tx.get(table, row_id), **changes)))
+
+    @asynccontextmanager
+    async def without_protections(self) -> AsyncIterator[None]:
+        """Go back to before the rules for data and health, to reach a state that they would have prevented."""
+        await self.change(CLUSTERS, "c", feature_level=features.LAST_LEVEL)
+        yield
+        await self.change(CLUSTERS, "c", feature_level=features.LEVEL)
 
     async def make_managers(self, *names: str) -> None:
         """Make these nodes the Raft group. The first is the leader."""

@@ -9,6 +9,9 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from swarmpy.manager.store.tables import CLUSTERS
+from swarmpy.manager.store.view import get_cluster
+from swarmpy.model import features
 from swarmpy.model.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec import Placement, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
@@ -37,6 +40,7 @@ from tests.sim.production.sharing import SharingOperations
 from tests.sim.production.sick_nodes import SickNodes
 from tests.sim.production.stacks import Stacks
 from tests.sim.production.virtual_time import VirtualTimeLoop
+from tests.support.store import put
 
 STEPS = 36
 BOOT_S = 10.0
@@ -190,6 +194,7 @@ async def _run(
         return
     for worker in cluster.workers.values():
         worker.boot_time_s = BOOT_S
+    await put(cluster.store, CLUSTERS, replace(get_cluster(cluster.store.view()), feature_level=features.LAST_LEVEL))
     if domains:
         await domains.start()
     await data.add_target()
@@ -208,7 +213,9 @@ async def _run(
         if programs:
             await programs.check()
 
-    for operation in plan:
+    for number, operation in enumerate(plan):
+        if number == STEPS // 2:
+            await releases.finalize_upgrade()
         model.log.append(f"-- {cluster.clock.now():.1f} {operation.__name__}")
         for actor in filter(None, (cuts, domains, programs)):
             await actor.step()

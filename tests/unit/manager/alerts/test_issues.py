@@ -113,10 +113,8 @@ async def test_a_node_name_is_quoted_in_commands():
 
 async def test_ufw_that_is_not_in_force_is_an_issue_only_if_the_swarm_manages_it():
     disabled = replace(NODE, description=NodeDescription(firewall=FirewallReport(problem="run `ufw enable`")))
-    older = replace(NODE, description=NodeDescription(engine_version="0.4.0"))
     managed, released = (Cluster(id="c", spec=ClusterSpec(firewall=value)) for value in (True, False))
     assert (await only_issue(disabled, managed)).cause == "run `ufw enable`"
-    assert "upgrade it" in (await only_issue(older, managed)).cause
     assert (await find(disabled, released)).issues == []
 
 

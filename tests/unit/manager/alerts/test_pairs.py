@@ -111,10 +111,13 @@ async def test_faults_of_removed_nodes_and_of_the_reporter_itself_are_ignored() 
 
 
 async def test_alert_outlasts_a_leader_change_and_ends_once_all_nodes_report_no_fault() -> None:
-    nodes, timers = [NODE1, NODE2, replace(NODE3, description=NodeDescription())], IssueTimers()
+    nodes, timers = (
+        [NODE1, NODE2, replace(NODE3, description=replace(NODE3.description, engine_version="0.4.0"))],
+        IssueTimers(),
+    )
     for now_s, reports in enumerate(({}, {"n2": HEALTHY}, {"n2": HEALTHY})):
         assert timers.observe(await find(nodes, reports, fill=False), {KEY}, 100.0 * now_s) == ([], set())
-    healed = await find(nodes, {"n1": HEALTHY, "n2": HEALTHY}, fill=False)  # node3 runs an older release
+    healed = await find(nodes, {"n1": HEALTHY, "n2": HEALTHY}, fill=False)  # node3 is outdated
     timers.observe(healed, {KEY}, 300.0)
     assert timers.observe(healed, {KEY}, 310.0) == ([], {KEY})
 
