@@ -14,7 +14,15 @@ from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.restart import MAX_BACKOFF_S, backoff_s
 from swarmpy.model.spec import RestartPolicy, TaskSpec, UpdateConfig
-from swarmpy.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
+from swarmpy.model.states import (
+    Availability,
+    FailureAction,
+    NodeState,
+    RestartCondition,
+    TaskState,
+    UpdateOrder,
+    UpdateState,
+)
 from swarmpy.model.task import Task
 from tests.support.cluster import TaskBehavior, node, service_spec
 from tests.support.planning import PlannerHarness

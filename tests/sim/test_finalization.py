@@ -18,6 +18,7 @@ from swarmpy.model.issues import Condition
 from swarmpy.model.spec import (
     STACK_LABEL,
     ContainerSpec,
+    Healthcheck,
     Mount,
     OmittedSettings,
     Placement,
@@ -29,7 +30,7 @@ from swarmpy.model.spec import (
 from swarmpy.model.states import Availability, Defaults, MountType, UpdateState, VolumeAffinity
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.health.probe import ProbeResult
-from tests.sim.production.checked_worker import CheckedWorker
+from tests.sim.production.checked_worker import READINESS_COMMAND, CheckedWorker
 from tests.sim.production.cluster import NODE_NAMES, simulated_cluster
 from tests.sim.production.health_services import CHECK
 from tests.sim.production.model import ADMIN, Model, image
@@ -44,11 +45,12 @@ DIRECTORY = f"{LOCAL_DISK}files"
 PREFER = Placement(volume_affinity=VolumeAffinity.PREFER)
 
 
-def service(name, source="", *, tag=image(0), replicas=1, read_only=False, check=None, placement=None):
+def service(name, source="", *, tag="", replicas=1, read_only=False, check=None, placement=None):
     """Return a service as the CLI deploys it if its name has a stack, and otherwise as a program creates it."""
     kind = MountType.BIND if source.startswith("/") else MountType.VOLUME
     mounts = (Mount(kind, source, "/data", read_only=read_only),) if source else ()
-    container = ContainerSpec(image=tag, args=(name,), mounts=mounts, healthcheck=check)
+    container = ContainerSpec(image=tag or image(0), args=(name,), mounts=mounts, healthcheck=check)
+    container = container if check else replace(container, readiness=Healthcheck(test=("CMD", *READINESS_COMMAND)))
     spec = ServiceSpec(
         name,
         task=TaskSpec(container=container, placement=placement or Placement()),
@@ -149,7 +151,7 @@ def scenario(test):
             await world.change(CLUSTERS, "c", spec=spec, feature_level=features.LAST_LEVEL)
             await world.start_on(HOME, *AT_HOME)
             await world.start_on(OTHER, READER)
-            assert all(world.nodes_of(spec.name) for spec in (*AT_HOME, READER))
+            assert [spec.name for spec in (*AT_HOME, READER) if not world.nodes_of(spec.name)] == []
             await test(world, **parameters)
 
     @functools.wraps(test)
