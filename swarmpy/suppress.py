@@ -1,8 +1,4 @@
-"""A context manager that ignores the errors with certain codes.
-
-It is not part of `swarmpy.errors`, because a process of release 0.6.0 keeps its old `swarmpy.errors` in memory. After
-an upgrade, that process may import new modules that need `suppress_code`.
-"""
+"""A context manager that ignores the errors with certain codes."""
 
 from __future__ import annotations
 
