@@ -13,8 +13,7 @@ from swarmpy.manager.operations.holds import Activity
 from swarmpy.manager.operations.members import AwaitedMembers, awaited_members
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.backup import BackupWork
 from swarmpy.model.node import Node
 from swarmpy.model.operation import Operation, OperationKind
@@ -102,14 +101,6 @@ class Operations:
 def list_operations(view: StoreView, now: float) -> list[Operation]:
     """Return all running and waiting operations, oldest first."""
     return Operations(view).describe(now)
-
-
-def start_time(view: StoreView, now: float) -> float:
-    """Return the start time to store for an upgrade, a mesh conversion or a `service proceed` override.
-
-    It is 0 while some manager is too old to store that field.
-    """
-    return now if cluster_level(view) >= features.ARBITER else 0.0
 
 
 def describe_blocker(hold: arbiter.Hold) -> str:
