@@ -172,9 +172,13 @@ def find_issues(
     _record_server_errors(findings, view, server_errors or {}, now)
     _record_unsaved_files(findings, view, reports)
     findings.issues += (*network_issues(view, waits), *adoption_issues(view), *subnet_issues(view), *clone_issues(view))
-    findings.issues += (*backup_issues(view, now), *image_issues(view), *token_issues(view, now))
+    findings.issues += (
+        *backup_issues(view, now),
+        *image_issues(view),
+        *token_issues(view, now),
+        *protection_issues(view),
+    )
     findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
-    findings.issues += protection_issues(view)  # COMPAT(0.10.0)
     _record_clocks(findings, view, clock_offsets)
     _record_receivers(findings, view, delivery_errors or {}, now)
     findings.issues += list(operation_issues(view, findings.issues, now))

@@ -62,7 +62,7 @@ def affects_excluded_sources(view: StoreView, commit: Commit) -> bool:
 def unknown_addresses_problem(view: StoreView, sources: Sequence[str]) -> str:
     """Return an error message if a trusted range in `sources` may include an unknown node address; otherwise empty.
 
-    Nodes that run an older release do not report their addresses.
+    Outdated nodes may not report their addresses.
     """
     ranges = [cidr for cidr in sources if ip_network(cidr).num_addresses > 1]
     nodes = view.all(NODES) if ranges else ()

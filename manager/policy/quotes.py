@@ -1,7 +1,7 @@
 """Masks a service's environment values and secrets in its tasks' output, before a quote of that output is stored.
 
 Viewers, events and webhooks get such quotes, but may not read the values. The leader masks them rather than the worker,
-so that reports from workers of older releases are covered.
+so that reports from outdated workers are covered.
 """
 
 from __future__ import annotations

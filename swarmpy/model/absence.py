@@ -80,7 +80,7 @@ UNAFFECTED: Final = FateDecision(TaskFate.UNAFFECTED)
 def node_absence(node: Node) -> NodeAbsence | None:
     """Return the absence record of a node that is down; None for other nodes.
 
-    Swarms below feature level 11 store no such record, so one is derived from the node's last update.
+    A node that went down before release 0.7.0 has no such record, so one is derived from its last update.
     """
     if not node.is_down:
         return None

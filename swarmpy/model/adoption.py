@@ -53,7 +53,7 @@ class NodeSurvey(Model, frozen=True):
         writers: maps each path to the containers that write to it.
         docker_volumes: maps a stack's volume to the corresponding Docker volume, if that volume has files.
         volumes, copies: the queried volumes that swarmpy has on the node. `copies` lists those copied from Docker.
-        has_docker: Docker has responded, so `projects` is complete. Release 0.6.0 does not set it.
+        has_docker: Docker has responded, so `projects` is complete.
         busy: the projects that the node is inspecting, taking over or handing back.
     """
 
@@ -215,7 +215,7 @@ class ComposeProject(Model, frozen=True):
         images: the images, keyed by id and also by the names in the query.
         paths: the contents of the sources of writable bind mounts, and of any bind mounts inside those sources.
         other_writers: maps a path to a container outside the project that mounts the path for writing.
-        members: the project's containers, and all others that are running; None from a node of release 0.6.0.
+        members: the project's containers, and all others that are running; None if they are unknown.
         networks: Docker's node-local networks, by name. LAN (macvlan) networks are omitted, since their containers can
             still reach each other after an adoption.
     """

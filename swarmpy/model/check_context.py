@@ -4,7 +4,7 @@ from swarmpy.model.base import Model
 
 
 class CheckContext(Model, frozen=True):
-    """Sent with each task from feature level 12. Its presence means that managers mask a starting task's check output.
+    """Sent with each task. Its presence means that managers mask a starting task's check output.
 
     Attributes:
         origins: the scheme and host of the service's routes, such as `https://shop.example.com`, for HTTP checks.

@@ -107,7 +107,7 @@ class DeployRun(Model, frozen=True):
         is_backed_up: it has made its backups, if any, and `restore_point` is final.
         restore: set if it is a rollback with data.
         complete_dumps: the ids of the dumps that have all writes from before their database got its new image.
-        allows_regressions: it skips the regression test. This and the following fields need feature level 11.
+        allows_regressions: it skips the regression test.
         regression_test, working: the progress of the final regression test, and the entry points that must work.
         testing_since: the Unix time at which that test began to run.
         failing_since: the Unix time since which the test has failed while no service was starting; otherwise 0.
@@ -168,7 +168,7 @@ class StagedService(Model, frozen=True):
         before_auth: the registry credentials of a service that the deploy has removed.
         digest, replicas: identify the spec that the deploy stored, so that later changes are noticed.
         baseline: the ports and routes that worked in a service that the deploy has removed. Its replacement is
-            checked for regressions against this baseline. The field needs feature level 11.
+            checked for regressions against this baseline.
     """
 
     id: str

@@ -65,7 +65,7 @@ class StackDeploy(Model, frozen=True):
         is_undone: a user has rolled it back, so it makes none of its remaining changes.
         updated_at: the time of its latest change.
         result, message, urls: stored once `ended_at` is set, and until then derived for each read.
-        run: None if the client makes the changes, as older releases do.
+        run: None if the client makes the changes.
     """
 
     id: str

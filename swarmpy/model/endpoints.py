@@ -119,7 +119,7 @@ class SmokeTest(Model, frozen=True):
             spoke HTTP on it.
         previous_status: the last stored status of the previous version, in case none of its tasks responds.
         only_warns: whether the task becomes ready even if this test fails.
-        redirects: set in an update, from feature level 12.
+        redirects: set in an update.
     """
 
     port: int
@@ -343,8 +343,8 @@ class EndpointsUpdate(Model, frozen=True):
 
     A `complete` update replaces all state. Otherwise `services`, `backends`, `networks`, `neighbours`, `host_ports` and
     `nodes` are added or replaced by id (the task id for a task's rows), and the `removed_*` ids are deleted. Removing a
-    service removes its backends. Neighbours remain, even on a removed network. Earlier releases send no `host_ports`,
-    and the earliest no `nodes`. Updates arrive in increasing order of `revision`.
+    service removes its backends. Neighbours remain, even on a removed network. Updates arrive in increasing order of
+    `revision`.
 
     `starting_backends` and `canary_backends` are sent separately from `backends` so that data planes of earlier
     releases, which would treat them as ordinary ones, ignore them. So are `unhealthy_backends`, which are also listed

@@ -122,7 +122,7 @@ def all_runs(tasks: Iterable[Task]) -> Iterator[Task]:
 def count_new_oom_kills(before: Task, after: Task) -> int:
     """Return how many new OOM kills a change of status reports.
 
-    A worker of an older release reports an OOM kill only if it ends the task.
+    A status that has only the reason, and no count, stands for one kill.
     """
     if not after.oom_kills:
         return int(after.status_reason == Reason.OUT_OF_MEMORY)

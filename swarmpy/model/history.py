@@ -38,8 +38,7 @@ class HistoryEntry(Model, frozen=True):
 
     A row is written when the version is replaced; the entry of the current version is derived from the service.
     `message` explains an outcome other than COMPLETED. For `user`, `restored_from` and `source`, see `VersionOrigin`.
-    `pull_auth` is never returned to users. `verdict` is the leader's last decision on whether the version works
-    (feature level 10).
+    `pull_auth` is never returned to users. `verdict` is the leader's last decision on whether the version works.
     """
 
     id: str

@@ -42,7 +42,7 @@ class LocalImage(Model, frozen=True):
 class ImageLayer(Model, frozen=True):
     """An image layer. `diff_id` is the digest of its content, and `digest` is the digest of its stored blob.
 
-    `media_type` is the media type of the blob. Nodes older than release 0.4.0 leave it empty.
+    `media_type` is the media type of the blob.
     """
 
     diff_id: str = ""

@@ -1,7 +1,7 @@
 """Image volumes: the `VOLUME` paths of a service's image, and its anonymous volumes, where they hold data. Pure.
 
-Docker Swarm gives each task new anonymous volumes, so `image: postgres` starts empty after every restart. With the safe
-defaults, each replica of a stack's service gets a named volume there instead:
+Docker Swarm gives each task new anonymous volumes, so `image: postgres` starts empty after every restart. Here,
+each replica of a stack's service gets a named volume there instead:
 
     the node      has the image, and reports its task's `unnamed_data_paths`; the task waits
     the leader    adds them to `Service.image_volumes`, and their mounts to the task's version

@@ -21,7 +21,7 @@ Its value is the path of that file or directory, relative to the stack file.
 
 READ_ONLY_ARCHIVE: Final = 0o444
 WRITABLE_ARCHIVE: Final = 0o644
-"""The file mode that marks an uploaded file or directory as writable. Nodes before 0.6.0 mount it read-only anyway."""
+"""The file mode that marks an uploaded file or directory as writable."""
 
 
 class DataSpec(Model, frozen=True):

@@ -4,9 +4,9 @@ A spec holds an ordinary secret reference whose target names the variable:
 
     FileReference("shop_database", target="env:DATABASE_URL/")
 
-The variable is in the target, and not in a field of its own, because Docker's clients and earlier releases drop the
+The variable is in the target, and not in a field of its own, because Docker's clients drop the
 fields that they do not know when they update a service. The final slash makes the target invalid as a file, so no
-stored spec has one by accident, and an earlier manager refuses it instead of mounting a file.
+stored spec has one by accident.
 """
 
 from __future__ import annotations

@@ -70,25 +70,24 @@ class TaskStatus(Model, frozen=True):
     processes that the kernel has killed for lack of memory.
 
     `image_volumes` are the paths at which the task needs a named volume; they are stored with its service.
-    `hidden_files` says which of its image's files a volume hides (feature level 10).
+    `hidden_files` says which of its image's files a volume hides.
     `has_listened` means that a container has had a TCP listener on a non-loopback address. A container with target
     ports does not always report it. `is_initializing` means that a database is filling a new volume, and does not
-    listen yet. `half_initialized` names the task's volumes on which a first start has failed. These three need feature
-    level 10.
+    listen yet. `half_initialized` names the task's volumes on which a first start has failed.
 
     `http_status` is the task's last status in its smoke test, and `previous_http_status` the previous version's status
-    for the same request (feature level 10). See `swarmpy.model.smoke_test`.
+    for the same request. See `swarmpy.model.smoke_test`.
 
-    `local_restarts` is None unless the node has restarted the task in place (feature level 11).
+    `local_restarts` is None unless the node has restarted the task in place.
 
     `listening_ports` are the TCP ports on which a container was first seen to listen on a non-loopback address. Until
-    `has_listened` is set, the field holds the container's loopback ports instead (feature level 11).
+    `has_listened` is set, the field holds the container's loopback ports instead.
 
     `health_action` is the node's decision about an unhealthy task. With `is_last_resort`, the task gets traffic only
     while no replica is healthy: either it is unhealthy, or it is ready but its node cannot run its check. If it is
     still STARTING, that traffic comes only from other tasks.
     `missed_deadlines` counts the replica's consecutive starts that were stopped because they had not passed their
-    check in time; a new task inherits it. These three need feature level 12. See `swarmpy.model.health_policy`.
+    check in time; a new task inherits it. See `swarmpy.model.health_policy`.
     """
 
     state: TaskState
@@ -163,22 +162,21 @@ class Task(Model, frozen=True):
     `pending_reason` and, if the slot has data on another node, `volume_warning`. From ACCEPTED on, the worker writes
     the status through the dispatcher.
 
-    The scheduler also writes `hostname`, the name that a replica with data keeps (feature level 10). The container has
+    The scheduler also writes `hostname`, the name that a replica with data keeps. The container has
     it unless its spec sets another. The task of a before-update hook only passes the name on.
 
-    The API writes `accepts_data` when a user accepts half initialized volumes (feature level 10). When it removes a
-    service that allows at most one copy, it sets `at_most_one` on the tasks that may still run (feature level 11).
+    The API writes `accepts_data` when a user accepts half initialized volumes. When it removes a
+    service that allows at most one copy, it sets `at_most_one` on the tasks that may still run.
 
-    `status_reason` and `pending_causes` hold the `Reason` values behind the status and `pending_reason`. They are empty
-    below feature level 7.
+    `status_reason` and `pending_causes` hold the `Reason` values behind the status and `pending_reason`.
 
-    `total_restarts`, `crash_times` and `oom_times` are the history of the replica in this version (feature level 8).
+    `total_restarts`, `crash_times` and `oom_times` are the history of the replica in this version.
     The orchestrator copies them from the task's predecessor, and the dispatcher appends the leader's time of each
     failure. See `swarmpy.model.failures`. When the node reports `local_restarts`, the dispatcher adds them to this
-    history and to the restart fields, so that the row looks like that of a replacement (feature level 11).
+    history and to the restart fields, so that the row looks like that of a replacement.
 
     The orchestrator sets `follows_unhealthy` if a health check has given the replica a new task, and none has been
-    ready since (feature level 12).
+    ready since.
     """
 
     id: str

@@ -55,15 +55,14 @@ class VolumeClaim(Model, frozen=True):
         is_pinned: the slot's next task waits for this node, whatever its volume affinity.
         is_superseded: this copy no longer counts, because a transfer has put the slot's data on another node, or
             because another slot that shares the volume has left it behind.
-        copy: the identity of the data, as its node last reported it; None until it has, and below feature level 9.
+        copy: the identity of the data, as its node last reported it; None until it has.
         is_missing: the node no longer has that copy, although no user has removed it; or a restored swarm has found
             a later one.
         other_copy: only while the copy is missing.
         is_unchecked: the swarm was restored from a snapshot, and some nodes have yet to report whether they have a
             later copy.
         hostname: the name that the replica keeps; empty if its task had the default one.
-        image: the image of the slot's latest task, for a deploy after the service was removed; empty below feature
-            level 10.
+        image: the image of the slot's latest task, for a deploy after the service was removed; empty if unknown.
         is_local: whether `source` is a directory on the node's own disk, rather than a file, a device or a path on a
             file server; None until the node has reported it. Only such a directory holds its replica by default.
         is_outdated: `other_copy` was newer when an admin accepted older state. The copy stays missing until a user

@@ -27,8 +27,6 @@ from swarmpy.model.spec import LogDriver
 
 REMOTE_DRIVERS: Final = ("syslog", "gelf", "fluentd", "loki")
 """Drivers that send logs to a remote receiver."""
-BASIC_OPTIONS: Final = frozenset({"max-size", "max-file"})
-"""The options that every release knows."""
 FACILITIES: Final = (
     *("kern", "user", "mail", "daemon", "auth", "syslog", "lpr", "news", "uucp", "cron", "authpriv", "ftp"),
     *("", "", "", "", "local0", "local1", "local2", "local3", "local4", "local5", "local6", "local7"),
@@ -103,7 +101,7 @@ def one_of(*choices: str) -> Callable[[str], str]:
 
 _IGNORED_OPTIONS: Final[Mapping[str, tuple[Callable[[str], bool], str]]] = {
     "compress": (lambda text: True, "log files are not compressed"),
-    # These values are the defaults. They are dropped because nodes of earlier releases reject them.
+    # These values are the defaults. They are dropped, so that spelling them out does not change a spec.
     "mode": (lambda text: text == "blocking", ""),
     "fluentd-async": (lambda text: text.lower() in ("false", "f", "0"), ""),
     "fluentd-async-connect": (lambda text: text.lower() in ("false", "f", "0"), ""),
@@ -258,8 +256,3 @@ def _find_gelf_problems(options: Mapping[str, str]) -> Iterator[tuple[str, str]]
                     option,
                     f"has no effect with a {protocol} address: remove it, or use a {required_protocol} address",
                 )
-
-
-def needs_newer_release(driver: LogDriver) -> bool:
-    """Return whether nodes of an earlier release would reject the driver or one of its options."""
-    return driver.name in REMOTE_DRIVERS or bool(driver.options.keys() - BASIC_OPTIONS)

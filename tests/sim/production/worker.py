@@ -522,6 +522,8 @@ class Worker:
         """Bring a task as close to its desired state as is possible now."""
         if process.status.state < TaskState.READY and not TaskState(task.state).is_stopped:
             self._prepare(process, reports_image_volumes=task.reports_image_volumes)
+        elif process.is_running and task.reports_image_volumes:
+            self._name_image_volumes(process)
         process.desired, process.reason = TaskState(task.desired_state), task.desired_reason
         if process.desired > TaskState.RUNNING:
             self._stop(process)
@@ -548,6 +550,16 @@ class Worker:
             return
         ports = tuple(HostPort(target=port.target, port=next(self._ports)) for port in version.ports)
         self._set_status(process, state=TaskState.READY, host_ports=ports, image_volumes=())
+
+    def _name_image_volumes(self, process: Process) -> None:
+        """Report the paths that a task has started without, and give it their volumes once its version mounts them."""
+        if not unnamed_data_paths(process.version.task, declared_volumes(process.image)):
+            return
+        before, process.version = set(process.volumes), self._versions[process.version.id]
+        for name in sorted(set(process.volumes) - before):
+            self.ensure_volume(name, used_at=self._clock.now(), used_by=slot_key(process.version.name, process.slot))
+        paths = unnamed_data_paths(process.version.task, declared_volumes(process.image))
+        self._set_status(process, image_volumes=tuple(paths))
 
     def _start(self, process: Process, required: Mapping[str, pb.VolumeCopy]) -> None:
         if not self.has_runtime:

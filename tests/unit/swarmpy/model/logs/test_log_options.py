@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.model.logs.log_attributes import select_attributes
-from swarmpy.model.logs.log_options import drop_ignored_options, find_problems, needs_newer_release
+from swarmpy.model.logs.log_options import drop_ignored_options, find_problems
 from swarmpy.model.logs.receivers import (
     LogReceiver,
     LokiAddress,
@@ -38,7 +38,6 @@ LOKI = {"loki-url": "https://me:secret@loki/loki/api/v1/push"}
 )
 def test_dockers_options_are_accepted(name: str, options: dict[str, str]) -> None:
     assert list(find_problems(LogDriver(name, options))) == []
-    assert needs_newer_release(LogDriver(name, options))
 
 
 @pytest.mark.parametrize(
