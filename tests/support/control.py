@@ -33,6 +33,7 @@ from swarmpy.manager.api.deploy_writes import DeployWriter
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.deploys.loop import INTERVAL_S, DeployController
 from swarmpy.manager.deploys.ordering import track_deploys
+from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
 from swarmpy.manager.orchestrator.judge import failed_update, judge_slots, judge_version
 from swarmpy.manager.orchestrator.proof import REPORT_WAIT_S
 from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
@@ -113,10 +114,29 @@ def complete(cluster: FakeCluster, service: Service) -> None:
 
 
 def pause(cluster: FakeCluster, service: Service, message: str = "paused") -> None:
-    """Pause the service's update because it has failed."""
-    status = UpdateStatus(UpdateState.PAUSED, service.updated_at, message=message)
-    verdict = failed_update(service, status, Reason.EXITED_EARLY, service.updated_at)
-    cluster.put(replace(service, update_status=status, verdict=verdict))
+    """Fail the service's update, and pause it."""
+    _fail_update(cluster, service, UpdateStatus(UpdateState.PAUSED, service.updated_at, message=message))
+
+
+def roll_back(cluster: FakeCluster, service: Service, message: str = "the task failed") -> None:
+    """Fail the service's update, and start its automatic rollback. `settle` is then called for the restored version."""
+    _fail_update(cluster, service, UpdateStatus(UpdateState.ROLLBACK_STARTED, service.updated_at, message=message))
+
+
+def _fail_update(cluster: FakeCluster, service: Service, status: UpdateStatus) -> None:
+    now = cluster.clock.now()
+    plan = ServiceChangePlan(service, (), status, verdict=failed_update(service, status, Reason.EXITED_EARLY, now))
+    cluster.run(cluster.store.update(partial(apply, decision=plan, now=now, new_id=partial(cluster.new_id, "task"))))
+
+
+def by_name(**outcomes: Settle) -> Settle:
+    """Return a `settle` function that scripts some services' updates. All other changes, and all rollbacks, succeed."""
+
+    def settle(cluster: FakeCluster, service: Service) -> None:
+        is_rollback = service.update_status.state is UpdateState.ROLLBACK_STARTED
+        (run_all if is_rollback else outcomes.get(service.name, run_all))(cluster, service)
+
+    return settle
 
 
 def judge(cluster: FakeCluster, service: Service) -> None:
@@ -169,6 +189,8 @@ class FakeCluster:
 
     def __init__(self, *, settle: Settle = run_all) -> None:
         self.settle = settle
+        self.on_watch: dict[str, Settle] = {}  # by service id; called once, when a client starts to watch that service
+        self.on_deploy_wait: list[Callable[[], None]] = []  # called once, when a client waits for a deploy to change
         self.compacted = 0
         self.refused_watches = 0
         self.page_size = 1000

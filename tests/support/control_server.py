@@ -195,6 +195,9 @@ class _Deploys(_Relay):
             deploy = self._cluster.store.view().get(STACK_DEPLOYS, request.id)
             return deploy is None or deploy.version != request.version
 
+        with self._cluster.at_once():
+            while self._cluster.on_deploy_wait and not has_changed():
+                self._cluster.on_deploy_wait.pop(0)()
         with self._cluster.changed:
             self._cluster.changed.wait_for(has_changed, timeout=0.2)
             return self._relay("WaitDeploy", deploys_pb2.WaitDeployRequest(id=request.id), context)
@@ -299,6 +302,9 @@ class _Control(KeyCalls, _Relay):
         cluster.refused_watches -= 1
         if cluster.refused_watches >= 0 or 0 < request.since < cluster.compacted:
             raise SwarmError(Code.COMPACTED, f"the changes after revision {request.since} were compacted")
+        with cluster.at_once():
+            if (settle := cluster.on_watch.pop(request.service_id, None)) is not None:
+                settle(cluster, cluster.services[request.service_id])
         return self._follow(self._servicer.Watch(request, context), context)
 
     def _follow(self, responses: AsyncIterator[Any], context: Any) -> Iterator[Any]:

@@ -16,7 +16,19 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.node import AbsenceCause, NodeAbsence, UnservedPort
 from swarmpy.model.service import Service
 from swarmpy.model.states import Defaults, NodeState, TaskState
-from tests.support.control import NOW, FakeCluster, fake_id, judge, pause, run_all
+from tests.support.control import (
+    NOW,
+    FakeCluster,
+    by_hand,
+    by_name,
+    complete,
+    fake_id,
+    judge,
+    pause,
+    roll_back,
+    run_all,
+    run_tasks,
+)
 from tests.support.golden import CommandResult, run_golden
 from tests.unit.swarmpy.cli.conftest import Shell
 
@@ -24,7 +36,7 @@ SESSIONS: Final = Path(__file__).parents[3] / "testdata" / "cli"
 
 
 class Director:
-    """What `%` lines may say."""
+    """Executes the `%` directives of a scenario."""
 
     def __init__(self, cluster: FakeCluster, shell: Shell) -> None:
         self._cluster = cluster
@@ -191,6 +203,37 @@ class Director:
     def do_pausing(self, message: str) -> None:
         """pausing MESSAGE: the next update pauses."""
         self._cluster.settle = partial(pause, message=message)
+
+    def do_monitored(self, _: str) -> None:
+        """monitored: tasks of later services run at once, but the verdict comes only while the command waits."""
+
+        def monitor(cluster: FakeCluster, service: Service) -> None:
+            run_tasks(cluster, service)
+            cluster.on_watch[service.id] = complete
+
+        self._cluster.settle = monitor
+
+    def do_failing(self, text: str) -> None:
+        """failing SERVICE LINE: its new tasks print the line and exit, and its updates are rolled back."""
+        name, _, line = text.partition(" ")
+
+        def fail(cluster: FakeCluster, service: Service) -> None:
+            task = cluster.run_task(service, 1)
+            cluster.output.append(pb.LogLine(task_id=task.id, data=line.encode()))
+            cluster.stop_task(task, "", state=TaskState.FAILED, error="exited with code 1")
+            roll_back(cluster, service, "task 1 exited with code 1")
+
+        self._cluster.settle = by_name(**{name: fail})
+
+    def do_stuck(self, name: str) -> None:
+        """stuck SERVICE: its changes make no progress until `unstuck`."""
+        self._cluster.settle = by_name(**{name: by_hand})
+
+    def do_unstuck(self, name: str) -> None:
+        """unstuck SERVICE: its tasks run, and its version is good."""
+        self._cluster.settle = run_all
+        with self._cluster.at_once():
+            run_all(self._cluster, self._cluster.find(self._cluster.services, name, "service"))
 
     def do_crash(self, text: str) -> None:
         """crash SERVICE ERROR: its first task fails, and another takes its place."""

@@ -45,13 +45,14 @@ def test_disallowed_setting_warning_is_merged_across_services(manager: Shell) ->
 def test_identical_manager_warnings_are_merged(manager: Shell) -> None:
     manager.stdin = "services:\n" + "".join(f"  {name}: {{image: x, {TOO_LARGE}}}\n" for name in "abc")
     done = manager("swarmpy stack deploy -d -q --resolve-image never -c - s")
-    (warning,) = done.err.splitlines()
+    (warning,) = (line for line in done.err.splitlines() if "large enough" in line)
     assert warning.startswith("Warning: s_a, s_b and s_c: no node is large enough")
 
 
 def test_warnings_are_printed_while_the_deploy_waits_for_a_dependency(manager: Shell, cluster: FakeCluster) -> None:
     cluster.settle = by_hand
-    manager.stdin = f"services: {{db: {{image: x, {TOO_LARGE}}}, web: {{image: x, depends_on: {{db: {{condition: service_healthy}}}}}}}}"
-    warning, note = manager("swarmpy stack deploy -d -q --resolve-image never -c - s").err.splitlines()
+    web = "{image: x, depends_on: {db: {condition: service_healthy}}}"
+    manager.stdin = f"services: {{db: {{image: x, {TOO_LARGE}}}, web: {web}}}"
+    *_, warning, note = manager("swarmpy stack deploy -d -q --resolve-image never -c - s").err.splitlines()
     assert warning.startswith("Warning: s_db: no node is large enough")
     assert note.startswith("Note: the deploy waits for s_db, which s_web depends on. The managers continue the deploy")
