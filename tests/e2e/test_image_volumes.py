@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import itertools
 import os
 import shlex
+from functools import partial
 
 import pytest
 import pytest_asyncio
@@ -14,7 +14,7 @@ from scripts.cluster import ROOT, Cluster, until
 from scripts.cluster.release import RELEASES, export_sources
 from swarmpy.model.states import FailureAction
 from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE
-from tests.e2e.test_upgrade import stop_without_tasks
+from tests.e2e.test_upgrade import old_cli, start_on
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.images import Entry, busybox_image, directory, write_layout_tar
 from tests.support.managers import wait_for_tasks
@@ -256,17 +256,15 @@ async def test_volumes_of_release_0_5_keep_their_data(registry, tmp_path):
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=tmp_path, environ=environ) as cluster:
         node = cluster.manager
         projects = {n: Project(cluster, registry, tmp_path / "compose.yaml", f"s{n}") for n in (1, 2)}
-        await node.cli("swarm", "update", "--defaults", "safe")
+        await old_cli(node, "swarm", "update", "--defaults", "safe")
         for replicas, project in projects.items():
+            project.cli = partial(old_cli, node)
             await project.deploy(1, ["/data", "/app"][:replicas], replicas=replicas)
             await project.sh("echo old >/data/rows", slot=replicas)
+            project.cli = node.cli
         tasks = await wait_for_tasks(cluster, "s1_app", 1)
         (named,) = (await projects[1].service()).spec.task.container.mounts
-        await asyncio.to_thread(stop_without_tasks, node)
-        await node.close()
-        node.sources = ROOT
-        node.start()
-        await node.ready()
+        await start_on(node, ROOT)
 
         async def are_named():
             return (await node.cli("volume", "ls", "-q")).out.count("s2_app-") == 4

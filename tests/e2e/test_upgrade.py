@@ -14,6 +14,7 @@ import aiohttp
 import pytest
 
 from scripts.cluster import ROOT, Cluster, Node, until
+from scripts.cluster.command_line import Output
 from scripts.cluster.node import COMMAND_TIMEOUT_S, STOP_TIMEOUT_S
 from scripts.cluster.release import RELEASES, export_sources, python_for
 from swarmpy import __version__
@@ -191,7 +192,8 @@ async def test_old_node_does_not_join_until_it_is_upgraded(release: Path) -> Non
         await old_cli(node, "swarm", "join", "--token", (await cluster.join_tokens()).worker, cluster.join_address)
 
         async def is_refused() -> bool:
-            return "release 0.7.0 is too old to join this swarm: install" in await old_cli(node, "info")
+            info = await old_cli(node, "info")
+            return "release 0.7.0 is too old to join this swarm: install" in info.out + info.err
 
         await until(is_refused, what="the node shows why it has no session")
         assert not await _is_ready(cluster, node)
@@ -273,14 +275,14 @@ async def test_an_upgraded_swarm_gets_the_proxy_protocol_without_a_restart_of_ha
         await until(lambda: config.read_text() != old_rules, what="a restart brings the new rules")
 
 
-async def old_cli(node: Node, *args: str) -> str:
-    """Run a command with the CLI of the release that the node runs, and return what it printed."""
+async def old_cli(node: Node, *args: str, check: bool = True) -> Output:
+    """Run a command like `Node.cli`, but with the CLI of the release that the node runs."""
     module = "start" if (node.sources / "swarmpy/cli/start.py").exists() else "main"
     program = f"from swarmpy.cli.{module} import main; main()"
     command = (str(python_for(node.sources)), "-I", "-c", program, "--state-dir", str(node.state_dir), *args)
-    done = await run_process(*command, timeout_s=COMMAND_TIMEOUT_S)
-    assert done.returncode == 0, done.stderr
-    return (done.stdout + done.stderr).decode()
+    done = await run_process(*command, timeout_s=COMMAND_TIMEOUT_S, env=node.environ)
+    assert done.returncode == 0 or not check, done.stderr
+    return Output(done.returncode, done.stdout.decode(), done.stderr.decode())
 
 
 def _manager_files(node: Node) -> dict[Path, bytes]:
