@@ -120,21 +120,21 @@ async def _find(
 
 async def _remove(session: Session, client: Client, volume: StackVolume) -> bool:
     """Delete a volume, waiting for its containers to be removed. Return whether it is gone."""
-    import asyncio
-    import time
-
     from swarmpy.cli.volume.remove import RELEASE_TIMEOUT_S, RETRY_DELAY_S
+    from swarmpy.clock import SystemClock
+    from swarmpy.retry import retry
 
     session.echo(f"Removing volume {volume}")
-    deadline_s = time.monotonic() + RELEASE_TIMEOUT_S
-    while True:
-        try:
-            await client.on_node(volume.node.id).volumes.remove_of_stack(volume.stack, volume.name)
-        except SwarmError as error:
-            if error.code is Code.FAILED_PRECONDITION and time.monotonic() < deadline_s:
-                await asyncio.sleep(RETRY_DELAY_S)
-                continue
-            if error.code is not Code.NOT_FOUND:  # a plugin's volume is gone once any node has removed it
-                session.warn(f"Error: {error.message}")
-                return False
-        return True
+    try:
+        await retry(
+            lambda: client.on_node(volume.node.id).volumes.remove_of_stack(volume.stack, volume.name),
+            session.clock or SystemClock(),
+            when=lambda error: error.code is Code.FAILED_PRECONDITION,
+            delay_s=RETRY_DELAY_S,
+            timeout_s=RELEASE_TIMEOUT_S,
+        )
+    except SwarmError as error:
+        if error.code is not Code.NOT_FOUND:  # a plugin's volume is gone once any node has removed it
+            session.warn(f"Error: {error.message}")
+            return False
+    return True
