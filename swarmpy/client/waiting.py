@@ -4,21 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from functools import partial
-from typing import TYPE_CHECKING
 
 from swarmpy.client.results import Changes, ObjectKind
 from swarmpy.client.selection import TaskFilter
-from swarmpy.client.service_wait import ServiceWait, Watches, changes_or_raise, read_into_queue
+from swarmpy.client.service_wait import Watches, changes_or_raise, read_into_queue
 from swarmpy.errors import Code
 from swarmpy.model.task import Task
 from swarmpy.suppress import suppress_code
-
-if TYPE_CHECKING:
-    from swarmpy.model.cluster import Cluster
-
-
-def service_wait_type(cluster: Cluster) -> type[ServiceWait]:
-    return ServiceWait
 
 
 async def tasks_gone(

@@ -14,7 +14,7 @@ from swarmpy.deploy.data import ConfigOrSecretVersion, Payloads, apply_data, lis
 from swarmpy.deploy.images import has_placeholder
 from swarmpy.deploy.networks import with_network_ids
 from swarmpy.deploy.preparation import resolve_images
-from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError
+from swarmpy.errors import InvalidSpecError, Problem
 from swarmpy.model.access import NO_QUOTA, Role, is_granted
 from swarmpy.model.quota import quota_on
 from swarmpy.model.spec import STACK_LABEL
@@ -165,10 +165,6 @@ async def _check(
         return await client.services.check(spec, replaced=replaced, empty_directories=empty_directories)
     except InvalidSpecError as error:
         return SpecCheck(conflicts=error.problems)
-    except SwarmError as error:
-        if error.code is not Code.NOT_SUPPORTED:
-            raise
-        return SpecCheck()  # the managers run release 0.2.0, which cannot check specs
 
 
 def _missing_external(

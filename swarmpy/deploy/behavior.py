@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from swarmpy.deploy.compose_defaults import new_service
 from swarmpy.deploy.databases import new_engine_volumes
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.model import features
 from swarmpy.model.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.payloads import writable_archives
@@ -38,14 +38,14 @@ def report_behaviors(listener: DeployListener, stack: str, behaviors: Sequence[S
 class StackBehavior:
     """Describes how each service of a plan or a deploy handles its data, a node failure and an update.
 
-    It reports nothing if the swarm uses Docker's defaults instead of swarmpy's safe defaults.
+    COMPAT(0.10.0): it reports nothing until the swarm applies the rules that the table describes.
     """
 
     def __init__(
         self, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
     ) -> None:
         self._client, self._cluster, self._resolver, self._stack = client, cluster, resolver, request.name
-        self._is_safe = cluster.spec.has_safe_defaults and cluster.feature_level >= features.IMAGE_VOLUMES
+        self._is_protected = request.is_protected
         self._policies = {
             service.spec.name: service.pull_policy for service in request.whole or request.desired.services
         }
@@ -57,7 +57,7 @@ class StackBehavior:
 
     async def predict(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:
         """Return the behavior that each service of the files will have after these steps."""
-        if not self._is_safe:
+        if not self._is_protected:
             return []
         self._nodes = await self._client.nodes.list()
         after = {service.name: service for service in existing}
@@ -79,7 +79,7 @@ class StackBehavior:
 
     async def corrections(self) -> list[ServiceBehavior]:
         """Return the corrected behavior of the services whose images have `VOLUME` paths that were not predicted."""
-        if not self._is_safe:
+        if not self._is_protected:
             return []
         expected = {service.name: set(service.image_volumes) for service in self._expected}
         stored = await list_stack_services(self._client, self._stack)
@@ -93,7 +93,7 @@ class StackBehavior:
 
     async def _with_spec(self, deployed: Service | None, spec: ServiceSpec) -> Service:
         image, paths = spec.task.container.image, set(inherited_paths(spec, deployed.image_volumes if deployed else ()))
-        paths.update(new_engine_volumes(self._cluster, deployed, spec))
+        paths.update(new_engine_volumes(deployed, spec))
         is_reported = deployed is not None and all(
             version.task.container.image == image and can_keep_volumes(version) for version in (deployed.spec, spec)
         )
@@ -101,8 +101,8 @@ class StackBehavior:
         self._declared[spec.name] = declared
         if can_keep_volumes(spec):
             paths.update(unnamed_data_paths(spec.task, declared or ()))
-        service = deployed or Service(id="", spec=spec)
-        return msgspec.structs.replace(service, spec=spec, image_volumes=tuple(sorted(paths)), has_safe_defaults=True)
+        service = deployed or new_service(self._cluster, spec)
+        return msgspec.structs.replace(service, spec=spec, image_volumes=tuple(sorted(paths)))
 
     def _describe(self, services: Sequence[Service]) -> dict[str, ServiceBehavior]:
         return {

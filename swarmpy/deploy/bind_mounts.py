@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 from swarmpy.client import TaskFilter
 from swarmpy.deploy.archives import with_stored_payloads
 from swarmpy.errors import SwarmError
-from swarmpy.model import features
 from swarmpy.shipping.bind_mounts import (
     BindMount,
     Deployed,
@@ -30,7 +29,6 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.service import Service
     from swarmpy.shipping.project_volumes import ProjectVolumePlan
     from swarmpy.stack.order import StackService
@@ -39,7 +37,6 @@ if TYPE_CHECKING:
 async def resolve_bind_mounts(
     listener: MessageListener,
     client: Client,
-    cluster: Cluster,
     request: DeployRequest,
     existing: Sequence[Service],
     found: StackDiagnostics,
@@ -47,7 +44,7 @@ async def resolve_bind_mounts(
 ) -> DeployRequest:
     """Return the request with volumes and uploads in place of the project's paths. Nothing is sent yet."""
     request = _map_services(request, volumes.with_volumes)
-    request = await _resolve_uploads(listener, client, cluster, request, existing, found, volumes.refusals)
+    request = await _resolve_uploads(listener, client, request, existing, found, volumes.refusals)
     return _map_services(request, volumes.with_nested_volumes)
 
 
@@ -59,7 +56,6 @@ def _map_services(request: DeployRequest, change: Callable[[StackService], Stack
 async def _resolve_uploads(
     listener: MessageListener,
     client: Client,
-    cluster: Cluster,
     request: DeployRequest,
     existing: Sequence[Service],
     found: StackDiagnostics,
@@ -69,7 +65,7 @@ async def _resolve_uploads(
     if not binds:
         return request
     project = Project(request.images.directory, request.working_directory, Path.home(), request.environ)
-    planner = _MountPlanner(client, cluster, request, project, await _fetch_deployed(client, binds, existing))
+    planner = _MountPlanner(client, request, project, await _fetch_deployed(client, binds, existing))
     uploaded = []
     notes = StackDiagnostics()  # kept apart so that --strict ignores them: these mounts may work
     for bind, decision in await planner.decide(binds):
@@ -82,7 +78,7 @@ async def _resolve_uploads(
     specs = {service.name: service.effective_spec for service in existing}
     builder = UploadBuilder(request.name, project, request.desired.services, found, specs, refusals)
     built = await asyncio.to_thread(builder.build, uploaded)
-    may_write = cluster.spec.has_safe_defaults and cluster.feature_level >= features.WRITABLE_FILES
+    may_write = request.is_protected  # COMPAT(0.10.0): with Docker's defaults, 0.8.0 sends all files read-only
     for bind, upload in built:
         for warning in upload_warnings(bind, upload.files, is_new=not planner.is_uploaded(bind), may_write=may_write):
             found.warn(bind.node, bind.path, warning)
@@ -128,13 +124,12 @@ class _MountPlanner:
     def __init__(
         self,
         client: Client,
-        cluster: Cluster,
         request: DeployRequest,
         project: Project,
         deployed: Mapping[str, Deployed],
     ) -> None:
         self._client, self._request, self._project = client, request, project
-        self._cluster, self._deployed = cluster, deployed
+        self._deployed = deployed
 
     def is_uploaded(self, bind: BindMount) -> bool:
         name = archive_name(self._request.name, bind, self._project.display(bind.source))
@@ -145,15 +140,14 @@ class _MountPlanner:
         decisions = [(bind, decision) for bind, decision in settled if decision is not None]
         if not (undecided := [bind for bind, decision in settled if decision is None]):
             return decisions
-        client, cluster = self._client, self._cluster
-        if cluster.feature_level < features.PROJECT_FILES:
-            return decisions + [(bind, self._on_older_swarm(bind)) for bind in undecided]
+        client = self._client
         nodes = await client.nodes.list()
         locations = await client.host_paths.locate(self._request.name, {bind.source for bind in undecided})
         for bind in undecided:
             if self._is_in_project(bind):
                 decision = decide_project_path(bind, self._deployed[bind.service.spec.name], nodes, locations)
-                if decision.may_upload and cluster.spec.has_safe_defaults and await self._can_send(bind):
+                # COMPAT(0.10.0): with Docker's defaults, 0.8.0 keeps such a bind mount.
+                if decision.may_upload and self._request.is_protected and await self._can_send(bind):
                     decision = MountDecision(upload=True)
             else:
                 may_appear = self._request.detach or any(_may_create(other, bind) for other in binds)
@@ -187,14 +181,6 @@ class _MountPlanner:
 
     def _is_in_project(self, bind: BindMount) -> bool:
         return bool(bind.relative_source) or self._project.contains(PurePosixPath(bind.source))
-
-    def _on_older_swarm(self, bind: BindMount) -> MountDecision:
-        is_on_node = self._client.has_node and self._client.remote is None
-        if is_on_node or not self._is_in_project(bind):
-            return MountDecision()
-        return MountDecision(
-            warning=f"is not sent, so the nodes need {bind.source}: sending files needs `swarmpy swarm upgrade`"
-        )
 
 
 def _may_create(writer: BindMount, bind: BindMount) -> bool:

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from swarmpy.deploy.adoption.adopted_specs import apply_adoption, fetch_adoption
+from swarmpy.deploy.adoption.adopted_specs import apply_adoption
 from swarmpy.deploy.adoption.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
 from swarmpy.deploy.directories import locate_directories
@@ -16,11 +16,11 @@ from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
 from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.model.verdict import check_regressions_can_be_allowed
 from swarmpy.stack.compose_defaults import reject_essential_keys
 from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.stack.docker_addresses import stale_address_warnings
 from swarmpy.stack.protection import keep_protection
+from swarmpy.stack.pull_policy import PullPolicy
 from swarmpy.stack.refusals import deploy_error
 from swarmpy.stack.removals import find_removals, refuse_removals
 from swarmpy.stack.warning_format import format_warnings
@@ -46,27 +46,28 @@ async def check_stack(
     Raises:
         SwarmError: the stack cannot be deployed.
     """
-    if request.allow_regressions:
-        check_regressions_can_be_allowed(cluster.feature_level)
+    request = replace(request, is_protected=not cluster.awaits_protections)
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
-    adoption = None if request.take_over else await fetch_adoption(client, cluster, name)
+    adoption = None if request.take_over else await client.adoptions.get(name)
     if adoption is not None:
         request = await apply_adoption(listener, request, adoption, existing, resolver)
-    volumes = await plan_project_volumes(client, cluster, request, existing)
-    request = await resolve_bind_mounts(listener, client, cluster, request, existing, found, volumes)
-    request = await locate_directories(listener, client, cluster, request, existing)
+    volumes = await plan_project_volumes(client, request, existing)
+    request = await resolve_bind_mounts(listener, client, request, existing, found, volumes)
+    request = await locate_directories(listener, client, request, existing)
+    if not request.is_protected:
+        request = _without_protections(request)
     if not request.take_over:
-        await check_first_use(client, cluster, request, existing, adoption)
-    if cluster.spec.has_safe_defaults:
-        reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
-    review = await review_request(listener, client, cluster, request, existing, resolver)
+        await check_first_use(client, request, existing, adoption)
+    reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
+    review = await review_request(listener, client, request, existing, resolver)
     review.errors += _check_misplaced_keys(request, existing)
-    _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
+    # The managers refuse such a switch too, but cannot name the declaration that has caused it.
     await check_volumes(client, name, request.desired, existing)
+    _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
     group_labels = await check_shared_volumes(
-        listener, client, cluster, after.services, existing, found, request.directories
+        listener, client, after.services, existing, found, request.directories, is_protected=request.is_protected
     )
     notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
     # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
@@ -80,6 +81,19 @@ async def check_stack(
     for warning in (*volumes.warnings, *format_warnings(found.warnings)):
         listener.warn(f"Warning: {warning}")
     return replace(request, desired=with_labels(request.desired, group_labels))
+
+
+def _without_protections(request: DeployRequest) -> DeployRequest:
+    """Return the request without local directories, and with a default pull policy that follows every tag.
+
+    COMPAT(0.10.0): until the rules for data begin, a deploy writes the specs that 0.8.0 would.
+    """
+    services = [
+        replace(service, pull_policy=PullPolicy.ALWAYS) if service.pull_policy is PullPolicy.DEFAULT else service
+        for service in request.desired.services
+    ]
+    desired = replace(request.desired, services=services)
+    return replace(request, desired=desired, directories=frozenset(), empty_directories=frozenset())
 
 
 def _check_misplaced_keys(request: DeployRequest, existing: Sequence[Service]) -> list[StackDiagnostic]:

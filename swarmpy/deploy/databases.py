@@ -6,8 +6,7 @@ import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from swarmpy.errors import Code, Problem, SwarmError
-from swarmpy.model import features
+from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.data_directory import DataDirectory, find_data_directory, find_problem, may_move_data
 from swarmpy.model.engines import DATABASE_LABEL, official_postgres_base
 from swarmpy.model.image_volumes import engine_volumes, inherited_paths, with_image_volumes
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.service import Service
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.model.unsaved_files import UnsavedDatabase
@@ -56,25 +54,28 @@ async def check_data_directories(
         raise deploy_error("", stack, (), errors)
 
 
-def new_engine_volumes(cluster: Cluster, deployed: Service | None, spec: ServiceSpec) -> list[str]:
+def new_engine_volumes(deployed: Service | None, spec: ServiceSpec) -> list[str]:
     """Return the database directories for which the managers will add volumes when a service gets this spec."""
-    is_supported = cluster.spec.has_safe_defaults and cluster.feature_level >= features.ENGINE_VOLUMES
-    if not is_supported or (deployed is not None and lasting_template(deployed.spec) == lasting_template(spec)):
+    if deployed is not None and lasting_template(deployed.spec) == lasting_template(spec):
         return []
     return [path for path in engine_volumes(spec) if deployed is None or path not in deployed.image_volumes]
 
 
-def carried_paths(cluster: Cluster, step: DeployStep) -> list[str]:
+def carried_paths(step: DeployStep, is_protected: bool) -> list[str]:
     """Return the paths whose files an update moves from the old tasks into new volumes. Those tasks must stop first."""
-    return [] if step.spec and step.spec.update.order is UpdateOrder.START_FIRST else _new_volume_paths(cluster, step)
+    return (
+        [] if step.spec and step.spec.update.order is UpdateOrder.START_FIRST else _new_volume_paths(step, is_protected)
+    )
 
 
-def _new_volume_paths(cluster: Cluster, step: DeployStep) -> list[str]:
+def _new_volume_paths(step: DeployStep, is_protected: bool) -> list[str]:
+    if not is_protected:  # COMPAT(0.10.0): the managers add no volumes yet
+        return []
     if step.action is not DeployAction.UPDATE or not step.spec:
         return []
     old_mounts = step.service.spec.task.container.mounts if step.service else ()
     mounted = {normalize_path(mount.target) for mount in old_mounts}
-    return [path for path in new_engine_volumes(cluster, step.service, step.spec) if path not in mounted]
+    return [path for path in new_engine_volumes(step.service, step.spec) if path not in mounted]
 
 
 class UnsavedDatabases:
@@ -84,8 +85,9 @@ class UnsavedDatabases:
     and the node keeps the old task's files.
     """
 
-    def __init__(self, listener: MessageListener, client: Client, cluster: Cluster, stack: str) -> None:
-        self._listener, self._client, self._cluster, self._stack = listener, client, cluster, stack
+    def __init__(self, listener: MessageListener, client: Client, stack: str, *, is_protected: bool) -> None:
+        self._listener, self._client, self._stack = listener, client, stack
+        self._is_protected = is_protected
         self._replaced: set[str] = set()
         self._before: Sequence[UnsavedDatabase] = ()
         self._lost: list[UnsavedDatabase] = []
@@ -97,9 +99,9 @@ class UnsavedDatabases:
             step.name for step in updates if step.service and step.spec and replaces_tasks(step.service.spec, step.spec)
         }
         self._before = await self._fetch()
-        carried = {step.name: tuple(f"{path}/" for path in carried_paths(self._cluster, step)) for step in steps}
+        carried = {step.name: tuple(f"{path}/" for path in carried_paths(step, self._is_protected)) for step in steps}
         for step in steps:
-            for path in () if carried[step.name] else _new_volume_paths(self._cluster, step):
+            for path in () if carried[step.name] else _new_volume_paths(step, self._is_protected):
                 self._listener.warn(
                     f"Warning: {step.name}: its new volume at {path} starts empty, since the new task starts before "
                     "the old one has saved; to carry the data over, make this update with `order: stop-first`"
@@ -128,7 +130,6 @@ class UnsavedDatabases:
         try:
             databases = await self._client.services.unsaved_databases(self._stack) if self._replaced else []
         except SwarmError as error:
-            if error.code is not Code.NOT_SUPPORTED:  # the managers run 0.6.0 or older
-                self._listener.warn_once(f"Note: it is unknown whether a database is outside a volume: {error.message}")
+            self._listener.warn_once(f"Note: it is unknown whether a database is outside a volume: {error.message}")
             return []
         return [database for database in databases if database.service in self._replaced]

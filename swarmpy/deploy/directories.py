@@ -7,7 +7,6 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.deploy.shared_volumes import with_labels
-from swarmpy.model import features
 from swarmpy.model.mounts import is_single_replica, is_system_path, node_directory, writable_mounts
 from swarmpy.model.shared_volumes import MAX_START_NODES, START_NODES_LABEL, listed_in
 from swarmpy.model.states import VolumeAffinity
@@ -18,7 +17,6 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.host_paths import PathLocations
     from swarmpy.model.node import Node
     from swarmpy.model.service import Service
@@ -26,7 +24,7 @@ if TYPE_CHECKING:
 
 
 async def locate_directories(
-    listener: MessageListener, client: Client, cluster: Cluster, request: DeployRequest, existing: Sequence[Service]
+    listener: MessageListener, client: Client, request: DeployRequest, existing: Sequence[Service]
 ) -> DeployRequest:
     """Return the request with its local and empty directories, and the nodes on which each service finds its data.
 
@@ -35,7 +33,7 @@ async def locate_directories(
     services = [service for service in request.desired.services if not service.spec.mode.kind.is_global]
     binds = [bind for service in services for bind in bind_mounts(service)]
     written = {path for service in request.desired.services for path in _written_directories(service)}
-    if not (binds or written) or cluster.feature_level < features.PROJECT_FILES:
+    if not (binds or written):
         return request
     nodes = await client.nodes.list()
     locations = await client.host_paths.locate(request.name, {bind.source for bind in binds} | written)
@@ -48,9 +46,8 @@ async def locate_directories(
         for service in services
         if (node_ids := _start_nodes(service, nodes, locations, is_new=service.spec.name not in deployed))
     }
-    can_hold = cluster.spec.has_safe_defaults and cluster.feature_level >= features.LOCAL_DIRECTORIES
-    directories = frozenset(bind.source for bind in binds if can_hold and _is_local(bind, locations))
-    examined = written - locations.forbidden if can_hold and locations.found else ()
+    directories = frozenset(bind.source for bind in binds if _is_local(bind, locations))
+    examined = written - locations.forbidden if locations.found else ()
     empty = frozenset(path for path in examined if not locations.nodes_with_files(path))
     desired = with_labels(request.desired, labels)
     return replace(request, desired=desired, directories=directories, empty_directories=empty)

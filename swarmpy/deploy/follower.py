@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import ServiceFilter
-from swarmpy.client.waiting import service_wait_type
+from swarmpy.client.service_wait import ServiceWait
 from swarmpy.deploy.failure import explain_failure
 from swarmpy.deploy.report import DeployOutcome
 from swarmpy.deploy.rollout.group import report_converged
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.progress import Progress
     from swarmpy.deploy.listener import DeployListener
-    from swarmpy.model.cluster import Cluster
 
 WATCHER_GRACE_S: Final = 15.0
 """How long the watchers get to print their last lines once the deploy has its result."""
@@ -70,7 +69,6 @@ class DeployFollower:
         self,
         listener: DeployListener,
         client: Client,
-        cluster: Cluster,
         stack: str,
         *,
         detach: bool = False,
@@ -81,7 +79,6 @@ class DeployFollower:
         self._deploy: StackDeploy | None = None
         self._run = DeployRun()
         self._group = asyncio.TaskGroup()
-        self._wait_type = service_wait_type(cluster)
         self._waits: dict[str, asyncio.Task[None]] = {}
         self._watchers: dict[str, RolloutWatcher] = {}
         self._results: dict[str, Progress] = {}
@@ -148,7 +145,7 @@ class DeployFollower:
     async def _run_watcher(self, name: str, *, is_changed: bool) -> None:
         try:
             service = (await self._client.services.get(name)).service
-            wait = self._wait_type(self._client, service, now=self._listener.console.now())
+            wait = ServiceWait(self._client, service, now=self._listener.console.now())
             self._watchers[name] = RolloutWatcher(self._listener, self._client, wait, is_changed=is_changed)
             self._results[name] = await self._watchers[name].wait()
         except SwarmError as error:

@@ -13,7 +13,6 @@ import msgspec
 
 from swarmpy.deploy.credentials import find_auth
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model import features
 from swarmpy.model.image import RegisteredImage
 from swarmpy.model.service import RegistryAuth
 from swarmpy.model.spec import ServiceSpec
@@ -124,10 +123,7 @@ class ServiceImageResolver:
         return have_same_manifests(before, after, needed_platforms(spec, await self._client.nodes.list()))
 
     async def has_vanished(self, image: str) -> bool:
-        """Return whether the registry confirms that a pinned digest is gone.
-
-        The result is always False if the query goes through a node of release 0.6.0.
-        """
+        """Return whether the registry confirms that a pinned digest is gone."""
         found = await self._cached_query(image)
         return isinstance(found, SwarmError) and found.reason is Reason.IMAGE_VANISHED
 
@@ -156,7 +152,7 @@ class ServiceImageResolver:
             return ""
         name, uses_repository = parse_reference(pinned), False
         if before is not None and before.task.container.image:
-            if await self._may_have_login(before.name, name.domain):
+            if name.domain in (await self._client.services.get(before.name)).status.login_registries:
                 return ""
             old = parse_reference(before.task.container.image)
             uses_repository = (old.domain, old.path) == (name.domain, name.path)
@@ -177,11 +173,6 @@ class ServiceImageResolver:
             return ""
         anonymous = await self._cached_query(image, anonymous=True)
         return pinned if isinstance(anonymous, SwarmError) and anonymous.code in PRIVATE_IMAGE_CODES else ""
-
-    async def _may_have_login(self, service: str, registry: str) -> bool:
-        if registry in (await self._client.services.get(service)).status.login_registries:
-            return True
-        return (await self._client.cluster.get()).cluster.feature_level < features.LOGIN_REGISTRIES
 
     def without_lookups(self) -> ServiceImageResolver:
         """Return a resolver that never queries a registry, and so keeps the digests of deployed images."""
@@ -227,16 +218,6 @@ class ServiceImageResolver:
         if self._policy is not ResolveImagePolicy.ALWAYS or is_swarm_image(spec.task.container.image):
             return spec
         return await self.resolve(with_image(spec, without_digest(spec.task.container.image)), spec)
-
-    async def volumes(self, image: str) -> tuple[str, ...]:
-        """Return the VOLUME paths of a pinned image. If they cannot be read, warn and return none."""
-        found = await self._cached_volumes(image)
-        if isinstance(found, SwarmError):
-            self._listener.warn_once(
-                f"Warning: cannot read the volumes of {without_digest(image)}, so only data in named volumes outlives "
-                f"its tasks: {found.message}"
-            )
-        return found.volumes if isinstance(found, RegisteredImage) else ()
 
     async def predict_volumes(self, image: str) -> tuple[str, ...] | None:
         """Return the VOLUME paths that a node will find in an image; None if no registry has that information."""

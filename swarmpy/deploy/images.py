@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.model import features
 from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.spec import IMAGE_LABEL
 from swarmpy.model.swarm_image import is_swarm_image, repository
@@ -22,7 +21,6 @@ from swarmpy.stack.warning_format import join_words
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import DeployListener
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.service import SourceRevision
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.builds import StackImage
@@ -56,13 +54,13 @@ class StackImages:
     source: SourceRevision | None = None
     whole: Sequence[StackService] = ()
 
-    async def expect(self, client: Client, cluster: Cluster, desired: ConvertedStack) -> ConvertedStack:
+    async def expect(self, client: Client, desired: ConvertedStack) -> ConvertedStack:
         """Return the stack as `provide` would, but with placeholders for images that are not built yet.
 
         The deploy's checks use this result, since they run before the build.
         """
         unbuilt = {short: image.name for image in desired.images for short in image.services}
-        kept = await self._keep(client, cluster, desired) if unbuilt and not self.build else {}
+        kept = await self._keep(client, desired) if unbuilt and not self.build else {}
 
         def expected(service: StackService) -> StackService:
             if service.short in kept or service.short not in unbuilt:
@@ -73,7 +71,7 @@ class StackImages:
 
         return replace(desired, services=list(map(expected, desired.services)))
 
-    async def provide(self, client: Client, cluster: Cluster, desired: ConvertedStack) -> ConvertedStack:
+    async def provide(self, client: Client, desired: ConvertedStack) -> ConvertedStack:
         """Return the stack with an image for each service. Every image is uploaded before any service changes.
 
         Raises:
@@ -81,7 +79,7 @@ class StackImages:
         """
         provided: dict[str, StackService] = {}
         if desired.images:
-            provided = await (self._build(client, desired) if self.build else self._keep(client, cluster, desired))
+            provided = await (self._build(client, desired) if self.build else self._keep(client, desired))
         elif self.build:
             self.listener.warn("Warning: --build has no effect: no service has a build")
         if provided and not self.build and not self.quiet:
@@ -120,7 +118,7 @@ class StackImages:
         context = image.build.context
         return None if is_remote_context(context) else await read_revision(Path(context), self.environ)
 
-    async def _keep(self, client: Client, cluster: Cluster, desired: ConvertedStack) -> dict[str, StackService]:
+    async def _keep(self, client: Client, desired: ConvertedStack) -> dict[str, StackService]:
         """Return the services that keep an image from an earlier build.
 
         No Git commit is set for them, so the managers keep the commit of that build.
@@ -140,14 +138,12 @@ class StackImages:
                     task, database = last.task, last.labels.get(DATABASE_LABEL, "")
                     kept[short] = _with_image(service, task.container.image, task.placement.platforms, database)
                 elif not service.spec.task.container.image and (
-                    pushed := await self._latest_upload(client, cluster, image.name)
+                    pushed := await self._latest_upload(client, image.name)
                 ):
                     kept[short] = _with_image(service, pushed)
         return kept
 
-    async def _latest_upload(self, client: Client, cluster: Cluster, name: str) -> str:
-        if cluster.feature_level < features.SWARM_IMAGES:
-            return ""
+    async def _latest_upload(self, client: Client, name: str) -> str:
         return next((image.id for image in await client.swarm_images.available(self.stack) if image.name == name), "")
 
 

@@ -10,7 +10,6 @@ from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.node_images import digests_on_nodes
 from swarmpy.deploy.state import task_nodes, vanished_warning
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model import features
 from swarmpy.model.engines import is_official
 from swarmpy.model.issues import Condition
 from swarmpy.model.mounts import writable_mounts
@@ -21,14 +20,12 @@ from swarmpy.spec_diff.diff import replaces_tasks
 from swarmpy.stack.plan import DeployAction, DeployStep
 from swarmpy.stack.pull_policy import keeps_digest
 from swarmpy.stack.vanished_images import can_vanish
-from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.service import Service
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.convert import ConvertedStack
@@ -45,11 +42,10 @@ class KeptImages:
         self,
         listener: MessageListener,
         client: Client,
-        cluster: Cluster,
         request: DeployRequest,
         resolver: ServiceImageResolver,
     ) -> None:
-        self._listener, self._client, self._cluster = listener, client, cluster
+        self._listener, self._client = listener, client
         self._request, self._resolver = request, resolver
         self._unpinned: set[str] = set()  # the names of the services that keep a tag without a digest
 
@@ -83,14 +79,14 @@ class KeptImages:
 
     async def _kept_image(self, service: StackService, deployed: Service | None) -> str:
         """Return the image that a service keeps; empty if it gets the one that the file names."""
-        spec, is_safe = service.spec, self._cluster.spec.has_safe_defaults
+        spec = service.spec
         tag = spec.task.container.image
         if not tag or "@" in tag or is_swarm_image(tag):
             return ""
         has_data = deployed is None or any(writable_mounts(version.task) for version in (spec, deployed.effective_spec))
-        keeps = keeps_digest(tag, service.pull_policy, has_data=has_data, has_safe_defaults=is_safe)
+        keeps = keeps_digest(tag, service.pull_policy, has_data=has_data)
         if deployed is None:
-            old = await self._data_image(spec) if keeps else ""
+            old = (await self._client.services.check(spec)).data_image if keeps else ""
         else:
             old = deployed.spec.task.container.image
         if keeps and deployed and is_swarm_image(old) and deployed.spec.labels.get(IMAGE_LABEL) == tag:
@@ -132,16 +128,10 @@ class KeptImages:
             resolved = await self._resolver.resolve(spec, before) if self._request.has_resolve_flag else spec
             if can_vanish(old) and resolved.task.container.image == old:
                 unchanged.add(spec.name)
-        if unchanged and self._cluster.feature_level >= features.ALERTS:
+        if unchanged:
             for issue in await self._client.cluster.issues():
                 if issue.condition == Condition.IMAGE_VANISHED and issue.name in unchanged:
                     self._listener.warn(f"Warning: {issue.name}: {issue.cause}; {issue.fix}")
-
-    async def _data_image(self, spec: ServiceSpec) -> str:
-        """Return the image that last ran on the data which a new service would find."""
-        with suppress_code(Code.NOT_SUPPORTED):
-            return (await self._client.services.check(spec)).data_image
-        return ""  # the managers run 0.2.0
 
     async def _with_local_digest(self, spec: ServiceSpec, deployed: Service | None) -> ServiceSpec:
         tag = spec.task.container.image

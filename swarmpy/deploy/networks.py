@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model import features
 from swarmpy.model.network import Network, NetworkSpec
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import NetworkDriver
@@ -69,18 +68,6 @@ def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:
     """
     is_own = existing.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
     return is_own and spec.ipv6 != existing.spec.ipv6 and not (spec.ipv6 is None and existing.spec.ipv6)
-
-
-def drop_unsupported_ipv6(listener: MessageListener, desired: ConvertedStack, feature_level: int) -> ConvertedStack:
-    """Return the stack without its IPv6 settings if the managers cannot store them, so that it still deploys."""
-    if feature_level >= features.IPV6:
-        return desired
-    networks = []
-    for network in desired.networks:
-        if network.spec is not None and network.spec.ipv6:
-            listener.warn(f"Warning: network {network.name} gets no IPv6 until the swarm is upgraded to 0.7.0 or later")
-        networks.append(replace(network, spec=network.spec and msgspec.structs.replace(network.spec, ipv6=None)))
-    return replace(desired, networks=networks)
 
 
 def check_external(desired: ConvertedStack, existing: Iterable[Network]) -> None:

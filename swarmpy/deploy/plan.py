@@ -16,7 +16,6 @@ from swarmpy.deploy.databases import UnsavedDatabases, carried_paths, check_data
 from swarmpy.deploy.kept_images import KeptImages
 from swarmpy.deploy.networks import (
     changes_ipv6,
-    drop_unsupported_ipv6,
     list_stack_networks,
     unused_networks,
     with_network_ids,
@@ -36,7 +35,6 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.network import Network
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.stack.behavior import ServiceBehavior
@@ -73,15 +71,12 @@ async def plan_stack(
     cluster = (await client.cluster.get()).cluster
     checked = await check_stack(listener, client, cluster, request, resolver)
     name, desired, data, prune = checked.name, checked.desired, checked.data, checked.prune
-    with_images = await checked.images.provide(client, cluster, desired)
+    with_images = await checked.images.provide(client, desired)
     existing, tasks = await fetch_stack_state(client, name)
-    kept = KeptImages(listener, client, cluster, checked, resolver)
-    completed = await apply_compose_defaults(
-        client, cluster, resolver, await kept.apply(with_images, existing), existing
-    )
+    kept = KeptImages(listener, client, checked, resolver)
+    completed = await apply_compose_defaults(cluster, resolver, await kept.apply(with_images, existing), existing)
     await check_data_directories(resolver, name, completed.services, existing)
     completed = keep_deployed_protection(listener, completed, existing)
-    completed = drop_unsupported_ipv6(listener, completed, cluster.feature_level)
     built = {short for image in desired.images for short in image.services if checked.images.build}
     admitted = await admit_stack(
         listener, client, name, completed, data, existing, resolver, prune=prune, unuploaded=built
@@ -102,14 +97,14 @@ async def plan_stack(
     report_removals(listener, services, existing, prune=prune)
     for warning in await data_warnings(client, steps):
         listener.warn(f"Warning: {warning}")
-    databases = UnsavedDatabases(listener, client, cluster, name)
+    databases = UnsavedDatabases(listener, client, name, is_protected=checked.is_protected)
     await databases.inspect_before(steps)
     databases.report_warnings()
     behaviors = await StackBehavior(client, cluster, checked, resolver).predict(steps, existing)
     names = {network.id: network.name for network in networks}
     changes = [
         *planned,
-        *(change for step in steps for change in _service_change(cluster, step, names, show_values=show_values)),
+        *(change for step in steps for change in _service_change(checked, step, names, show_values=show_values)),
         *(PlannedChange(DeployAction.REMOVE, kind, name) for kind, name in removed),
     ]
     return StackPlan(changes, steps, behaviors)
@@ -139,7 +134,7 @@ def _summary(steps: Sequence[DeployStep]) -> str:
 
 
 def _service_change(
-    cluster: Cluster, step: DeployStep, networks: Mapping[str, str], *, show_values: bool
+    request: DeployRequest, step: DeployStep, networks: Mapping[str, str], *, show_values: bool
 ) -> Iterator[PlannedChange]:
     match step:
         case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
@@ -152,7 +147,7 @@ def _service_change(
             replaces = replaces_tasks(service.spec, spec)
             effect = "its tasks are replaced" if replaces else "its tasks keep running"
             effect += "".join(
-                f", and {path} is carried over into a new volume" for path in carried_paths(cluster, step)
+                f", and {path} is carried over into a new volume" for path in carried_paths(step, request.is_protected)
             )
             keys = diff_specs(service.spec, spec, networks, hide_values=not show_values)
             yield PlannedChange(step.action, "service", name, effect, replaces, keys)

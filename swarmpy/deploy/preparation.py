@@ -97,11 +97,6 @@ async def data_warnings(client: Client, steps: Sequence[DeployStep]) -> list[str
         if step.spec is None or step.action not in (DeployAction.CREATE, DeployAction.UPDATE):
             continue
         if writable_mounts(step.spec.task) or (step.service is not None and writable_mounts(step.service.spec.task)):
-            try:
-                check = await client.services.check(step.spec)
-            except SwarmError as error:
-                if error.code is not Code.NOT_SUPPORTED:
-                    raise
-                return []  # the managers run 0.2.0
+            check = await client.services.check(step.spec)
             warnings += (f"{step.name}: {warning}" for warning in check.warnings)
     return warnings

@@ -16,7 +16,6 @@ from swarmpy.deploy.listener import DeployListener
 from swarmpy.deploy.project import convert_project
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model import features
 from swarmpy.model.adoption import SurveyQuery
 from swarmpy.model.states import MountType
 from swarmpy.stack.files.load import PROJECT_NAME_VARIABLE
@@ -67,9 +66,6 @@ async def _find_evidence(client: Client, name: str, stack: ConvertedStack, other
     networks = {network.name for network in stack.networks} - {network.name for network in other.networks}
     if networks and (networks := networks & {network.name for network in await client.networks.list()}):
         return f"network {min(networks)}"
-    level = (await client.cluster.get()).cluster.feature_level
-    if level < features.ADOPTIONS:  # such managers cannot look for volumes
-        return ""
     if volumes := _volumes(stack) - _volumes(other):
         survey = await client.adoptions.survey(SurveyQuery(name, volumes=dict.fromkeys(sorted(volumes), ())))
         if volumes := volumes & survey.in_use:

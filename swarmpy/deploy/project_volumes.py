@@ -26,7 +26,6 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from swarmpy.client import SecretFilter
-from swarmpy.model import features
 from swarmpy.model.adoption import Survey, SurveyQuery
 from swarmpy.model.host_paths import PathLocations
 from swarmpy.model.payloads import ARCHIVE_LABEL, archives, writable_archives
@@ -39,17 +38,14 @@ from swarmpy.shipping.project_volumes import ProjectVolume, ProjectVolumePlan, l
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.node import Node
     from swarmpy.model.service import Service
 
 
 async def plan_project_volumes(
-    client: Client, cluster: Cluster, request: DeployRequest, existing: Sequence[Service]
+    client: Client, request: DeployRequest, existing: Sequence[Service]
 ) -> ProjectVolumePlan:
     """Return the volumes for a stack's data directories. A deploy of some services decides as a full deploy would."""
-    if not cluster.spec.has_safe_defaults or cluster.feature_level < features.PROJECT_VOLUMES:
-        return ProjectVolumePlan()
     return await _VolumePlanner(client, request, existing).plan()
 
 
@@ -125,6 +121,8 @@ class _VolumePlanner:
             return self._volume(source)
         outer = next(filter(self._has_volume, self._parents(source)), "")
         if not outer and (directory.content or not directory.writers):
+            return None
+        if not outer and not self._request.is_protected:  # COMPAT(0.10.0): 0.8.0 would not keep a new volume mounted
             return None
         if refusal := self._why_forgotten(directory) or ("" if outer else self._why_not_new(source)):
             self._plan.refusals[source] = refusal

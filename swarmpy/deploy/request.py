@@ -15,7 +15,6 @@ from swarmpy.deploy.images import StackImages
 from swarmpy.deploy.project import OptionsError, convert_project, load_project
 from swarmpy.deploy.project_name import choose_project_name
 from swarmpy.deploy.secret_commands import run_secret_commands
-from swarmpy.deploy.state import take_ticket
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.stack.configs_secrets import load_data
@@ -132,6 +131,7 @@ class DeployRequest:
         take_over: set by `--adopt`. It is called after the checks and the build, and before the first change.
         directories: the bind mount sources that the checks have found to be directories on the nodes' own disks.
         empty_directories: the writable directories in which no responding node has files.
+        is_protected: the checks have found that the swarm applies the rules for data and health.
     """
 
     name: str
@@ -159,6 +159,7 @@ class DeployRequest:
     take_over: Callable[[Client], Awaitable[None]] | None = None
     directories: frozenset[str] = frozenset()
     empty_directories: frozenset[str] = frozenset()
+    is_protected: bool = True  # COMPAT(0.10.0): see `Cluster.awaits_protections`
 
 
 async def read_request(
@@ -186,7 +187,7 @@ async def read_request(
     images = StackImages(listener, environ, name, loaded.directory, *building, source, whole)
     policy = parse_choice(options.resolve_image or "always", ResolveImagePolicy)
     # Record the start first: a secret's command may wait minutes for a password, and a later deploy must still win.
-    ticket = await _take_ticket(client) if upload and any(item.command for item in desired.data) else None
+    ticket = await client.deploys.ticket() if upload and any(item.command for item in desired.data) else None
     data = await run_secret_commands(listener, environ, desired.data, is_allowed=options.allow_commands)
     return DeployRequest(
         name,
@@ -273,10 +274,6 @@ def _migration_options(options: DeployOptions, loaded: LoadedStack, adoption: Mi
         start_empty=options.start_empty,
         share_data=options.share_data,
     )
-
-
-async def _take_ticket(client: Client) -> DeployTicket | None:
-    return await take_ticket(client, (await client.cluster.get()).cluster)
 
 
 def _with_build_flags(image: StackImage, options: DeployOptions) -> StackImage:

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.node import Node
     from swarmpy.model.service import Service
     from swarmpy.stack.diagnostics import StackDiagnostic
@@ -37,7 +36,6 @@ LOOKUP_GRACE_S: Final = 2.0
 async def review_request(
     listener: MessageListener,
     client: Client,
-    cluster: Cluster,
     request: DeployRequest,
     existing: Sequence[Service],
     resolver: ServiceImageResolver,
@@ -46,8 +44,8 @@ async def review_request(
 
     `--strict` does not turn these warnings into errors, because suitable nodes may still join.
     """
-    expected = await request.images.expect(client, cluster, request.desired)
-    _check_renames(listener, cluster, request, expected.services, existing)
+    expected = await request.images.expect(client, request.desired)
+    _check_renames(listener, request, expected.services, existing)
     _mention_leftovers(listener, request, existing)
     with unwrap_exception_group():
         async with asyncio.TaskGroup() as group:
@@ -84,7 +82,6 @@ async def review_request(
 
 def _check_renames(
     listener: MessageListener,
-    cluster: Cluster,
     request: DeployRequest,
     chosen: Sequence[StackService],
     existing: Sequence[Service],
@@ -97,12 +94,8 @@ def _check_renames(
         [service.spec for service in request.whole or chosen],
         [service.effective_spec for service in existing],
     )
-    is_safe, empty = cluster.spec.has_safe_defaults, request.empty_directories
-    found = list(
-        check_renames(
-            chosen, declared, deployed, prune=request.prune, has_safe_defaults=is_safe, empty_directories=empty
-        )
-    )
+    empty = request.empty_directories
+    found = list(check_renames(chosen, declared, deployed, prune=request.prune, empty_directories=empty))
     if errors := [diagnostic for diagnostic in found if not diagnostic.is_remark]:
         raise deploy_error("", request.name, (), errors)
     for warning in format_warnings(found):

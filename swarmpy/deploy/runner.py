@@ -14,12 +14,12 @@ from swarmpy.deploy.data import apply_data, list_data, unused_data, with_payload
 from swarmpy.deploy.databases import UnsavedDatabases, check_data_directories
 from swarmpy.deploy.follower import DeployFollower
 from swarmpy.deploy.kept_images import KeptImages
-from swarmpy.deploy.networks import create_networks, drop_unsupported_ipv6, list_stack_networks, unused_networks
+from swarmpy.deploy.networks import create_networks, list_stack_networks, unused_networks
 from swarmpy.deploy.outcome import DeploySummary
 from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection, report_removals
 from swarmpy.deploy.report import DeployOrigin, DeployOutcome, conclude, repeat_unset_variables, report_next_runs
 from swarmpy.deploy.rollout.urls import await_released_ports
-from swarmpy.deploy.state import fetch_stack_state, take_ticket
+from swarmpy.deploy.state import fetch_stack_state
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploy_run import DesiredService, StackObject
 from swarmpy.model.run_once import runs_once
@@ -49,7 +49,6 @@ class DeployRunner:
         self._listener, self._client, self._request = listener, client, request
         self._cluster = cluster
         self._resolver = request.resolver_factory(client)
-        self._databases = UnsavedDatabases(self._listener, client, cluster, request.name)
         self._existing: Sequence[Service] = ()
         self._services: Sequence[StackService] = ()
         self._steps: list[DeployStep] = []
@@ -60,11 +59,17 @@ class DeployRunner:
         """Created on first use, since it needs the request that the checks return."""
         return StackBehavior(self._client, self._cluster, self._request, self._resolver)
 
+    @cached_property
+    def _databases(self) -> UnsavedDatabases:
+        return UnsavedDatabases(
+            self._listener, self._client, self._request.name, is_protected=self._request.is_protected
+        )
+
     async def run(self) -> DeploySummary:
         listener, client, cluster = self._listener, self._client, self._cluster
-        ticket = self._request.ticket or await take_ticket(client, cluster)
+        ticket = self._request.ticket or await client.deploys.ticket()
         request = self._request = await check_stack(listener, client, cluster, self._request, self._resolver)
-        built = await request.images.provide(client, cluster, request.desired)
+        built = await request.images.provide(client, request.desired)
         if request.take_over is not None:
             await request.take_over(client)
         self._listener.activity = "looking up the images, and storing networks, secrets and configs"
@@ -107,17 +112,14 @@ class DeployRunner:
     def _names(self, *actions: DeployAction) -> tuple[str, ...]:
         return tuple(sorted(step.name for step in self._steps if step.action in actions))
 
-    async def _carry_out(self, ticket: DeployTicket | None, built: ConvertedStack) -> DeployOutcome:
-        assert ticket is not None, "managers that carry out deploys issue tickets"
+    async def _carry_out(self, ticket: DeployTicket, built: ConvertedStack) -> DeployOutcome:
         request, deploys = self._request, self._client.deploys
-        begun = await self._begin(ticket, is_staged=True)
+        begun = await self._begin(ticket)
         async with deploys.ending_on_error(begun):
             with deploys.writing(begun):
                 await self._prepare(built)
                 services, unused = await self._desired_services(), await self._unused_objects()
-        follower = DeployFollower(
-            self._listener, self._client, self._cluster, request.name, detach=request.detach, data=self._rotated
-        )
+        follower = DeployFollower(self._listener, self._client, request.name, detach=request.detach, data=self._rotated)
         return await follower.follow(
             lambda show: deploys.run(
                 request.name,
@@ -132,7 +134,7 @@ class DeployRunner:
             )
         )
 
-    async def _begin(self, ticket: DeployTicket, *, is_staged: bool) -> StackDeploy:
+    async def _begin(self, ticket: DeployTicket) -> StackDeploy:
         """Register the deploy with the managers, before its first change.
 
         Raises OUT_OF_SEQUENCE if a deploy that was started later has already been registered.
@@ -150,21 +152,18 @@ class DeployRunner:
             source=images.source,
             subject=subject,
             author=author,
-            is_staged=is_staged,
+            is_staged=True,
         )
 
     async def _prepare(self, built: ConvertedStack) -> None:
         """Create the networks, store the secrets and configs, and complete the services' specs."""
         listener, client, request, resolver = self._listener, self._client, self._request, self._resolver
         existing, tasks = await fetch_stack_state(client, request.name)
-        kept = KeptImages(listener, client, self._cluster, request, resolver)
-        completed = await apply_compose_defaults(
-            client, self._cluster, resolver, await kept.apply(built, existing), existing
-        )
+        kept = KeptImages(listener, client, request, resolver)
+        completed = await apply_compose_defaults(self._cluster, resolver, await kept.apply(built, existing), existing)
         if request.take_over is None:  # skipped for an adoption: the database already ran with these mounts
             await check_data_directories(resolver, request.name, completed.services, existing)
         completed = keep_deployed_protection(listener, completed, existing)
-        completed = drop_unsupported_ipv6(listener, completed, self._cluster.feature_level)
         admitted = await admit_stack(
             listener, client, request.name, completed, request.data, existing, resolver, prune=request.prune
         )
@@ -186,10 +185,10 @@ class DeployRunner:
 
     def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
         """Make each service depend on the services whose host names it mentions. Skip this in a partial deploy."""
-        protected = {service.name for service in existing if service.has_safe_defaults}
-        if self._cluster.spec.has_safe_defaults:  # a job that runs once needs its database at its first start too
-            protected.update(service.spec.name for service in services if runs_once(service.spec))
-        return services if self._request.whole else with_named_hosts(services, protected)
+        # A new service can retry until its database is up, unless it is a job that runs once.
+        names = {service.name for service in existing}
+        names.update(service.spec.name for service in services if runs_once(service.spec))
+        return services if self._request.whole else with_named_hosts(services, names)
 
     async def _desired_services(self) -> list[DesiredService]:
         whole = self._request.whole

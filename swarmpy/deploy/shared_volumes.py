@@ -27,7 +27,6 @@ from swarmpy.stack.shared_volumes import GroupReview, global_readers
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.service import Service
     from swarmpy.model.shared_volumes import SharingServices
     from swarmpy.stack.convert import ConvertedStack
@@ -38,11 +37,12 @@ if TYPE_CHECKING:
 async def check_shared_volumes(
     listener: MessageListener,
     client: Client,
-    cluster: Cluster,
     services: Sequence[StackService],
     existing: Sequence[Service],
     found: StackDiagnostics,
     directories: Collection[str],
+    *,
+    is_protected: bool,
 ) -> dict[str, dict[str, str]]:
     """Warn about services that share a volume but will not run on the same node.
 
@@ -64,15 +64,14 @@ async def check_shared_volumes(
         for reader, writer, text in readers
         if not colocation.are_kept_together((reader, writer), available)
     ]
-    is_safe = cluster.spec.has_safe_defaults
     reserved = await _reserved_by_others(client, groups)
     labels: dict[str, dict[str, str]] = {}
     for group in groups:
         placed = await task_nodes(client, _deployed_members(group, existing))
         review = GroupReview(group, nodes, placed, reserved)
-        problems = list(review.warnings() if is_safe else review.warnings_without_safe_defaults())
+        problems = list(review.warnings() if is_protected else review.warnings_before_finalization())
         warnings += problems if len(nodes) > 1 else ()
-        if is_safe:
+        if is_protected:  # COMPAT(0.10.0): with Docker's defaults, 0.8.0 writes no labels
             labels |= dict.fromkeys((spec.name for spec in group.specs), review.labels())
             if not problems and _is_new(group, existing) and (note := review.note()):
                 listener.warn(f"Note: {note}")

@@ -6,25 +6,14 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmpy.client import ServiceFilter, TaskFilter
-from swarmpy.model import features
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.stack.vanished_images import find_holder, vanished_cause, vanished_fix
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.cluster import Cluster
-    from swarmpy.model.deploys import DeployTicket
     from swarmpy.model.service import Service
     from swarmpy.model.spec import ServiceSpec
     from swarmpy.model.task import Task
-
-
-async def take_ticket(client: Client, cluster: Cluster) -> DeployTicket | None:
-    """Return a ticket that records when this deploy started; None if a manager is too old.
-
-    Call it before anything slow.
-    """
-    return await client.deploys.ticket() if cluster.feature_level >= features.STACK_DEPLOYS else None
 
 
 async def list_stack_services(client: Client, name: str) -> list[Service]:

@@ -15,7 +15,6 @@ from swarmpy.build.buildah import Buildah
 from swarmpy.build.program import OutputCallback, Program
 from swarmpy.deploy.credentials import find_auth
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.model import features
 from swarmpy.model.access import Role, is_granted
 from swarmpy.shipping.buildah import BuildahBuilder
 from swarmpy.shipping.builders import Builder
@@ -39,11 +38,6 @@ _PROBE_TIMEOUT_S: Final = 30.0
 
 async def check_may_upload(client: Client, stack: str) -> None:
     """Raise an error now if an image upload for the stack would be refused, before a slow build or export starts."""
-    if (await client.cluster.get()).cluster.feature_level < features.SWARM_IMAGES:
-        raise precondition(
-            "the swarm cannot keep images while a manager runs an older release or an upgrade is not finalized: see "
-            "`swarmpy swarm upgrade`, or push the images to a registry"
-        )
     if client.has_node or is_granted((await client.users.whoami()).grants, Role.DEPLOYER, stack):
         return
     if not stack:

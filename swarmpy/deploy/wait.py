@@ -27,7 +27,7 @@ async def wait_for_deploy(listener: DeployListener, client: Client, name: str, o
         await client.deploys.follow(deploy)
         listener.note(f"Deploy {deploy.number} of stack {name} has succeeded")
         return
-    follower = DeployFollower(listener, client, (await client.cluster.get()).cluster, name)
+    follower = DeployFollower(listener, client, name)
     outcome = await follower.follow(lambda show: client.deploys.follow(deploy, show=show))
     summary, warnings, _ = await conclude(listener, client, name, outcome, origin)
     listener.close()

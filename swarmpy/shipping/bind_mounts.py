@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 from swarmpy.model import constraints
 from swarmpy.model.host_paths import PathLocations
 from swarmpy.model.mounts import normalize_path
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.node import Node
 from swarmpy.model.payloads import mounted_files
 from swarmpy.model.service import Service
 from swarmpy.model.spec import Mount, ServiceSpec
@@ -155,7 +155,7 @@ class MountDecision(NamedTuple):
 
 
 class NodeCensus(NamedTuple):
-    """Node names, grouped by whether the node has a path. `unknown` nodes are down or run an older release."""
+    """Node names, grouped by whether the node has a path. `unknown` nodes were not asked, since they are down."""
 
     having: list[str]
     lacking: list[str]
@@ -179,25 +179,13 @@ def decide_project_path(
     bind: BindMount, deployed: Deployed, nodes: Collection[Node], locations: PathLocations
 ) -> MountDecision:
     """Decide whether to keep or upload a bind mount of a project path. `locations` says which nodes have the path."""
-    eligible = eligible_nodes(bind.service.spec, nodes)
-    decision = _choose(bind, deployed, nodes, eligible, locations)
-    old = sorted(node.name for node in eligible if Capability.PROJECT_FILES not in node.description.capabilities)
-    if decision.upload and old and (len(old) == len(eligible) or _is_global(bind.service.spec)):
-        cause = f"the release on {abbreviate(old)} cannot mount files that are sent"
-        return MountDecision(error=f"{cause}: run `swarmpy swarm upgrade`, or copy {bind.source} to the nodes")
-    return decision
-
-
-def _choose(
-    bind: BindMount, deployed: Deployed, nodes: Collection[Node], eligible: Collection[Node], locations: PathLocations
-) -> MountDecision:
     is_forbidden = bind.source in locations.forbidden
     if deployed.binds(bind.source):
         everywhere = NodeCensus.take(bind.source, nodes, locations)
         return MountDecision(upload=not is_forbidden and len(everywhere.lacking) == len(nodes))
     if is_forbidden:
         return _replace_mount(bind, deployed)
-    census = NodeCensus.take(bind.source, eligible, locations)
+    census = NodeCensus.take(bind.source, eligible_nodes(bind.service.spec, nodes), locations)
     if census.having and not (census.lacking and _is_global(bind.service.spec)):
         may_upload = bind.mount.read_only and bool(census.lacking) and not census.unknown
         return _partly_missing(bind, census)._replace(may_upload=may_upload)

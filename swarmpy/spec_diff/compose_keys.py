@@ -6,12 +6,11 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from swarmpy.errors import InvalidSpecError, Problem
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.spec_fields import fields_by_path
 
 _MAX_FIELD_LENGTH: Final = 1024
-_NESTED_FIELD: Final = re.compile(r"(?:task|endpoint|update|rollback|mode|release|autoscaling|backup)\b")
+
 _STEP: Final = re.compile(r"\.?(?:(?P<name>\w+)|\[(?P<number>\d+)\]|\[(?P<quote>['\"])(?P<item>.*?)(?P=quote)\])")
 
 
@@ -40,14 +39,3 @@ def compose_key(field: str, spec: ServiceSpec, source_keys: Mapping[str, str]) -
         else:
             key += f".{step['item'] if step['name'] is None else step['name'].removesuffix('_s')}"
     return key.lstrip(".")
-
-
-def with_compose_keys(error: InvalidSpecError, spec: ServiceSpec) -> InvalidSpecError:
-    """Replace field paths with Compose keys in a manager's validation error.
-
-    Such errors occur although the client has validated the spec, because an older manager may reject more.
-    """
-    return InvalidSpecError(
-        Problem(compose_key(path, spec, {}) if _NESTED_FIELD.match(path) else path, message)
-        for path, message in error.problems
-    )

@@ -99,7 +99,7 @@ def _failover(
     service: Service, stack: Sequence[Service], nodes: Collection[Node], directories: StackDirectories
 ) -> str:
     spec = service.effective_spec
-    groups = sharing_services([other.spec for other in stack], directories.shared) if service.has_safe_defaults else []
+    groups = sharing_services([other.spec for other in stack], directories.shared)
     group = next((group for group in groups if service.spec in group.specs), None)
     members = [service] if group is None else [other for other in stack if other.spec in group.specs]
     if sum(all(can_run_on(member.spec, node) for member in members) for node in nodes) <= 1:
@@ -158,7 +158,7 @@ def _update(service: Service, pull_policy: PullPolicy) -> Iterator[str]:
     tag = spec.labels.get(IMAGE_LABEL, "")
     if tag and "@" not in tag and not is_swarm_image(image):
         has_data = bool(writable_mounts(spec.task))
-        if keeps_digest(tag, pull_policy, has_data=has_data, has_safe_defaults=service.has_safe_defaults):
+        if keeps_digest(tag, pull_policy, has_data=has_data):
             yield "the image stays until you ask"
 
 

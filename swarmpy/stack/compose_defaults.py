@@ -1,6 +1,6 @@
-"""Rules that follow `docker compose up` rather than Docker Swarm, in a swarm with `--defaults safe`. No I/O.
+"""Rules that follow `docker compose up` rather than Docker Swarm. No I/O.
 
-A service that is already deployed keeps its behavior, so that switching the swarm's defaults breaks no stack.
+A service that is already deployed keeps its behavior, so that these rules break no running stack.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
-from swarmpy.model import features
 from swarmpy.model.run_once import looks_like_default, with_restart_condition
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime
@@ -20,7 +19,7 @@ from swarmpy.stack.order import StackService
 from swarmpy.stack.service.container import child_mapping
 
 
-def with_restart_default(service: StackService, deployed: ServiceSpec | None, feature_level: int) -> ServiceSpec:
+def with_restart_default(service: StackService, deployed: ServiceSpec | None) -> ServiceSpec:
     """Return the spec with the restart condition `on-failure` if the service may be meant to run once.
 
     Compose runs a service without a `restart` key once, whereas Docker Swarm's default would repeat a command such as a
@@ -30,10 +29,10 @@ def with_restart_default(service: StackService, deployed: ServiceSpec | None, fe
     A job that others await gets the condition `none` instead, since the deploy starts it once its dependencies are up.
     """
     spec, condition = service.spec, RestartCondition.ON_FAILURE
-    if service.is_awaited and spec.mode.is_one_off and feature_level >= features.SINGLE_RUNS:
+    if service.is_awaited and spec.mode.is_one_off:
         has_policy = "restart_policy" in child_mapping(_keys(service), "deploy")
         return spec if has_policy else with_restart_condition(spec, RestartCondition.NONE)
-    if spec.omitted is not None and looks_like_default(spec) and feature_level >= features.OBSERVED_STARTS:
+    if spec.omitted is not None and looks_like_default(spec):
         return msgspec.structs.replace(spec, omitted=msgspec.structs.replace(spec.omitted, has_restart_policy=True))
     if not _may_run_once(service) or (deployed is not None and deployed.task.restart.condition is not condition):
         return spec

@@ -3,13 +3,10 @@
 Later releases have the managers provide these volumes, as "image volumes". A legacy volume has the same name as the
 corresponding image volume, and thus the same data.
 
-A deployed service keeps its legacy volumes, so that an upgrade restarts nothing. A swarm with nodes of 0.5.0 still gets
-new legacy volumes, since those nodes do not report an image's `VOLUME`.
+A deployed service keeps its legacy volumes, so that an upgrade restarts nothing.
 """
 
 from __future__ import annotations
-
-from collections.abc import Iterable
 
 from msgspec.structs import replace
 
@@ -20,13 +17,10 @@ from swarmpy.model.image_volumes import (
     inherited_paths,
     own_volumes,
     uncovering_paths,
-    unnamed_data_paths,
     with_image_volumes,
 )
 from swarmpy.model.mounts import is_single_replica
 from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import ModeKind, Runtime
-from swarmpy.model.swarm_image import is_swarm_image
 
 
 def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decide: bool) -> ServiceSpec:
@@ -47,26 +41,5 @@ def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decid
         paths = {path for path in paths if not is_scratch(path)} - (
             uncovering_paths(spec.task) if nodes_decide else set()
         )
-    return _with_volumes(spec, paths)
-
-
-def needs_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec | None) -> bool:
-    """Return whether to add named volumes for the image's `VOLUME` paths to a spec, as release 0.5.0 did.
-
-    A deployed service gets these legacy volumes only when its image changes. Built images get none, because an older
-    node would never copy a later build's files into the volumes.
-    """
-    image = spec.task.container.image
-    is_single = (
-        spec.task.runtime is Runtime.CONTAINER and spec.mode.kind is ModeKind.REPLICATED and is_single_replica(spec)
-    )
-    return is_single and not is_swarm_image(image) and (deployed is None or deployed.task.container.image != image)
-
-
-def add_legacy_volumes(spec: ServiceSpec, image_volumes: Iterable[str]) -> ServiceSpec:
-    return _with_volumes(spec, unnamed_data_paths(spec.task, image_volumes))
-
-
-def _with_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:
     mounted = with_image_volumes(spec, paths)
     return spec if mounted is spec else replace(spec, task=for_one_replica(mounted.task, 1))

@@ -70,16 +70,6 @@ def all_dependencies(services: Sequence[StackService]) -> dict[str, tuple[str, .
     return found
 
 
-def hook_dependencies(services: Sequence[StackService]) -> dict[str, tuple[str, ...]]:
-    """Map each service's short name to its direct and indirect dependencies that have a before-update command."""
-    with_hook = {service.short for service in services if service.spec.release.before_update is not None}
-    found: dict[str, tuple[str, ...]] = {}
-    for service in sort_by_dependencies(services):
-        names = (name for direct in service.after for name in (*found[direct], direct) if name in with_hook)
-        found[service.short] = tuple(dict.fromkeys(names))
-    return found
-
-
 def sort_by_dependencies(services: Sequence[StackService]) -> list[StackService]:
     """Sort services so that dependencies come first, otherwise keeping the file's order."""
     missing = [set(service.after) for service in services]

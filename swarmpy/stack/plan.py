@@ -13,6 +13,7 @@ import msgspec
 
 from swarmpy.model.endpoints import published_ports_conflict
 from swarmpy.model.job import has_failed
+from swarmpy.model.payloads import READ_ONLY_ARCHIVE
 from swarmpy.model.renames import contested_mounts, has_same_image, is_taken_over, may_be_second_copy
 from swarmpy.model.retries import has_given_up
 from swarmpy.model.rollout_progress import awaited_action
@@ -172,7 +173,7 @@ def plan_service(spec: ServiceSpec, service: Service | None, tasks: Collection[T
     # Keep the force_update counter, so that an earlier `update --force` does not count as a change.
     task = msgspec.structs.replace(spec.task, force_update=service.spec.task.force_update)
     spec = msgspec.structs.replace(spec, task=task)
-    if _only_switches_retries(spec, service):
+    if _only_changes_defaults(spec, service):
         return DeployStep(DeployAction.KEEP, spec.name, service, spec)
     if not are_equivalent(spec, service.spec):
         return DeployStep(DeployAction.UPDATE, spec.name, service, spec)
@@ -183,17 +184,26 @@ def plan_service(spec: ServiceSpec, service: Service | None, tasks: Collection[T
     return DeployStep(DeployAction.KEEP, spec.name, service, spec, reason)
 
 
-def _only_switches_retries(spec: ServiceSpec, service: Service) -> bool:
-    """Return whether a job is not failing, and `spec` only switches it between the two default restart conditions.
+def _only_changes_defaults(spec: ServiceSpec, service: Service) -> bool:
+    """Return whether a job is not failing, and `spec` differs only in settings that the deploy has chosen itself.
 
-    Every change reruns a job, but an upgrade of swarmpy or a change to another service's `depends_on` must not.
+    Those are the two default restart conditions, and whether sent files are writable. Every change reruns a job, but an
+    upgrade of swarmpy or a change to another service's `depends_on` must not.
     """
-    deployed = service.spec.task.restart.condition
     is_failing = has_failed(service.runs) or (service.verdict is not None and service.verdict.state is VerdictState.BAD)
-    is_switched = {deployed, spec.task.restart.condition} == {RestartCondition.ANY, RestartCondition.NONE}
-    if not (is_switched and spec.mode.is_one_off) or is_failing:
+    if not spec.mode.is_one_off or is_failing or are_equivalent(spec, service.spec):
         return False
-    return are_equivalent(with_restart_condition(spec, deployed), service.spec)
+    deployed = service.spec.task.restart.condition
+    if {deployed, spec.task.restart.condition} == {RestartCondition.ANY, RestartCondition.NONE}:
+        spec = with_restart_condition(spec, deployed)
+    return are_equivalent(_with_read_only_files(spec), _with_read_only_files(service.spec))
+
+
+def _with_read_only_files(spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec with read-only sent files. Adding or removing `:ro` still shows, in the names of the secrets."""
+    replace, container = msgspec.structs.replace, spec.task.container
+    secrets = tuple(replace(part, mode=READ_ONLY_ARCHIVE) if part.archive_part else part for part in container.secrets)
+    return replace(spec, task=replace(spec.task, container=replace(container, secrets=secrets)))
 
 
 def _retry_reason(service: Service, tasks: Collection[Task]) -> str:

@@ -39,10 +39,10 @@ def parse_pull_policy(word: str) -> PullPolicy:
     return PullPolicy.DEFAULT
 
 
-def keeps_digest(image: str, policy: PullPolicy, *, has_data: bool, has_safe_defaults: bool) -> bool:
+def keeps_digest(image: str, policy: PullPolicy, *, has_data: bool) -> bool:
     """Return whether a deploy keeps a service's current image digest if the file still names the same image."""
     if policy is PullPolicy.DEFAULT:
-        return has_safe_defaults and has_data and is_official(image)
+        return has_data and is_official(image)
     return policy is PullPolicy.MISSING
 
 

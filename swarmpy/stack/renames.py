@@ -26,7 +26,6 @@ def check_renames(
     deployed: Collection[ServiceSpec],
     *,
     prune: bool,
-    has_safe_defaults: bool,
     empty_directories: Collection[str] = (),
 ) -> Iterator[StackDiagnostic]:
     """Yield an error or a warning for each renamed service that would run beside the old service, or lack its data.
@@ -53,8 +52,7 @@ def check_renames(
                     yield from _located(service, _two_writers(old, mount), is_remark=not is_rename)
             for mount in _replaced_data(old, service.spec, empty_directories):
                 if not any(_has_source(other, mount) for other in added if other.name != service.spec.name):
-                    is_remark = not (is_same_file and has_safe_defaults)
-                    yield from _located(service, _empty_start(old, mount), is_remark=is_remark)
+                    yield from _located(service, _empty_start(old, mount), is_remark=not is_same_file)
 
 
 def _replaced_data(old: ServiceSpec, new: ServiceSpec, empty_directories: Collection[str]) -> Iterator[Mount]:

@@ -18,16 +18,19 @@ import grpc
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import deploys_pb2, images_pb2, logs_pb2, node_pb2, types_pb2
+from swarmpy.api.v1.adoptions_pb2_grpc import add_AdoptionsServicer_to_server
 from swarmpy.api.v1.control_pb2_grpc import add_ControlServicer_to_server
 from swarmpy.api.v1.deploys_pb2_grpc import add_DeploysServicer_to_server
 from swarmpy.api.v1.host_paths_pb2_grpc import add_HostPathsServicer_to_server
 from swarmpy.api.v1.images_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 from swarmpy.api.v1.node_pb2_grpc import LocalNodeServicer, add_LocalNodeServicer_to_server
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.manager.api.adoptions import AdoptionsServicer
 from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.host_paths import HostPathsServicer
 from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.store.tables import STACK_DEPLOYS
+from swarmpy.model.adoption import NodeSurvey, SurveyQuery
 from swarmpy.model.host_paths import FoundPaths
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.states import NodeRole, NodeState
@@ -75,6 +78,8 @@ class FakeServer:
         if control:
             add_ControlServicer_to_server(_Control(cluster), self._server)
             add_DeploysServicer_to_server(_Deploys(cluster), self._server)
+            adoptions = AdoptionsServicer(cluster.api_store, cluster.store.view, _find_no_docker, lambda *_: None)
+            add_AdoptionsServicer_to_server(_Relay(cluster, adoptions), self._server)
             add_HostPathsServicer_to_server(
                 _Relay(cluster, HostPathsServicer(_find_no_paths, cluster.api_store)), self._server
             )
@@ -349,6 +354,10 @@ class _Control(KeyCalls, _Relay):
 def _control_servicer(cluster: FakeCluster, kind: str) -> ControlServicer:
     """Return the manager's servicer, which gives the objects that it creates ids of this kind."""
     return control_servicer(cluster.api_store, cluster.clock, cluster.id_source(kind), cluster.store, cluster.here)
+
+
+async def _find_no_docker(node_id: str, query: SurveyQuery) -> NodeSurvey:
+    return NodeSurvey()
 
 
 async def _find_no_paths(node_id: str, paths: Sequence[str]) -> FoundPaths:

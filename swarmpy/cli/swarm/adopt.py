@@ -81,11 +81,20 @@ async def _fetch_existing(client: Client) -> ExistingObjects:
 
 
 async def _keep_docker_defaults(session: Session, client: Client) -> None:
-    """Switch the swarm to Docker's defaults, because the stack files of the imported services were written for them."""
+    """Switch the swarm to Docker's defaults, because the stack files of the imported services were written for them.
+
+    The defaults decide only an omitted update order, failure action and restart policy.
+    """
     cluster = (await client.cluster.get()).cluster
-    if cluster.spec.has_safe_defaults:
-        await client.cluster.update(cluster, msgspec.structs.replace(cluster.spec, defaults=Defaults.DOCKER))
-        session.echo("Keeping Docker's defaults; for the safe ones, run `swarmpy swarm update --defaults safe`")
+    switched = msgspec.structs.replace(cluster, spec=msgspec.structs.replace(cluster.spec, defaults=Defaults.DOCKER))
+    # COMPAT(0.10.0): before an upgrade is finalized, the switch would also turn off the rules for data and health.
+    if switched == cluster or switched.awaits_protections:
+        return
+    await client.cluster.update(cluster, switched.spec)
+    session.echo(
+        "Keeping Docker's defaults for an omitted update order, failure action and restart policy; to change them, "
+        "run `swarmpy swarm update --defaults safe`"
+    )
 
 
 async def _apply_plan(session: Session, client: Client, adoption: SwarmMigrationPlan) -> None:

@@ -13,8 +13,6 @@ import msgspec
 
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.shared_volumes import with_labels
-from swarmpy.errors import Code
-from swarmpy.model import features
 from swarmpy.model.engines import DATABASE_LABEL
 from swarmpy.model.mounts import writable_mounts
 from swarmpy.model.network import PREDEFINED
@@ -28,26 +26,15 @@ from swarmpy.shipping.project_files import printable
 from swarmpy.shipping.project_volumes import with_mounts
 from swarmpy.stack.discovery import is_marked_for_a_proxy, mounts_docker_socket
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest
-from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
-    from swarmpy.client import Client
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.adoption import AdoptedImage, AdoptedPath, Adoption
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.service import Service
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.order import StackService
-
-
-async def fetch_adoption(client: Client, cluster: Cluster, stack: str) -> Adoption | None:
-    if cluster.feature_level < features.ADOPTIONS:
-        return None
-    with suppress_code(Code.NOT_SUPPORTED):
-        return await client.adoptions.get(stack)
-    return None
 
 
 def path_key(source: str, directory: Path) -> str:
@@ -193,7 +180,7 @@ def keeps_image(image: AdoptedImage, service: StackService, deployed: Service | 
     if deployed.spec.task.container.image != image.image or (tag_digest and service.pull_policy is PullPolicy.ALWAYS):
         return False
     has_data = bool(writable_mounts(deployed.effective_spec.task))
-    is_pinned = keeps_digest(image.named, service.pull_policy, has_data=has_data, has_safe_defaults=True)
+    is_pinned = keeps_digest(image.named, service.pull_policy, has_data=has_data)
     return is_pinned or tag_digest in ("", image.tag_digest)
 
 

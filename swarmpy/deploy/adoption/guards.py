@@ -7,8 +7,7 @@ import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from swarmpy.errors import Code, Problem, SwarmError, precondition
-from swarmpy.model import features
+from swarmpy.errors import Problem, precondition
 from swarmpy.model.adoption import Adoption, DockerObject, Survey, SurveyQuery
 from swarmpy.model.engines import is_scratch
 from swarmpy.model.image_volumes import volume_name
@@ -22,7 +21,6 @@ from swarmpy.stack.refusals import deploy_error, locate
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
     from swarmpy.model.node import Node
     from swarmpy.model.service import Service
     from swarmpy.model.spec import Mount
@@ -87,7 +85,7 @@ def _anonymous_data(
 
 
 async def check_first_use(
-    client: Client, cluster: Cluster, request: DeployRequest, existing: Sequence[Service], adoption: Adoption | None
+    client: Client, request: DeployRequest, existing: Sequence[Service], adoption: Adoption | None
 ) -> None:
     """Refuse a deploy whose new services would share another container's data, or ignore their data in Docker.
 
@@ -97,18 +95,13 @@ async def check_first_use(
     options, deployed = request.migration, {service.name for service in existing}
     new = (service for service in request.desired.services if service.spec.name not in deployed)
     services = [service for service in new if service.spec.task.runtime is Runtime.CONTAINER]
-    if not services or cluster.feature_level < features.ADOPTIONS or (options.start_empty and options.share_data):
+    if not services or (options.start_empty and options.share_data):
         return
     unchecked = new_data(services, existing)
     wanted = [data for data in unchecked if not (options.share_data if data.path else options.start_empty)]
     volumes = {data.volume: docker_names(data.volume, request.name, options.projects) for data in wanted if data.volume}
     query = SurveyQuery(request.name, options.projects, tuple({data.path for data in wanted if data.path}), volumes)
-    try:
-        survey = await client.adoptions.survey(query)
-    except SwarmError as error:
-        if error.code is not Code.NOT_SUPPORTED:
-            raise
-        return
+    survey = await client.adoptions.survey(query)
     anonymous = [] if options.start_empty else list(_anonymous_data(request, services, survey))
     if anonymous:
         more: dict[str, tuple[str, ...]] = {data.volume: () for data, _, _ in anonymous}

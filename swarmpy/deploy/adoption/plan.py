@@ -15,7 +15,6 @@ from swarmpy.deploy.adoption.adopted_specs import path_key, with_volumes
 from swarmpy.deploy.adoption.bind_data import data_reason, frozen_code_error
 from swarmpy.deploy.adoption.guards import docker_names
 from swarmpy.model import adoption as model
-from swarmpy.model import features
 from swarmpy.model.engines import DATABASE_STOP_S, find_engine, is_scratch
 from swarmpy.model.image_volumes import can_keep_volumes, engine_volumes, volume_name
 from swarmpy.model.mounts import is_on_one_node, normalize_path
@@ -55,20 +54,18 @@ def plan_adoption(
     project: model.ComposeProject,
     node: Node,
     stored: model.Adoption | None,
-    level: int = features.LEVEL,
 ) -> AdoptionPlan:
     """Plan an adoption by matching a stack with a Compose project's containers, by service and mount point.
 
-    `stored` is the record of an earlier adoption attempt, if any. `level` is the swarm's feature level.
+    `stored` is the record of an earlier adoption attempt, if any.
     """
-    return _Planner(local, project, node, stored, level).plan()
+    return _Planner(local, project, node, stored).plan()
 
 
 class _Planner:
     def __init__(
-        self, local: LocalProject, project: model.ComposeProject, node: Node, stored: model.Adoption | None, level: int
+        self, local: LocalProject, project: model.ComposeProject, node: Node, stored: model.Adoption | None
     ) -> None:
-        self._has_engine_volumes = level >= features.ENGINE_VOLUMES
         self._local, self._project, self._node, self._stored = local, project, node, stored
         self._plan = AdoptionPlan(model.Adoption(local.stack, project.name, node.id, stored.version if stored else 0))
         self._image_volumes: dict[tuple[str, int], list[str]] = {}
@@ -176,7 +173,7 @@ class _Planner:
                     f"container {container.name} has {old.volume or old.source} at {old.target}, but the file does "
                     "not: pass all of the project's files with -c, including any override file"
                 )
-        for path in engine_volumes(service.spec) if self._has_engine_volumes else ():
+        for path in engine_volumes(service.spec):
             if slot <= max(peak_tasks(service.spec), 1) and not any(old.target == path for old in container.mounts):
                 name = self._add_image_volume(service, slot, path)
                 labels = {STACK_LABEL: self._local.stack}

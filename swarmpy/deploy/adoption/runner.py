@@ -32,7 +32,6 @@ from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model import adoption as model
-from swarmpy.model import features
 from swarmpy.model.access import Role, is_granted
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.states import Availability, MountType
@@ -114,8 +113,7 @@ class AdoptionRunner:
             paths=tuple(bind.source for bind in binds if not bind.mount.read_only),
         )
         self._project = await client.on_node(node.id).adoptions.inspect(query)
-        level = (await client.cluster.get()).cluster.feature_level
-        plan = self._plan = plan_adoption(local, self._project, node, stored, level)
+        plan = self._plan = plan_adoption(local, self._project, node, stored)
         self._record = plan.adoption
         survey = await client.adoptions.survey(model.SurveyQuery(stack, volumes=dict.fromkeys(plan.copies, ())))
         plan.errors += (
@@ -185,7 +183,7 @@ class AdoptionRunner:
             await self._provide_images(client)
         request = await self._adopted_request(client)
         request = await check_stack(self._listener, client, self._cluster, request, request.resolver_factory(client))
-        await request.images.provide(client, self._cluster, request.desired)
+        await request.images.provide(client, request.desired)
 
     async def run(self, client: Client) -> None:
         if self._start is FirstStep.COPY:
@@ -265,10 +263,8 @@ async def _check_swarm(client: Client) -> Cluster:
     if not client.has_node and not is_granted((await client.users.whoami()).grants, Role.ADMIN, ""):
         raise SwarmError(Code.PERMISSION_DENIED, "--adopt stops containers outside the swarm: ask an admin to run it")
     cluster = (await client.cluster.get()).cluster
-    if cluster.feature_level < features.ADOPTIONS:
+    if cluster.awaits_protections:  # COMPAT(0.10.0): the managers would not yet mount the copied image volumes
         raise precondition(
-            "--adopt needs a newer release on all managers: run `swarmpy swarm upgrade`, and finalize it"
+            "with Docker's defaults, --adopt needs a finished upgrade: run `swarmpy swarm upgrade --finalize`"
         )
-    if not cluster.spec.has_safe_defaults:
-        raise precondition("--adopt needs the safe defaults: run `swarmpy swarm update --defaults safe`")
     return cluster

@@ -58,7 +58,6 @@ async def quote_task(client: Client, service_name: str, task: Task) -> list[str]
     except SwarmError as error:
         if error.code is Code.PERMISSION_DENIED:
             return [f"The log of {name} cannot be shown: {error.message}"]
-        # Older managers cannot mask secrets in a log, so it is not printed here.
         return [f"For the log of {name}, run `swarmpy service logs {task.id}`."]
     if not lines:
         return [f"No output of {name} was found."]

@@ -38,7 +38,7 @@ class RolloutGroup:
         Raises:
             SwarmError: FAILED_PRECONDITION with each failure, and the names of the services that had not finished.
         """
-        await self._watch([name for name in self._watchers if name not in self._finished])
+        await self._watch(list(self._watchers))
         if len(self._watchers) > 1:  # a service that converged early may have crashed while the others were awaited
             tasks = await self._client.tasks.list(
                 TaskFilter(service_ids=tuple(watcher.state.service.id for watcher in self._watchers.values()))
@@ -46,31 +46,31 @@ class RolloutGroup:
             await self._watch([name for name, watcher in self._watchers.items() if watcher.state.record_exits(tasks)])
         return list(self._finished.values())
 
-    async def _watch(self, awaited: Collection[str], others: Collection[str] = ()) -> None:
-        """Run watchers until those of the `awaited` services have ended, or until a watcher has reported a failure."""
+    async def _watch(self, names: Collection[str]) -> None:
+        """Run watchers until those of these services have ended, or until a watcher has reported a failure."""
         with unwrap_exception_group():
             async with asyncio.TaskGroup() as group:
-                pending = {group.create_task(self._run(name)): name for name in (*awaited, *others)}
-                await self._wait_while(pending, lambda name: name in awaited and not self._failures)
+                pending = {group.create_task(self._run(name)): name for name in names}
+                await self._wait_while(pending, lambda: not self._failures)
                 if self._failures and pending:
                     await asyncio.wait(pending, timeout=FAILURE_GRACE_S)
-                    await self._wait_while(pending, lambda name: False)
+                    await self._wait_while(pending, lambda: False)
                 for task in pending:
                     task.cancel()
         if self._failures:
-            unfinished = sorted(name for name in pending.values() if self._watchers[name].is_changed or name in awaited)
+            unfinished = sorted(pending.values())
             note = [f"Still in progress: {', '.join(unfinished)}; see `swarmpy service ls`"] if unfinished else []
             raise precondition("\n".join((*sorted(self._failures), *note)))
 
-    async def _wait_while(self, pending: dict[asyncio.Task[None], str], is_awaited: Callable[[str], bool]) -> None:
-        """Wait for the awaited watchers and for any that is still explaining a failure.
+    async def _wait_while(self, pending: dict[asyncio.Task[None], str], is_waiting: Callable[[], bool]) -> None:
+        """Wait for the watchers while `is_waiting` is true, and for any that is still explaining a failure.
 
         Remove ended tasks from `pending`.
         """
         while True:
             for task in [task for task in pending if task.done()]:
                 del pending[task]
-            if not any(is_awaited(name) or self._watchers[name].has_failed for name in pending.values()):
+            if not any(is_waiting() or self._watchers[name].has_failed for name in pending.values()):
                 return
             await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
 
@@ -81,7 +81,7 @@ class RolloutGroup:
         except SwarmError as error:
             self._failures.append(error.message)
         else:
-            report_converged(self._listener, [progress] if watcher.is_changed else [])
+            report_converged(self._listener, [progress])
 
 
 def report_converged(listener: DeployListener, results: Iterable[Progress]) -> None:

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.progress import Progress
     from swarmpy.client.rollout import Rollout
-    from swarmpy.client.service_wait import Condition, ServiceWait
+    from swarmpy.client.service_wait import ServiceWait
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.model.service import Service
 
@@ -60,20 +60,19 @@ class RolloutWatcher:
         if is_changed:
             listener.set_row(self.name, self.name, "submitted")
 
-    async def wait(self, until: Condition | None = None) -> Progress:
-        """Wait until the service has converged or needs the user, or else until `until` is true.
+    async def wait(self) -> Progress:
+        """Wait until the service has converged or needs the user.
 
         Raises:
             SwarmError: the rollout has failed, and any automatic rollback has ended. The message explains both.
         """
         self._has_ended = False
-        return await race(self._follow(until), self._keep_reporting())
+        return await race(self._follow(), self._keep_reporting())
 
-    async def _follow(self, until: Condition | None) -> Progress:
+    async def _follow(self) -> Progress:
         try:
-            progress = await self._wait.follow(self._on_progress, until or (lambda progress: False))
-            if until is None:
-                self._finish(self.state.rollout())
+            progress = await self._wait.follow(self._on_progress)
+            self._finish(self.state.rollout())
         except SwarmError as error:
             self.has_failed = True
             has_state = self._notices is not None or self.state.is_rolled_back  # a finished rollback shows no progress

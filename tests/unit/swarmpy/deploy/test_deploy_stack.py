@@ -7,15 +7,12 @@ import signal
 from pathlib import Path
 
 import pytest
-from msgspec.structs import replace
 
 from swarmpy.deploy import DeployListener, DeployOptions, DeploySummary, deploy_stack
 from swarmpy.deploy.uploads import temporary_directory
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
-from swarmpy.model import features
+from swarmpy.manager.store.tables import SECRETS, SERVICES
 from tests.support.projects import write_files
-from tests.support.store import put
 from tests.support.users import access_api
 
 WITH_COMMAND = "services: {web: {image: a}}\nsecrets: {key: {x-command: [sh, -c, 'touch ran; printenv TOKEN']}}"
@@ -43,10 +40,7 @@ async def deploy(api, directory, environ=None, listener=None, **flags):
     return await deploy_stack(api.admin, options, listener)
 
 
-@pytest.mark.parametrize("level", [features.LEVEL, features.LEADER_DEPLOYS - 1])
-async def test_a_deploy_uses_its_arguments_and_reports_only_to_its_listener(api, tmp_path, monkeypatch, capsys, level):
-    (cluster,) = api.store.view().all(CLUSTERS)
-    await put(api.store, CLUSTERS, replace(cluster, feature_level=level))
+async def test_a_deploy_uses_its_arguments_and_reports_only_to_its_listener(api, tmp_path, monkeypatch, capsys):
     compose = "services: {web: {image: 'web:${TAG}', environment: ['A=${FROM_FILE}', 'B=${OF_THE_PROCESS}']}}"
     write_files(tmp_path, {"compose.yaml": compose, ".env": "FROM_FILE=a", "compose.override.yaml": "{}"})
     monkeypatch.setenv("OF_THE_PROCESS", "b")

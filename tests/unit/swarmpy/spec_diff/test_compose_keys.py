@@ -4,9 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.errors import InvalidSpecError, Problem
 from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.spec_diff.compose_keys import compose_key, with_compose_keys
+from swarmpy.spec_diff.compose_keys import compose_key
 
 SPEC = ServiceSpec(task=TaskSpec(container=ContainerSpec(env=("A=1", "B=2"))))
 
@@ -29,15 +28,3 @@ SPEC = ServiceSpec(task=TaskSpec(container=ContainerSpec(env=("A=1", "B=2"))))
 )
 def test_fields_map_to_compose_keys(field: str, key: str) -> None:
     assert compose_key(field, SPEC, {"task.container.mounts[2]": "tmpfs[0]"}) == key
-
-
-def test_validation_errors_use_compose_keys() -> None:
-    said = InvalidSpecError(
-        [
-            Problem("mode", "the mode global is not supported yet"),
-            Problem("task.container.env[0]", "is odd: task.x: no field"),
-        ]
-    )
-    assert with_compose_keys(said, SPEC).message == (
-        "deploy.mode: the mode global is not supported yet; environment.A: is odd: task.x: no field"
-    )

@@ -155,7 +155,7 @@ async def test_deploy_prints_changed_rows_and_new_services_if_any_has_data(proje
 
 @pytest.mark.parametrize("source", PROJECTS, ids=lambda path: path.name)
 async def test_a_first_deploy_has_no_needless_warning_and_no_long_line(project, source, monkeypatch):
-    async def provide(self, client, cluster, desired):
+    async def provide(self, client, desired):
         """Stand in for the builds."""
         images = {short: f"acme/{short}" for image in desired.images for short in image.services}
         services = [

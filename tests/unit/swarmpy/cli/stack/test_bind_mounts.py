@@ -23,6 +23,7 @@ from swarmpy.manager.api.payloads import read_plaintext
 from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
+from swarmpy.model import features
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
 from swarmpy.model.payloads import archives, writable_archives
@@ -65,9 +66,9 @@ class Shop:
         text = f"services:\n  web:\n    image: web\n    volumes:{lines}\n    {extra}\n{others}"
         write_files(self.root, {"compose.yaml": text})
 
-    async def add_node(self, name, capabilities=(Capability.PROJECT_FILES,), availability=Availability.ACTIVE):
+    async def add_node(self, name, capabilities=(), availability=Availability.ACTIVE, state=NodeState.READY):
         spec, description = NodeSpec(name, availability=availability), NodeDescription(name, capabilities=capabilities)
-        await put(self.api.store, NODES, Node(id=name, spec=spec, description=description, state=NodeState.READY))
+        await put(self.api.store, NODES, Node(id=name, spec=spec, description=description, state=state))
 
     async def log_in(self, *allow):
         self.token = (await self.api.admin.tokens.create("ci", grants=[Grant(Role.DEPLOYER, ("shop",), allow)])).text
@@ -179,18 +180,20 @@ async def test_a_rollback_restores_files_that_a_pruning_deploy_has_dropped(shop)
 
 
 async def test_all_problems_are_reported_with_their_edits_before_any_change(shop):
-    write_files(shop.root, {"uploads/.gitkeep": "", "acme.json": "", "../.aws/key": ""})
+    write_files(shop.root, {"acme.json": "", "../.aws/key": ""})
     shop.write(
-        *("./pgdata:/var/lib/pg", "./uploads:/uploads", "./acme.json:/acme.json", "./typo.conf:/a:ro", "~/.aws:/b:ro"),
-        *("./site.conf:/fine", "pgdata:/taken"),
-        others="  nginx: {image: nginx, volumes: ['./uploads:/www:ro']}\nvolumes: {pgdata: {}}",
+        *("./pg.conf:/var/lib/pg", "./uploads:/uploads", "./acme.json:/acme.json", "./typo.conf:/a:ro", "~/.aws:/b:ro"),
+        *("./site.conf:/fine", "pg-conf:/taken"),
+        others="  nginx: {image: nginx, volumes: ['./uploads:/www:ro']}\nvolumes: {pg-conf: {}}",
     )
     commit_all(shop.root)
+    write_files(shop.root, {"uploads/photo.jpg": "data"})
     heading, *lines = (await shop.run(DEPLOY.replace(" -d", ""), status=1)).split("\n  compose.yaml:")
     assert "has 6 errors" in heading
     assert lines[0] == (
-        "5: services.web.volumes[0]: ./pgdata is on no node, and does not exist on this machine either.\n"
-        "    To keep data there, write `- pgdata2:/var/lib/pg` and add `pgdata2:` to the top-level `volumes:`.\n"
+        "5: services.web.volumes[0]: ./pg.conf does not exist, and looks like a forgotten file: if it is a directory, "
+        "create it.\n"
+        "    To keep data there, write `- pg-conf2:/var/lib/pg` and add `pg-conf2:` to the top-level `volumes:`.\n"
         "    To send files, create them and add `:ro`.\n"
         "    If Compose has this data on a node, change nothing, and add --adopt"
     )
@@ -203,8 +206,7 @@ async def test_all_problems_are_reported_with_their_edits_before_any_change(shop
 async def test_what_differs_from_compose_is_said(shop):
     shop.write(".:/app")
     commit_all(shop.root)
-    assert "volumes[0] is sent and mounted read-only: if the service writes below /app" in await shop.run()
-    assert "Warning" not in await shop.run()
+    assert "volumes[0]" not in await shop.run()
     write_files(shop.root, {"new.py": "", ".env": ""})
     assert "is sent without .env and new.py, which Git does not track" in await shop.run(f"{DEPLOY} --strict", status=1)
 
@@ -216,14 +218,14 @@ async def test_what_differs_from_compose_is_said(shop):
         ("a", "", True, "ROOT/site.conf is not on b"),
         ("a", "deploy: {placement: {constraints: [node.hostname==a]}}", True, ""),
         ("a", "deploy: {placement: {constraints: [node.hostname==b]}}", False, ""),
-        ("a", "deploy: {mode: global, placement: {constraints: [node.hostname!=old]}}", False, ""),
+        ("a", "deploy: {mode: global}", False, ""),
         (["drained"], "", False, ""),
-        ("", "deploy: {placement: {constraints: [node.hostname==old]}}", True, "old cannot be asked"),
+        ("", "deploy: {placement: {constraints: [node.hostname==down]}}", True, "down cannot be asked"),
     ],
 )
 async def test_a_bind_mount_that_can_work_stays_one(shop, having, extra, is_bind, warning):
     await shop.add_node("drained", availability=Availability.DRAIN)
-    await shop.add_node("old", capabilities=())
+    await shop.add_node("down", state=NodeState.DOWN)
     shop.api.node_paths.update({name: {f"{shop.root}/site.conf"} for name in having})
     shop.write("./site.conf:/a", extra=extra)
     out = await shop.run(f"{DEPLOY} --strict")
@@ -235,7 +237,7 @@ async def test_a_bind_mount_that_can_work_stays_one(shop, having, extra, is_bind
     ("defaults", "source", "others", "is_sent"),
     [
         (Defaults.SAFE, "src", "", True),
-        (Defaults.DOCKER, "src", "", False),
+        (Defaults.DOCKER, "src", "", True),
         (Defaults.SAFE, "src", "  certbot: {image: certbot, volumes: ['./src:/out']}", False),
         (Defaults.SAFE, "only-on-the-node", "", False),
     ],
@@ -247,12 +249,6 @@ async def test_read_only_files_that_only_one_node_has_are_sent(shop, defaults, s
     shop.write(f"./{source}:/a:ro", others=others)
     out = await shop.run()
     assert (bool(shop.files()), bool(shop.binds()), "is not on b" in out) == (is_sent, not is_sent, not is_sent)
-
-
-async def test_a_global_service_is_refused_while_a_node_could_not_mount_its_files(shop):
-    await shop.add_node("old", capabilities=())
-    shop.write("./site.conf:/a", extra="deploy: {mode: global}")
-    assert "the release on old cannot mount files that are sent" in await shop.run(status=1)
 
 
 async def test_a_node_that_fails_to_respond_stops_a_first_upload(shop):
@@ -268,7 +264,7 @@ async def test_a_deployed_bind_mount_is_replaced_only_if_it_never_worked(shop, c
     await shop.run()
     shop.api.node_paths.clear()
     if cause:
-        await (shop.start_task() if cause == "has run" else shop.add_node("old", capabilities=()))
+        await (shop.start_task() if cause == "has run" else shop.add_node("down", state=NodeState.DOWN))
     await shop.run()
     assert bool(shop.binds()) == is_bind
 
@@ -351,12 +347,12 @@ async def test_mounts_count_together_against_the_limits(shop, monkeypatch):
 
 async def test_files_become_writable_after_an_upgrade_without_a_restart(shop):
     cluster = get_cluster(shop.api.store.view())
-    safe = replace(cluster.spec, defaults=Defaults.SAFE)
+    docker = replace(cluster.spec, defaults=Defaults.DOCKER)
     shop.write("./site.conf:/a", "./site.conf:/b:ro")
     specs = []
-    for level in (9, 10):
+    for level in (features.LAST_LEVEL, features.LEVEL):
         current = get_cluster(shop.api.store.view())
-        await put(shop.api.store, CLUSTERS, replace(current, spec=safe, feature_level=level))
+        await put(shop.api.store, CLUSTERS, replace(current, spec=docker, feature_level=level))
         await shop.run()
         specs.append(shop.service().spec)
     assert [writable_archives(one.task.container) for one in specs] == [[], ["/a"]]
@@ -365,14 +361,6 @@ async def test_files_become_writable_after_an_upgrade_without_a_restart(shop):
     shop.write("./site.conf:/a:ro", "./site.conf:/b:ro")
     await shop.run()
     assert replaces_tasks(specs[-1], shop.service().spec)
-
-
-async def test_an_older_swarm_gets_the_bind_mount(shop):
-    cluster = get_cluster(shop.api.store.view())
-    await put(shop.api.store, CLUSTERS, replace(cluster, feature_level=8))
-    shop.write("./site.conf:/a")
-    await shop.run()
-    assert shop.binds() == ["ROOT/site.conf"]
 
 
 async def test_an_update_by_a_docker_client_keeps_the_files(shop):

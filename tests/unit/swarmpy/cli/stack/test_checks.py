@@ -4,12 +4,12 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
-from msgspec.structs import replace
 
+from swarmpy.client.swarm_images import SwarmImages
 from swarmpy.deploy import image_check, review
 from swarmpy.deploy.image_resolver import ServiceImageResolver
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.manager.store.tables import NODES
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.node import Capability, Node, NodeDescription
 from swarmpy.model.spec import Resources
@@ -95,17 +95,17 @@ async def test_stacks_may_declare_the_same_config_with_the_same_data(project):
     assert project.images.keys() == {"one_web", "two_web"}
 
 
-async def test_a_new_mode_a_missing_feature_level_and_an_unbuilt_image_are_refused_first(project):
+async def test_a_new_mode_and_an_unbuilt_image_are_refused_first(project, monkeypatch):
+    async def no_images(self, stack):
+        return []
+
+    monkeypatch.setattr(SwarmImages, "available", no_images)  # the harness does not serve swarm images
     project.write("services: {web: {image: a}}")
     await project.deploy()
-    (cluster,) = project.api.store.view().all(CLUSTERS)
-    await put(project.api.store, CLUSTERS, replace(cluster, feature_level=6))
-    routed = "{image: a, x-swarmpy: {routes: [{host: a.example, port: 80}]}}"
-    project.write(f"services:\n  first: {{build: .}}\n  site: {routed}\n  web: {{image: a, deploy: {{mode: global}}}}")
+    project.write("services:\n  first: {build: .}\n  web: {image: a, deploy: {mode: global}}")
     error = (await project.deploy(status=1)).err
     assert ":2: services.first.build: no image has been built for first: add --build" in error
-    assert ":3: services.site: a manager of this cluster cannot store" in error
-    assert ":4: services.web.deploy.mode: the mode of service shop_web is replicated" in error
+    assert ":3: services.web.deploy.mode: the mode of service shop_web is replicated" in error
     assert project.images.keys() == {"shop_web"}
 
 

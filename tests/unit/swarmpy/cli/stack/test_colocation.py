@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.model import features
 from swarmpy.model.node import Capability
 from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.states import Defaults
@@ -82,7 +83,8 @@ def test_a_group_that_cannot_share_a_node_is_a_warning_before_any_change(run, cl
     assert run(f"{DEPLOY} --strict", **sharers(f"{opt_out}, {app}", f"{opt_out}, {nginx}")).status == 0
 
 
-def test_dockers_defaults_get_a_warning_with_the_constraint_that_ends_it(run, cluster):
+def test_an_unfinalized_swarm_with_dockers_defaults_gets_a_warning_and_its_fix(run, cluster):
+    cluster.put(replace(cluster.cluster, feature_level=features.LAST_LEVEL))
     use_defaults(cluster, Defaults.DOCKER)
     edit = "deploy: {placement: {constraints: [node.hostname==n1]}}"
     refused = run(f"{DEPLOY} --strict", **sharers())

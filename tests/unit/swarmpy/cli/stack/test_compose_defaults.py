@@ -1,10 +1,12 @@
-"""On a swarm with safe defaults, restarts and anonymous volumes work as under `docker compose up`."""
+"""A deploy follows `docker compose up` for restarts and ignored keys, and keeps the volumes that 0.5.0 added."""
 
 from __future__ import annotations
 
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.model import features
+from swarmpy.model.image_volumes import for_one_replica, with_image_volumes
 from swarmpy.model.states import Defaults, RestartCondition
 
 OPTIONS = "-c - s"
@@ -51,34 +53,19 @@ def test_service_that_may_run_once_is_not_restarted_after_success(manager, clust
     assert manager(f"swarmpy stack plan {OPTIONS}").status == 0
 
 
-def test_anonymous_volumes_get_names_that_later_deploys_keep(manager, cluster):
-    first = volumes(deploy(manager, cluster, "image: db, volumes: [/logs/data/]"))
-    assert first == {"/logs/data/": "s_a-data-395f1eea", DATA: "s_a-data-65f05c3f"}
+@pytest.mark.parametrize("defaults", [Defaults.SAFE, Defaults.DOCKER])
+@pytest.mark.parametrize("level", [features.LAST_LEVEL, features.LEVEL])
+def test_a_deployed_service_keeps_its_legacy_volumes(manager, cluster, defaults, level):
+    cluster.put(replace(cluster.cluster, feature_level=level))
+    set_defaults(cluster, defaults)
+    assert volumes(deploy(manager, cluster, "image: db, volumes: [/logs/data/]")) == {"/logs/data/": ""}
+    (service,) = cluster.services.values()
+    task = for_one_replica(with_image_volumes(service.spec, ["/logs/data", DATA]).task, 1)
+    cluster.put(replace(service, spec=replace(service.spec, task=task)))
+    legacy = {"/logs/data/": "s_a-data-395f1eea", DATA: "s_a-data-65f05c3f"}
+    assert volumes(task) == legacy
     assert manager(f"swarmpy stack plan {OPTIONS}").status == 0
-    upgraded = volumes(deploy(manager, cluster, "image: 'db:2', volumes: [/logs/data/]"))
-    assert upgraded.items() > first.items() and "/var/lib/db" in upgraded
-
-
-@pytest.mark.parametrize(
-    ("keys", "mounted"),
-    [
-        (f"volumes: ['mine:{DATA}/']", {f"{DATA}/": "s_mine"}),
-        (f"tmpfs: {DATA}", {DATA: ""}),
-        ("deploy: {replicas: 2}", {}),
-        ("deploy: {mode: global}", {}),
-        ("x-swarmpy: {volume_affinity: none}", {}),
-    ],
-)
-def test_volume_of_the_image_is_left_alone(manager, cluster, keys, mounted):
-    assert volumes(deploy(manager, cluster, f"image: db, {keys}")) == mounted
-
-
-def test_named_volume_stays_without_the_registry_and_with_dockers_defaults(manager, cluster):
-    first = volumes(deploy(manager, cluster, "image: db"))
-    cluster.unresolved.add("db:3")
-    assert volumes(deploy(manager, cluster, "image: 'db:3'")) == first
-    set_defaults(cluster, Defaults.DOCKER)
-    assert volumes(deploy(manager, cluster, "image: 'db:2'")) == first
+    assert volumes(deploy(manager, cluster, "image: 'db:2', volumes: [/logs/data/]")) == legacy
 
 
 def test_switching_to_safe_defaults_changes_no_deployed_service(manager, cluster):
@@ -105,9 +92,9 @@ def test_ignored_key_that_the_stack_depends_on_is_rejected_for_new_services(mana
     command = f"swarmpy stack deploy -d {OPTIONS}"
     refused = manager(command)
     assert (refused.status, error in refused.err, cluster.services) == (1, True, {})
-    set_defaults(cluster, Defaults.DOCKER)
+    text, manager.stdin = manager.stdin, "services: {a: {image: x}, b: {image: x}}"
     assert manager(command).status == 0
-    set_defaults(cluster, Defaults.SAFE)
+    manager.stdin = text
     assert manager(command).status == 0
 
 

@@ -13,7 +13,6 @@ from swarmpy.deploy.image_resolver import with_image
 from swarmpy.manager.alerts.unsaved_files import unsaved_databases
 from swarmpy.manager.api import servicer
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.model.cluster import Cluster
 from swarmpy.model.node import Node
 from swarmpy.model.stats_report import StatsReport
 from swarmpy.model.unsaved_files import UnsavedFiles
@@ -69,7 +68,7 @@ async def test_no_warning_unless_a_task_loses_a_database(project, reported, web,
 
 async def test_a_database_that_is_found_only_when_its_task_stops_gets_the_warning_too(project, reported):
     err = io.StringIO()
-    databases = UnsavedDatabases(Session(out=err, err=err, environ={}), project.api.admin, Cluster(id="c"), "shop")
+    databases = UnsavedDatabases(Session(out=err, err=err, environ={}), project.api.admin, "shop", is_protected=True)
     (service,) = project.api.store.view().find(SERVICES, "name", "shop_web")
     step = DeployStep(DeployAction.UPDATE, service.name, service, with_image(service.spec, "x:2"))
     await databases.inspect_before([step])

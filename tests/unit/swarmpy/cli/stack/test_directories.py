@@ -19,9 +19,9 @@ shop = test_bind_mounts.shop
 READER = "  nginx: {image: nginx, volumes: ['/srv/up:/up:ro']}"
 
 
-async def prepare(shop, nodes="ab", level=features.LEVEL):
+async def prepare(shop, nodes="ab", level=features.LEVEL, defaults=Defaults.SAFE):
     cluster = get_cluster(shop.api.store.view())
-    spec = replace(cluster.spec, defaults=Defaults.SAFE)
+    spec = replace(cluster.spec, defaults=defaults)
     await put(shop.api.store, CLUSTERS, replace(cluster, spec=spec, feature_level=level))
     for name in "ab":
         await shop.add_node(name, capabilities=tuple(Capability))
@@ -87,10 +87,14 @@ async def test_a_plan_and_a_command_refuse_to_scale_a_database(shop):
 
 
 async def test_an_upgrade_lists_the_services_that_will_wait(shop):
-    await prepare(shop, level=features.LOCAL_DIRECTORIES - 1)
+    await prepare(shop, level=features.LAST_LEVEL, defaults=Defaults.DOCKER)
     shop.write("/srv/up:/a", others=f"{READER}\n  files: {{image: files, volumes: ['/mnt/nfs:/a']}}")
     await shop.run()
     for name in ("shop_web", "shop_files"):
         await run_on(shop, name, "a")
-    _, *listed, opt_out = await describe_protection_changes(shop.api.admin)
-    assert listed == ["  shop_nginx: /srv/up", "  shop_web: /srv/up"] and "volume_affinity" in opt_out
+    _, *listed, opt_out, _ = await describe_protection_changes(shop.api.admin)
+    assert [(line.split()[0], line.split()[-1]) for line in listed] == [
+        ("shop_nginx", "/srv/up"),
+        ("shop_web", "/srv/up"),
+    ]
+    assert "volume_affinity" in opt_out

@@ -77,10 +77,12 @@ def test_digest_after_the_tag_has_moved(deploy, image, keys, flags, expected):
     assert ("but a newer" in done.err) == (expected == OLD and not flags)
 
 
-def test_dockers_defaults_follow_the_tag(deploy, cluster):
+@pytest.mark.parametrize(("level", "digest"), [(features.LAST_LEVEL, NEW), (features.LEVEL, OLD)])
+def test_dockers_defaults_follow_the_tag_only_until_the_upgrade_is_finalized(deploy, cluster, level, digest):
+    cluster.put(replace(cluster.cluster, feature_level=level))
     set_defaults(cluster, Defaults.DOCKER)
     deploy(OLD)
-    assert deploy(NEW)[0] == NEW
+    assert deploy(NEW)[0] == digest
 
 
 def test_only_the_printed_command_or_another_tag_changes_the_image(deploy, manager):
@@ -227,7 +229,6 @@ def test_deploy_warns_if_a_followed_tag_has_vanished_with_its_digest(deploy, clu
 
 @pytest.mark.parametrize(("image", "flags"), [(f"postgres@{OLD}", ""), ("postgres:17", "--resolve-image changed")])
 def test_deploy_without_a_lookup_repeats_the_leaders_issue(deploy, cluster, image, flags):
-    cluster.put(replace(cluster.cluster, feature_level=features.ALERTS))
     deploy(OLD, image=image)
     (service,) = cluster.services.values()
     issue = ClusterIssue("key", "warning", "service", service.id, "s_db", "", "gone", "act", condition="image_vanished")

@@ -44,7 +44,7 @@ async def test_an_override_file_is_named_but_not_read(project):
     project.write("services: {web: {image: debug}}", "compose.override.yaml")
     assert "add `-c compose.yaml -c compose.override.yaml`" in (await project.deploy()).err
     assert project.images == {"shop_web": "web:latest"}
-    assert (await project.run("stack plan --resolve-image never -c compose.yaml shop")).err == ""
+    assert "override" not in (await project.run("stack plan --resolve-image never -c compose.yaml shop")).err
     project.write("COMPOSE_FILE=./compose.yaml:debug.yaml", ".env")
     assert "add `-c ./compose.yaml -c debug.yaml`" in (await project.run("stack config")).err
 

@@ -106,7 +106,9 @@ def test_explicit_declaration_selects_the_volume(manager, cluster, files, second
     base = f"{DB}volumes: {{data: {{name: devdata}}}}"
     manager(f"{DEPLOY} {files(base)} s")
     done = manager(f"{DEPLOY} {files(base, f'volumes: {{data: {second}}}')} s")
-    assert (done.status, done.err, [mount.source for mount in mounts(cluster)]) == (0, "", [source])
+    assert (done.status, [mount.source for mount in mounts(cluster)]) == (0, [source])
+    warning = "Warning: s_db: s_db.1 will no longer mount volume devdata on node n1, which has its data\n"
+    assert done.err == ("" if source == "devdata" else warning)
 
 
 def test_a_new_stack_gets_the_later_volume_and_keeps_it(manager, cluster, files):

@@ -148,12 +148,6 @@ async def test_a_path_that_the_nodes_have_stays_a_bind_mount(shop):
     assert shop.binds() == ["ROOT/data"]
 
 
-async def test_no_volume_is_made_before_an_upgrade_is_finalized(shop):
-    await shop.set_cluster(feature_level=11)
-    shop.write("./data:/d")
-    assert "./data is on no node" in await shop.run(status=1)
-
-
 async def test_a_deployer_gets_a_volume_and_learns_no_path(shop):
     await shop.deploy("/srv/private:/d")
     await shop.run("stack rm -d shop")

@@ -178,12 +178,10 @@ async def test_a_deploy_warns_of_the_data_that_it_leaves(project):
     assert "shop_data" not in (await project.deploy()).err
 
 
-async def test_with_dockers_defaults_a_renamed_volume_is_a_warning(project):
+async def test_with_dockers_defaults_a_renamed_volume_is_refused_too(project):
     await deploy_with_data(project, Defaults.DOCKER)
     write(project, db=ROWS)
-    assert (
-        "will no longer mount volume shop_data" in (await project.run("stack plan --resolve-image never shop", 2)).err
-    )
+    assert "while its data is in volume shop_data" in (await project.deploy(status=1)).err
 
 
 @pytest.mark.parametrize(("old", "new"), [(DB, ROWS), ("image: db, volumes: [/d]",) * 2])

@@ -12,8 +12,7 @@ from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
 from swarmpy.manager.policy.quotes import read_secret
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES
-from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model.node import Capability
 from swarmpy.model.renames import twin_volume
 from swarmpy.model.required_capabilities import needed_capabilities
@@ -246,15 +245,6 @@ async def test_only_a_capable_node_with_the_task_gets_the_data(shop):
     assert provider.get("a", payload) == b"canary-1"
     with pytest.raises(SwarmError, match="no task on this node uses it"):
         provider.get("b", payload)
-
-
-async def test_older_swarm_takes_commands_but_no_variables(shop):
-    await shop.api.store.update(lambda tx: tx.update(CLUSTERS, replace(get_cluster(tx), feature_level=8)))
-    assert "cannot set the variable URL from a secret" in await shop.run(ALLOWED, status=1)
-    assert shop.is_untouched
-    shop.declare("secrets: [db]")
-    await shop.run(ALLOWED)
-    assert "swarm upgrade" in await shop.run(f"{UPDATE} --secret-add src=shop_db,env=URL", status=1)
 
 
 async def test_reference_survives_a_client_that_knows_only_dockers_fields(shop):

@@ -1,0 +1,126 @@
+"""A deploy protects data in a swarm with Docker's defaults too, from the finalization of its upgrade on."""
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.manager.store.view import get_cluster
+from swarmpy.model import features
+from swarmpy.model.payloads import writable_archives
+from swarmpy.model.shared_volumes import GROUP_LABEL
+from swarmpy.model.states import Defaults, RestartCondition
+from swarmpy.spec_diff.diff import replaces_tasks
+from tests.support.builders import commit_all
+from tests.support.projects import write_files
+from tests.support.users import access_api
+from tests.unit.swarmpy.cli.stack.test_bind_mounts import DEPLOY, PLAN
+from tests.unit.swarmpy.cli.stack.test_project_volumes import DATA, SafeShop
+
+SHARING = "  other: {image: other, volumes: ['one:/o']}\nvolumes: {one: }"
+
+
+class DockerShop(SafeShop):
+    async def use_docker_defaults(self, *, is_finalized):
+        spec = replace(get_cluster(self.api.store.view()).spec, defaults=Defaults.DOCKER)
+        await self.set_cluster(spec=spec, feature_level=features.LEVEL if is_finalized else features.LAST_LEVEL)
+
+    async def finalize(self):
+        await self.set_cluster(feature_level=features.LEVEL)
+
+    def writable(self):
+        return writable_archives(self.service().spec.task.container)
+
+
+@pytest.fixture
+async def shop(tmp_path, monkeypatch):
+    root = write_files(tmp_path / "shop", {"src/app.py": "code"})
+    commit_all(root)
+    monkeypatch.chdir(root)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    async with access_api() as api:
+        yield await DockerShop(api, root).set_up()
+
+
+@pytest.mark.parametrize("is_finalized", [False, True])
+@pytest.mark.parametrize("has_tracked_file", [False, True])
+@pytest.mark.parametrize("is_removed", [False, True])
+async def test_a_project_volume_stays_mounted_after_a_switch(shop, is_finalized, has_tracked_file, is_removed):
+    volumes = ("./data:/d", "./data/logs:/l", ".:/app")
+    await shop.deploy(*volumes, extra="restart: always")
+    before = shop.mounts()
+    await shop.use_docker_defaults(is_finalized=is_finalized)
+    if has_tracked_file:
+        commit_all(write_files(shop.root, {"data/logo.svg": "logo"}))
+    if is_removed:
+        await shop.run("stack rm -d shop")
+    out = await shop.deploy(*volumes, extra="restart: always")
+    assert shop.mounts() == before == {"/d": DATA, "/l": f"{DATA}/logs", "/app/data": DATA}
+    assert ("./data is a volume, which hides this machine's files" in out) == has_tracked_file
+
+
+@pytest.mark.parametrize("is_finalized", [False, True])
+async def test_the_rules_begin_at_finalization(shop, is_finalized):
+    await shop.use_docker_defaults(is_finalized=is_finalized)
+    shop.api.node_paths["a"].add(f"{shop.root}/conf")
+    write_files(shop.root, {"conf/site.conf": "text"})
+    out = await shop.deploy("./src:/app", "./conf:/c:ro", "one:/d", others=SHARING)
+    assert shop.writable() == (["/app"] if is_finalized else [])
+    assert ("ROOT/conf" in shop.binds()) != is_finalized
+    assert (GROUP_LABEL in shop.service().spec.labels) == is_finalized
+    assert ("is sent and mounted read-only" in out) != is_finalized
+    assert ("IF ITS NODE FAILS" in out) == is_finalized
+    assert ("can run on different nodes" in out) != is_finalized
+    shop.write(others="  new: {image: new, volumes: ['./data:/d']}")
+    if is_finalized:
+        assert "./data becomes a volume" in await shop.run()
+    else:
+        assert "./data is on no node" in await shop.run(status=1)
+        assert "swarmpy swarm upgrade --finalize" in await shop.run(f"{DEPLOY.replace(' -d', '')} --adopt", status=1)
+
+
+@pytest.mark.parametrize(
+    ("defaults", "condition", "update"),
+    [("safe", RestartCondition.ON_FAILURE, ""), ("docker", RestartCondition.ANY, "; pauses on a failure")],
+)
+async def test_the_defaults_decide_an_omitted_restart_policy_and_failure_action(shop, defaults, condition, update):
+    await shop.run(f"swarm update --defaults {defaults}")
+    out = await shop.deploy("./data:/d")
+    assert shop.service().spec.task.restart.condition is condition
+    assert f"with a short stop{update}; the image stays" in out
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+async def test_an_unchanged_file_keeps_its_mounts_and_tasks_after_finalization(shop, has_run):
+    await shop.use_docker_defaults(is_finalized=False)
+    write_files(shop.root, {"conf/site.conf": "text"})
+    shop.api.node_paths["a"] |= {f"{shop.root}/data", f"{shop.root}/conf"}
+    await shop.deploy("./data:/d", "./conf:/c:ro", "./src:/app", "/srv/db:/db", "one:/one", others=SHARING)
+    if has_run:
+        await shop.start_task()
+    before, other = shop.service().spec, shop.service("shop_other")
+    await shop.finalize()
+    assert "its tasks keep running" in await shop.run(PLAN, status=2)
+    await shop.run()
+    assert shop.binds() == ["ROOT/data", "ROOT/conf", "/srv/db", "shop_one"]
+    assert (shop.files(), shop.writable()) == ({"/app/app.py": b"code"}, ["/app"])
+    assert not replaces_tasks(before, shop.service().spec)
+    assert shop.service("shop_other").spec_version == other.spec_version
+    await shop.run(PLAN)
+
+
+async def test_a_bound_directory_is_not_replaced_from_another_checkout_after_finalization(shop):
+    await shop.use_docker_defaults(is_finalized=False)
+    await shop.deploy("/srv/db:/d")  # what `./db` meant in a checkout on a manager
+    await shop.finalize()
+    shop.write("./db:/d")
+    assert "to keep the data, write `- /srv/db:/d`" in await shop.run(status=1)
+
+
+async def test_a_job_does_not_run_again_only_because_its_files_would_be_writable(shop):
+    await shop.use_docker_defaults(is_finalized=False)
+    await shop.deploy("./src:/app", extra="deploy: {mode: replicated-job}")
+    before = shop.service()
+    await shop.finalize()
+    await shop.run()
+    assert (shop.service().spec, shop.service().iteration) == (before.spec, before.iteration)
+    await shop.deploy("./src:/app", extra="deploy: {mode: replicated-job}\n    command: migrate")
+    assert shop.writable() == ["/app"]
