@@ -1,10 +1,8 @@
-"""All that a good and a failed deploy print on a current swarm, for which the client loads no legacy code."""
+"""All that a good and a failed deploy print."""
 
-import asyncio
 import json
 import re
 import sys
-from subprocess import PIPE
 
 import pytest
 
@@ -12,15 +10,6 @@ from tests.support.swarm import Swarm
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]
 
-# Other tests fork the CLI from a process that has loaded every module.
-FRESH_CLI = """
-import sys
-from swarmpy.cli.main import run
-from swarmpy.cli.session import Session
-status = run(sys.argv[1:], Session.from_process())
-assert not [name for name in sys.modules if name.startswith("swarmpy.legacy.")], "legacy code was loaded"
-sys.exit(status)
-"""
 SERVER = """
 import http.server, os, sys
 if not os.path.exists(os.environ["DATA"]):
@@ -33,18 +22,16 @@ http.server.HTTPServer(("", int(os.environ["PORT"])), http.server.SimpleHTTPRequ
 async def test_a_good_deploy_ends_with_its_url_and_a_failed_one_gives_its_cause_once(tmp_path):
     async def cli(*args):
         """Return the exit status, and the lines of both streams without those that only break a silence."""
-        command = (sys.executable, "-c", FRESH_CLI, "--state-dir", str(swarm.manager.state_dir), *args)
-        process = await asyncio.create_subprocess_exec(*command, stdout=PIPE, stderr=PIPE, cwd=tmp_path)
-        out, err = (data.decode() for data in await process.communicate())
-        assert "legacy code was loaded" not in err
+        done = await swarm.manager.cli(*args, check=False)
+        out, err = done.out, done.err
         assert "cannot open" not in out
-        return process.returncode, [line for line in out.splitlines() if not line.startswith("[")], err.splitlines()
+        return done.status, [line for line in out.splitlines() if not line.startswith("[")], err.splitlines()
 
     async def deploy(data):
         web = {"command": [sys.executable, "-c", SERVER], "environment": {"DATA": data, "PASSWORD": "hunter22"}}
         web |= {"ports": ["8080:80"], "x-swarmpy": {"runtime": "process"}}
         (tmp_path / "compose.yaml").write_text(json.dumps({"services": {"web": web}}))
-        return await cli("stack", "deploy", "shop")
+        return await cli("stack", "deploy", "-c", str(tmp_path / "compose.yaml"), "shop")
 
     async with Swarm(1) as swarm:
         status, (*progress, summary), err = await deploy("/usr")

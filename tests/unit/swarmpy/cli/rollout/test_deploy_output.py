@@ -75,7 +75,8 @@ def test_a_successful_migration_is_reported_with_its_last_line(deploy):
         run_all(cluster, replace(service, hook_run=run))
 
     deploy(1)
-    assert "s_web: the before-update command succeeded in 3 s: Applying 0002... OK\n" in deploy(2, migrates).out
+    done = deploy(2, lambda cluster, service: cluster.on_watch.update({service.id: migrates}))
+    assert "s_web: the before-update command succeeded in 3 s: Applying 0002... OK\n" in done.out
 
 
 def fails(cluster, service):
@@ -85,7 +86,7 @@ def fails(cluster, service):
 
 def test_a_failure_is_explained_once_the_automatic_rollback_has_restored_the_service(deploy, cluster):
     def restores_slowly(cluster, service):
-        cluster.on_watch[service.id] = run_all
+        cluster.on_deploy_wait.append(partial(run_all, cluster, service))
 
     def fails_stop_first(cluster, service):
         (old,) = (task for task in cluster.tasks.values() if task.service_id == service.id)
@@ -135,15 +136,13 @@ def test_a_log_that_cannot_be_quoted_does_not_hide_the_failure(deploy, monkeypat
 def test_a_bad_verdict_fails_a_deploy_and_its_repetition(deploy):
     def is_bad(cluster, service):
         never_listens(cluster, service)
-        message = "it listens on port 5000; correct that"
+        message = "it listens on port 5000"
         verdict = VersionVerdict(1, VerdictState.BAD, Reason.LISTENS_ELSEWHERE, message, NOW, service.updated_at)
         cluster.put(replace(service, verdict=verdict))
 
-    for attempt in (deploy(1, is_bad), deploy(1)):
+    for attempt, others in ((deploy(1, is_bad), "; still changed: s_db"), (deploy(1), "")):
         assert (attempt.status, "s_web: converged" in attempt.out) == (1, False)
-        assert attempt.err.startswith(
-            "Error: the deploy of stack s failed: s_web: it listens on port 5000; correct that\n"
-        )
+        assert attempt.err.startswith(f"Error: the deploy of stack s failed: s_web: it listens on port 5000{others}\n")
         assert "s_web (http://127.0.0.1:8080) is DOWN: no task listens on its ports.\n" in attempt.err
 
 
