@@ -11,8 +11,9 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.errors import Code, SwarmError, invalid, not_found
+from swarmpy.errors import Code, invalid, not_found
 from swarmpy.model.swarm_image import ImageBlob, SwarmImage, SwarmImageStatus
+from swarmpy.retry import retry
 from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:
@@ -150,19 +151,20 @@ class ImageUpload:
         begin = pb.BeginUploadRequest(
             stack=self._stack, name=name, documents=documents, fingerprint=fingerprint, content_digests=content_digests
         )
-        attempt = 1
-        while True:
-            try:
-                response = await self._commit(await self._write(begin))
-            except SwarmError as error:
-                # gRPC reports a connection that breaks during a write as INTERNAL.
-                if error.code not in (Code.UNAVAILABLE, Code.INTERNAL) or attempt == _ATTEMPTS:
-                    raise
-                await self._call.clock.sleep(attempt * _RETRY_DELAY_S)
-                attempt += 1
-            else:
-                status = from_proto(response.status, SwarmImageStatus)
-                return UploadResult(status, self._sent_bytes, len(self._sent_digests), tuple(response.warnings))
+
+        async def attempt() -> pb.CommitUploadResponse:
+            return await self._commit(await self._write(begin))
+
+        response = await retry(
+            attempt,
+            self._call.clock,
+            # gRPC reports a connection that breaks during a write as INTERNAL.
+            when=lambda error: error.code in (Code.UNAVAILABLE, Code.INTERNAL),
+            delay_s=lambda failures: failures * _RETRY_DELAY_S,
+            attempts=_ATTEMPTS,
+        )
+        status = from_proto(response.status, SwarmImageStatus)
+        return UploadResult(status, self._sent_bytes, len(self._sent_digests), tuple(response.warnings))
 
     async def _write(self, begin: pb.BeginUploadRequest) -> str:
         upload = await self._call(self._stub.BeginUpload, begin, _COPY_TIMEOUT_S, retry_s=_RECONNECT_S)

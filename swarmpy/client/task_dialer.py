@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.reasons import Reason
+from swarmpy.retry import retry
 
 if TYPE_CHECKING:
     from swarmpy.client.running_tasks import RunningTask
@@ -26,23 +27,22 @@ async def dial_any(
     wait_s: float,
 ) -> TaskConnection:
     """Connect to one of the tasks that `find` returns, retrying for `wait_s` seconds; then raise the last error."""
-    deadline_s = clock.monotonic() + wait_s
     first_refusal_s: dict[str, float] = {}
     attempts: Counter[str] = Counter()
-    while True:
-        task_id = ""
-        try:
-            target = min(await find(), key=lambda candidate: attempts[candidate.task.id])
-            task_id = target.task.id
-            attempts[task_id] += 1
-            return await dial(target)
-        except SwarmError as error:
+    task_id = ""
+
+    async def attempt() -> TaskConnection:
+        nonlocal task_id
+        target = min(await find(), key=lambda candidate: attempts[candidate.task.id])
+        task_id = target.task.id
+        attempts[task_id] += 1
+        return await dial(target)
+
+    def may_retry(error: SwarmError) -> bool:
+        if error.reason is Reason.PORT_CLOSED:
             now_s = clock.monotonic()
-            if error.reason is Reason.PORT_CLOSED:
-                may_retry = now_s < first_refusal_s.setdefault(task_id, now_s) + CLOSED_PORT_WAIT_S
-            else:
-                # Connecting has no side effects, so it is safe to retry after errors where other calls must not be.
-                may_retry = error.code is Code.UNAVAILABLE or error.reason is Reason.NO_RUNNING_TASK
-            if not may_retry or now_s >= deadline_s:
-                raise
-        await clock.sleep(RETRY_DELAY_S)
+            return now_s < first_refusal_s.setdefault(task_id, now_s) + CLOSED_PORT_WAIT_S
+        # Connecting has no side effects, so it is safe to retry after errors where other calls must not be.
+        return error.code is Code.UNAVAILABLE or error.reason is Reason.NO_RUNNING_TASK
+
+    return await retry(attempt, clock, when=may_retry, delay_s=RETRY_DELAY_S, timeout_s=wait_s)

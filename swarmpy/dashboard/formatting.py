@@ -17,7 +17,7 @@ from swarmpy.model.secret_variables import secret_variables
 from swarmpy.model.states import enum_name
 from swarmpy.parsing import autoscaling, backup, rollout
 from swarmpy.parsing.images import without_digest
-from swarmpy.units import format_duration
+from swarmpy.units import format_duration, human_bytes
 
 UNKNOWN: Final = "–"
 _AGE_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))
@@ -43,13 +43,7 @@ def number(value: float | None) -> str:
 
 
 def size(size_bytes: float | None) -> str:
-    if size_bytes is None:
-        return UNKNOWN
-    for unit in ("B", "KiB", "MiB", "GiB"):
-        if size_bytes < 1024:
-            return f"{number(size_bytes)} {unit}"
-        size_bytes /= 1024
-    return f"{number(size_bytes)} TiB"
+    return UNKNOWN if size_bytes is None else human_bytes(round(size_bytes), " ")
 
 
 def cpu(cores: float | None) -> str:

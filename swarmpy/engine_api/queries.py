@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Mapping, Sequence
-from datetime import datetime
 from typing import Final
 
-from swarmpy import units
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.errors import SwarmError
-from swarmpy.parsing import lenient_json
+from swarmpy.parsing import lenient_json, times
 
 _FALSE: Final = frozenset({"", "0", "no", "false", "none"})
 _BOOLEANS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
@@ -118,21 +115,10 @@ def parse_time(text: str, now: float) -> float:
     Raises:
         ApiError: 400, it is none of these.
     """
-    if text in ("", "0"):
-        return 0.0
     try:
-        if math.isfinite(seconds := float(text)):
-            return seconds
-    except ValueError:
-        pass
-    try:
-        return now - units.parse_duration_s(text)
-    except (SwarmError, ValueError):
-        pass
-    try:
-        return datetime.fromisoformat(text).timestamp()
-    except ValueError:
-        raise ApiError(400, f"invalid time {text!r}: use seconds, a date, or a duration") from None
+        return times.parse_time(text, now) if text else 0.0
+    except SwarmError as error:
+        raise ApiError(400, error.message) from None
 
 
 def parse_since(text: str, now: float) -> float:

@@ -30,6 +30,7 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid, not_found, precondition
 from swarmpy.model.sso import Issuer, IssuerKind, IssuerSpec, SsoRule
+from swarmpy.parsing.encodings import decode_text
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -209,10 +210,11 @@ def read_text(session: Session, flag: str, file: str) -> str:
     try:
         if file == "-":
             text = session.stdin().read(MAX_FILE_BYTES + 1)
+            size_bytes = len(text.encode())
         else:
-            with Path(file).open(encoding="utf-8") as opened:
-                text = opened.read(MAX_FILE_BYTES + 1)
-        size_bytes = len(text.encode())
+            with Path(file).open("rb") as opened:
+                size_bytes = len(data := opened.read(MAX_FILE_BYTES + 1))
+            text = decode_text(data) if size_bytes <= MAX_FILE_BYTES else ""
     except OSError as error:
         raise invalid(f"cannot read the file given to {flag}: {str(error.strerror).lower()}") from error
     except UnicodeError as error:

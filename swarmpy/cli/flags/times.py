@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import re
-from datetime import datetime
 from typing import Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.errors import SwarmError
-
-_NUMBER: Final = re.compile(r"\d+(\.\d+)?")
+from swarmpy.parsing.times import parse_time
 
 log_since_option: Final = click.option(
     "--since",
@@ -29,20 +25,10 @@ log_until_option: Final = click.option(
 
 
 def parse_time_flag(flag: str, text: str, now: float) -> float:
-    """Parse an ISO 8601 time, a Unix timestamp or a duration before `now`, and return Unix seconds.
-
-    A time without a time zone is local time.
-    """
-    if _NUMBER.fullmatch(text):
-        return float(text)
+    """Parse a flag's value with `parse_time`, and return Unix seconds."""
     try:
-        return now - units.parse_lifetime_s(text)
-    except (SwarmError, ValueError):
-        pass
-    try:
-        at = datetime.fromisoformat(text)
-    except ValueError:
+        return parse_time(text, now)
+    except SwarmError:
         raise usage_error(
             f'invalid argument "{text}" for "--{flag}": use a duration (10m) or a time (2026-01-31T13:00:00Z)'
         ) from None
-    return at.timestamp()

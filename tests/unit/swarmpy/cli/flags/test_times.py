@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+import click
 import pytest
 
 from swarmpy.cli.flags.times import parse_time_flag
@@ -32,3 +33,8 @@ def test_parse_absolute_and_relative_times(text: str, at: float, monkeypatch: py
 
 def test_a_relative_time_may_be_in_days() -> None:
     assert parse_time_flag("at", "2d", 200_000.0) == 200_000.0 - 2 * 86400
+
+
+def test_a_time_out_of_range_is_a_usage_error() -> None:
+    with pytest.raises(click.UsageError, match='invalid argument "0001-01-01" for "--since"'):
+        parse_time_flag("since", "0001-01-01", 0.0)
