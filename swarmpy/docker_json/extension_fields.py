@@ -88,7 +88,7 @@ def mark_omitted_settings(requested: ServiceSpec, body: JsonObject, service: Ser
             is_omitted = path in was_omitted
         omitted[f"{config}_{name}"] = is_omitted
     before = service.spec.omitted if service else None
-    if before is None and not any(omitted.values()):
+    if service is not None and before is None and not any(omitted.values()):
         return requested
     return replace(requested, omitted=replace(before or OmittedSettings(), **omitted))
 
