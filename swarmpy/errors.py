@@ -10,7 +10,6 @@ import enum
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from swarmpy import legacy_messages
 from swarmpy.reasons import Reason
 
 
@@ -104,7 +103,6 @@ class InvalidSpecError(SwarmError):
 
     def __init__(self, problems: Iterable[Problem], message: str = "") -> None:
         self.problems = tuple(problems)
-        # Clients of release 0.2.0 split the message at these separators: see `legacy_messages.problems`.
         super().__init__(Code.INVALID_ARGUMENT, message or "; ".join(str(p) for p in self.problems))
 
 
@@ -119,7 +117,8 @@ def not_found(message: str, reason: Reason = Reason.NONE) -> SwarmError:
 
 def node_removed() -> SwarmError:
     """Return the error for a node that has been removed from the cluster."""
-    return SwarmError(Code.NODE_REMOVED, legacy_messages.NODE_REMOVED, reason=Reason.NODE_REMOVED)
+    message = "this node was removed from the cluster: run `swarmpy swarm leave --force`, and join again"
+    return SwarmError(Code.NODE_REMOVED, message, reason=Reason.NODE_REMOVED)
 
 
 def precondition(message: str, reason: Reason = Reason.NONE) -> SwarmError:

@@ -14,12 +14,30 @@ from typing import Any, Final
 
 import swarmpy.client
 import swarmpy.deploy
-from scripts.docs.markdown import page, prose
+from scripts.docs.markdown import page, prose, table
 
 _INTRODUCTION: Final = """# Python API
 
 These are the calls and types of `swarmpy.client` and `swarmpy.deploy`. For examples, error handling and timeouts, see
-[Python client](client.md)."""
+[Python client](client.md). Import each type from `swarmpy.client`,
+except those under [swarmpy.deploy](#swarmpydeploy)."""
+_OTHER_TYPES_INTRODUCTION: Final = """## Other types
+
+The calls above also take or return these types. Their names are public, for annotations and `isinstance`. Their fields
+and methods are public only where the manual shows them."""
+_OTHER_TYPES: Final = """
+    AuditPage BackupPoint BackupStatus BackupTarget CallerIdentity CertificateStatus ClientTransport Clock Cluster
+    ClusterSpec Config ContainerAttachment ContainerConfig ContainerFigures ContainerProcess ContainerSession
+    CreatedBundle CreatedToken DrainImpact EdgeNodeStatus FileChange FileStat FileTree FoundImage HistoryEntry
+    ImageBlob ImageDetail ImageUpload Issuer JoinTokens KnownNetworks LocalImage LocalVolume LostData MeshImpact
+    Network Node NodeClient NodeDescription NodeEvent NodeStats NodeVerdict OmittedSettings PathLocations
+    PendingLogin PullStep PulledImage RegisteredImage RegistryAuth RemovedImages RepositoryAccess RestartRule
+    RouteStatus RunningTask SavedBackup Secret Service ServiceStats ServiceVersion SlotProgress SourceRevision
+    SpecCheck StackDeploy StackObject StackRestorePlan StackRollbackStep StatsPoint SwarmImage SwarmImageStatus
+    TargetAccess Task TaskConnection TaskSession TaskStats Token TransferPlan UnsavedDatabase Upgrade UpgradeArchive
+    UploadResult User VersionDiff VolumeTransfer
+"""
+"""The exported types whose fields the page leaves out, because each field that it shows must keep working."""
 _MAX_LINE: Final = 80
 _SECTION: Final = re.compile(r"(Args|Attributes|Raises|Returns|Yields):\n")
 
@@ -31,13 +49,13 @@ def render() -> str:
         if isinstance(member, functools.cached_property) and not name.startswith("_"):
             blocks += _describe_calls(f"client.{name}", _find_class(member.func.__annotations__["return"]))
     blocks += (*_describe_deploy(), "## Types")
-    for name in swarmpy.client.__all__:
+    others = {name: getattr(swarmpy.client, name) for name in _OTHER_TYPES.split()}
+    for name in sorted(swarmpy.client.__all__):
         value = getattr(swarmpy.client, name)
-        if isinstance(value, type) and value.__name__ != name:
-            blocks += (f"### {name}", f"The former name of `{value.__name__}`.")
-        elif isinstance(value, type) and value not in (client, blocking):
+        if value not in (client, blocking) and name not in others:
             blocks += (f"### {name}", _code(_definition(value)), *_docstring(value))
-    return page(blocks)
+    summaries = ((f"`{name}`", prose((value.__doc__ or "").partition("\n\n")[0])) for name, value in others.items())
+    return page([*blocks, _OTHER_TYPES_INTRODUCTION, table(("Type", "Description"), summaries)])
 
 
 def _describe_deploy() -> Iterator[str]:
@@ -79,7 +97,7 @@ def _type_arguments(cls: type) -> dict[str, str]:
 
 def _signature(name: str, function: Callable[..., Any], type_arguments: dict[str, str]) -> str:
     def resolve(annotation: str) -> str:
-        return re.sub(r"\w+", lambda word: type_arguments.get(word[0], word[0]), annotation)
+        return re.sub(r"\w+", lambda word: type_arguments.get(word[0], word[0]), annotation.replace("builtins.", ""))
 
     signature = inspect.signature(function)
     parameters: list[str] = []

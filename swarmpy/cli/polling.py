@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from swarmpy.cli.session import Session
-from swarmpy.errors import Code, SwarmError
-from swarmpy.suppress import suppress_code
+from swarmpy.errors import Code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -35,18 +34,19 @@ class ProgressFollower:
 
     async def poll(self, read: Callable[[], Awaitable[T]]) -> T:
         """Sleep for one polling interval, then return the result of `read`. Retry while no manager responds."""
-        import asyncio
-        import time
+        from swarmpy.clock import SystemClock
+        from swarmpy.retry import retry
 
-        deadline_s = time.monotonic() + self._timeout_s
-        while True:
-            await asyncio.sleep(POLL_INTERVAL_S)
-            try:
-                return await read()
-            except SwarmError as error:
-                if error.code is Code.PERMISSION_DENIED or time.monotonic() > deadline_s:
-                    raise
-                self._session.warn_once(f"Waiting for a manager: {error.message}")
+        clock = SystemClock()
+        await clock.sleep(POLL_INTERVAL_S)
+        return await retry(
+            read,
+            clock,
+            when=lambda error: error.code is not Code.PERMISSION_DENIED,
+            delay_s=POLL_INTERVAL_S,
+            timeout_s=self._timeout_s - POLL_INTERVAL_S,
+            on_retry=lambda error: self._session.warn_once(f"Waiting for a manager: {error.message}"),
+        )
 
     def show(self, lines: Mapping[str, str]) -> None:
         """Print the lines that have changed since the last call. A line's key names its subject, such as a node."""
@@ -62,17 +62,13 @@ async def with_waits_printed(
     """Run `work` and return its result. Meanwhile, print what blocks the selected operations whenever that changes."""
     from swarmpy.aio.cancellation import race
 
-    async def read() -> Sequence[Operation]:
-        with suppress_code(Code.NOT_SUPPORTED):
-            return await client.operations.list()
-        # An older manager has nothing to list, because it rejects a blocked operation instead of queuing it.
-        return ()
-
     async def print_waits() -> T:
         follower = ProgressFollower(session)
         while True:
             waiting = (
-                operation for operation in await follower.poll(read) if operation.waits_for and selects(operation)
+                operation
+                for operation in await follower.poll(client.operations.list)
+                if operation.waits_for and selects(operation)
             )
             lines = sorted(
                 f"{operation.label[0].upper()}{operation.label[1:]} {operation.waits_for}" for operation in waiting

@@ -18,213 +18,296 @@ import importlib
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from swarmpy.client.blocking import BlockingClient
-    from swarmpy.client.client import Client
-    from swarmpy.client.log_lines import LogBatch, LogLine, MissingNode, PurgedLogs
-    from swarmpy.client.progress import Progress
-    from swarmpy.client.results import (
-        Change,
-        Changes,
-        ClusterInfo,
-        Consensus,
-        ConsensusMember,
-        FormerUnlockKey,
-        Initialised,
-        Joined,
-        NodeInfo,
-        ObjectKind,
-        Recovered,
-        RootCertificate,
-        Tokens,
-        UnlockKeys,
-        UpdatedConfig,
-        UpdatedSecret,
-    )
-    from swarmpy.client.selection import (
-        ConfigFilter,
-        NetworkFilter,
-        NodeFilter,
-        SecretFilter,
-        ServiceFilter,
-        TaskFilter,
-    )
-    from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, Written
-    from swarmpy.errors import Code, SwarmError
-    from swarmpy.model.access import Grant, Quota, Role
-    from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverKind, ReceiverStatus
-    from swarmpy.model.autoscaling import AutoscalingPolicy
-    from swarmpy.model.backup import BackupWork
-    from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-    from swarmpy.model.backup_target import TargetCredentials
-    from swarmpy.model.config import ConfigSpec
-    from swarmpy.model.deploy_run import DesiredService
-    from swarmpy.model.issues import ClusterIssue, Remedy
-    from swarmpy.model.mesh import MeshSpec
-    from swarmpy.model.network import NetworkSpec
-    from swarmpy.model.node import NodeSpec
-    from swarmpy.model.operation import Operation, OperationKind
-    from swarmpy.model.ping import PingResult, PingStatus
-    from swarmpy.model.release import ReleasePolicy
-    from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-    from swarmpy.model.route import AcmeDnsSpec, EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
-    from swarmpy.model.route_status import RouteListing
-    from swarmpy.model.secret import SecretSpec
-    from swarmpy.model.spec import (
-        ContainerSpec,
-        EndpointSpec,
-        Healthcheck,
-        NetworkAttachment,
-        Placement,
-        PortSpec,
-        Resources,
-        RestartPolicy,
-        ServiceMode,
-        ServiceSpec,
-        TaskSpec,
-        UpdateConfig,
-    )
-    from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
-    from swarmpy.model.states import ModeKind, Runtime, TaskState
-    from swarmpy.reasons import Reason
+    from swarmpy.client.blocking import BlockingClient as BlockingClient
+    from swarmpy.client.client import Client as Client
+    from swarmpy.client.containers import FileChange as FileChange
+    from swarmpy.client.containers import FileStat as FileStat
+    from swarmpy.client.containers import Pull as Pull
+    from swarmpy.client.containers import WaitFor as WaitFor
+    from swarmpy.client.images import FileTree as FileTree
+    from swarmpy.client.images import FoundImage as FoundImage
+    from swarmpy.client.images import PulledImage as PulledImage
+    from swarmpy.client.images import RemovedImages as RemovedImages
+    from swarmpy.client.local_networks import KnownNetworks as KnownNetworks
+    from swarmpy.client.log_lines import LogBatch as LogBatch
+    from swarmpy.client.log_lines import LogLine as LogLine
+    from swarmpy.client.log_lines import MissingNode as MissingNode
+    from swarmpy.client.log_lines import PurgedLogs as PurgedLogs
+    from swarmpy.client.node_client import NodeClient as NodeClient
+    from swarmpy.client.progress import Progress as Progress
+    from swarmpy.client.progress import SlotProgress as SlotProgress
+    from swarmpy.client.results import Changes as Changes
+    from swarmpy.client.results import Consensus as Consensus
+    from swarmpy.client.results import FormerUnlockKey as FormerUnlockKey
+    from swarmpy.client.results import Initialised as Initialised
+    from swarmpy.client.results import Joined as Joined
+    from swarmpy.client.results import ObjectKind as ObjectKind
+    from swarmpy.client.results import Recovered as Recovered
+    from swarmpy.client.results import Tokens as Tokens
+    from swarmpy.client.results import UnlockKeys as UnlockKeys
+    from swarmpy.client.results import UpdatedConfig as UpdatedConfig
+    from swarmpy.client.results import UpdatedSecret as UpdatedSecret
+    from swarmpy.client.running_tasks import RunningTask as RunningTask
+    from swarmpy.client.selection import ConfigFilter as ConfigFilter
+    from swarmpy.client.selection import NetworkFilter as NetworkFilter
+    from swarmpy.client.selection import NodeFilter as NodeFilter
+    from swarmpy.client.selection import SecretFilter as SecretFilter
+    from swarmpy.client.selection import ServiceFilter as ServiceFilter
+    from swarmpy.client.selection import TaskFilter as TaskFilter
+    from swarmpy.client.service_results import ListedService as ListedService
+    from swarmpy.client.service_results import Rebalanced as Rebalanced
+    from swarmpy.client.service_results import ServiceStatus as ServiceStatus
+    from swarmpy.client.service_results import ServiceWriteResult as ServiceWriteResult
+    from swarmpy.client.service_results import SpecCheck as SpecCheck
+    from swarmpy.client.sessions import ContainerSession as ContainerSession
+    from swarmpy.client.sso import PendingLogin as PendingLogin
+    from swarmpy.client.swarm_images import ImageUpload as ImageUpload
+    from swarmpy.client.swarm_images import UploadResult as UploadResult
+    from swarmpy.client.task_access import TaskConnection as TaskConnection
+    from swarmpy.client.task_access import TaskSession as TaskSession
+    from swarmpy.client.transport import ClientTransport as ClientTransport
+    from swarmpy.client.users import CreatedBundle as CreatedBundle
+    from swarmpy.client.users import CreatedToken as CreatedToken
+    from swarmpy.clock import Clock as Clock
+    from swarmpy.errors import Code as Code
+    from swarmpy.errors import SwarmError as SwarmError
+    from swarmpy.model.access import CallerIdentity as CallerIdentity
+    from swarmpy.model.access import Grant as Grant
+    from swarmpy.model.access import Quota as Quota
+    from swarmpy.model.access import Role as Role
+    from swarmpy.model.access import Token as Token
+    from swarmpy.model.access import User as User
+    from swarmpy.model.alerts import AlertMute as AlertMute
+    from swarmpy.model.alerts import MuteKind as MuteKind
+    from swarmpy.model.alerts import ReceiverKind as ReceiverKind
+    from swarmpy.model.alerts import ReceiverStatus as ReceiverStatus
+    from swarmpy.model.attachment import ContainerAttachment as ContainerAttachment
+    from swarmpy.model.audit import AuditPage as AuditPage
+    from swarmpy.model.autoscaling import AutoscalingPolicy as AutoscalingPolicy
+    from swarmpy.model.backup import BackupPoint as BackupPoint
+    from swarmpy.model.backup import BackupStatus as BackupStatus
+    from swarmpy.model.backup import BackupWork as BackupWork
+    from swarmpy.model.backup import LostData as LostData
+    from swarmpy.model.backup import SavedBackup as SavedBackup
+    from swarmpy.model.backup_policy import BackupMode as BackupMode
+    from swarmpy.model.backup_policy import BackupPolicy as BackupPolicy
+    from swarmpy.model.backup_target import BackupTarget as BackupTarget
+    from swarmpy.model.backup_target import RepositoryAccess as RepositoryAccess
+    from swarmpy.model.backup_target import TargetAccess as TargetAccess
+    from swarmpy.model.backup_target import TargetCredentials as TargetCredentials
+    from swarmpy.model.cluster import Cluster as Cluster
+    from swarmpy.model.cluster import ClusterSpec as ClusterSpec
+    from swarmpy.model.cluster import JoinTokens as JoinTokens
+    from swarmpy.model.config import Config as Config
+    from swarmpy.model.config import ConfigSpec as ConfigSpec
+    from swarmpy.model.container import ContainerConfig as ContainerConfig
+    from swarmpy.model.container import RestartRule as RestartRule
+    from swarmpy.model.deploy_run import DesiredService as DesiredService
+    from swarmpy.model.deploy_run import StackObject as StackObject
+    from swarmpy.model.deploys import StackDeploy as StackDeploy
+    from swarmpy.model.endpoints import AppProtocol as AppProtocol
+    from swarmpy.model.endpoints import PublishMode as PublishMode
+    from swarmpy.model.endpoints import Transport as Transport
+    from swarmpy.model.event import NodeEvent as NodeEvent
+    from swarmpy.model.history import HistoryEntry as HistoryEntry
+    from swarmpy.model.history import StackRollbackStep as StackRollbackStep
+    from swarmpy.model.host_paths import PathLocations as PathLocations
+    from swarmpy.model.image import ImageDetail as ImageDetail
+    from swarmpy.model.image import LocalImage as LocalImage
+    from swarmpy.model.image import PullStep as PullStep
+    from swarmpy.model.image import RegisteredImage as RegisteredImage
+    from swarmpy.model.issues import ClusterIssue as ClusterIssue
+    from swarmpy.model.issues import Remedy as Remedy
+    from swarmpy.model.issues import Severity as Severity
+    from swarmpy.model.mesh import MeshImpact as MeshImpact
+    from swarmpy.model.mesh import MeshSpec as MeshSpec
+    from swarmpy.model.network import Network as Network
+    from swarmpy.model.network import NetworkSpec as NetworkSpec
+    from swarmpy.model.node import DrainImpact as DrainImpact
+    from swarmpy.model.node import Node as Node
+    from swarmpy.model.node import NodeDescription as NodeDescription
+    from swarmpy.model.node import NodeSpec as NodeSpec
+    from swarmpy.model.node_info import NodeInfo as NodeInfo
+    from swarmpy.model.operation import Operation as Operation
+    from swarmpy.model.operation import OperationKind as OperationKind
+    from swarmpy.model.ping import PingResult as PingResult
+    from swarmpy.model.ping import PingStatus as PingStatus
+    from swarmpy.model.restore_point import StackRestorePlan as StackRestorePlan
+    from swarmpy.model.results import Change as Change
+    from swarmpy.model.results import ClusterInfo as ClusterInfo
+    from swarmpy.model.results import ConsensusMember as ConsensusMember
+    from swarmpy.model.results import RootCertificate as RootCertificate
+    from swarmpy.model.rollout import RolloutPolicy as RolloutPolicy
+    from swarmpy.model.rollout import UpdateHook as UpdateHook
+    from swarmpy.model.rollout_status import RolloutAction as RolloutAction
+    from swarmpy.model.route import AcmeDnsSpec as AcmeDnsSpec
+    from swarmpy.model.route import EdgeSpec as EdgeSpec
+    from swarmpy.model.route import ProxyProtocolSpec as ProxyProtocolSpec
+    from swarmpy.model.route import RouteSpec as RouteSpec
+    from swarmpy.model.route import TlsMode as TlsMode
+    from swarmpy.model.route_status import CertificateStatus as CertificateStatus
+    from swarmpy.model.route_status import EdgeNodeStatus as EdgeNodeStatus
+    from swarmpy.model.route_status import RouteListing as RouteListing
+    from swarmpy.model.route_status import RouteStatus as RouteStatus
+    from swarmpy.model.secret import Secret as Secret
+    from swarmpy.model.secret import SecretSpec as SecretSpec
+    from swarmpy.model.service import RegistryAuth as RegistryAuth
+    from swarmpy.model.service import Service as Service
+    from swarmpy.model.service import ServiceVersion as ServiceVersion
+    from swarmpy.model.service import SourceRevision as SourceRevision
+    from swarmpy.model.spec import ContainerSpec as ContainerSpec
+    from swarmpy.model.spec import DeviceMapping as DeviceMapping
+    from swarmpy.model.spec import EndpointSpec as EndpointSpec
+    from swarmpy.model.spec import FileReference as FileReference
+    from swarmpy.model.spec import Healthcheck as Healthcheck
+    from swarmpy.model.spec import Isolation as Isolation
+    from swarmpy.model.spec import LogDriver as LogDriver
+    from swarmpy.model.spec import Mount as Mount
+    from swarmpy.model.spec import NetworkAttachment as NetworkAttachment
+    from swarmpy.model.spec import OmittedSettings as OmittedSettings
+    from swarmpy.model.spec import Placement as Placement
+    from swarmpy.model.spec import PortSpec as PortSpec
+    from swarmpy.model.spec import Resources as Resources
+    from swarmpy.model.spec import RestartPolicy as RestartPolicy
+    from swarmpy.model.spec import Schedule as Schedule
+    from swarmpy.model.spec import ServiceMode as ServiceMode
+    from swarmpy.model.spec import ServiceSpec as ServiceSpec
+    from swarmpy.model.spec import TaskSpec as TaskSpec
+    from swarmpy.model.spec import Ulimit as Ulimit
+    from swarmpy.model.spec import UpdateConfig as UpdateConfig
+    from swarmpy.model.sso import Issuer as Issuer
+    from swarmpy.model.sso import IssuerKind as IssuerKind
+    from swarmpy.model.sso import IssuerSpec as IssuerSpec
+    from swarmpy.model.sso import SsoRule as SsoRule
+    from swarmpy.model.states import Availability as Availability
+    from swarmpy.model.states import ConcurrencyPolicy as ConcurrencyPolicy
+    from swarmpy.model.states import EndpointMode as EndpointMode
+    from swarmpy.model.states import FailureAction as FailureAction
+    from swarmpy.model.states import ModeKind as ModeKind
+    from swarmpy.model.states import MountType as MountType
+    from swarmpy.model.states import NamespaceMode as NamespaceMode
+    from swarmpy.model.states import NetworkDriver as NetworkDriver
+    from swarmpy.model.states import NodeRole as NodeRole
+    from swarmpy.model.states import PlacementStrategy as PlacementStrategy
+    from swarmpy.model.states import RestartCondition as RestartCondition
+    from swarmpy.model.states import Runtime as Runtime
+    from swarmpy.model.states import TaskState as TaskState
+    from swarmpy.model.states import UpdateOrder as UpdateOrder
+    from swarmpy.model.states import VolumeAffinity as VolumeAffinity
+    from swarmpy.model.stats import NodeStats as NodeStats
+    from swarmpy.model.stats import ServiceStats as ServiceStats
+    from swarmpy.model.stats import StatsPoint as StatsPoint
+    from swarmpy.model.stats import TaskStats as TaskStats
+    from swarmpy.model.swarm_image import ImageBlob as ImageBlob
+    from swarmpy.model.swarm_image import SwarmImage as SwarmImage
+    from swarmpy.model.swarm_image import SwarmImageStatus as SwarmImageStatus
+    from swarmpy.model.task import Task as Task
+    from swarmpy.model.unsaved_files import UnsavedDatabase as UnsavedDatabase
+    from swarmpy.model.upgrade import Upgrade as Upgrade
+    from swarmpy.model.upgrade import UpgradeAction as UpgradeAction
+    from swarmpy.model.upgrade import UpgradeArchive as UpgradeArchive
+    from swarmpy.model.usage import ContainerFigures as ContainerFigures
+    from swarmpy.model.usage import ContainerProcess as ContainerProcess
+    from swarmpy.model.verdict import NodeVerdict as NodeVerdict
+    from swarmpy.model.volume import LocalVolume as LocalVolume
+    from swarmpy.model.volume_transfer import TransferPlan as TransferPlan
+    from swarmpy.model.volume_transfer import VolumeTransfer as VolumeTransfer
+    from swarmpy.reasons import Reason as Reason
+    from swarmpy.spec_diff.versions import VersionDiff as VersionDiff
 
-__all__ = [
-    "AcmeDnsSpec",
-    "AlertMute",
-    "AutoscalingPolicy",
-    "BackupMode",
-    "BackupPolicy",
-    "BackupWork",
-    "BlockingClient",
-    "Change",
-    "Changes",
-    "Client",
-    "ClusterInfo",
-    "ClusterIssue",
-    "Code",
-    "ConfigFilter",
-    "ConfigSpec",
-    "Consensus",
-    "ConsensusMember",
-    "ContainerSpec",
-    "DesiredService",
-    "EdgeSpec",
-    "EndpointSpec",
-    "FormerUnlockKey",
-    "Grant",
-    "Healthcheck",
-    "Initialised",
-    "IssuerKind",
-    "IssuerSpec",
-    "Joined",
-    "ListedService",
-    "LogBatch",
-    "LogLine",
-    "MeshSpec",
-    "MissingNode",
-    "ModeKind",
-    "MuteKind",
-    "NetworkAttachment",
-    "NetworkFilter",
-    "NetworkSpec",
-    "NodeFilter",
-    "NodeInfo",
-    "NodeSpec",
-    "ObjectKind",
-    "Operation",
-    "OperationKind",
-    "PingResult",
-    "PingStatus",
-    "Placement",
-    "PortSpec",
-    "Progress",
-    "ProxyProtocolSpec",
-    "PurgedLogs",
-    "Quota",
-    "Reason",
-    "Rebalanced",
-    "ReceiverKind",
-    "ReceiverStatus",
-    "Recovered",
-    "ReleasePolicy",
-    "Remedy",
-    "Resources",
-    "RestartPolicy",
-    "Role",
-    "RolloutPolicy",
-    "RootCertificate",
-    "RouteListing",
-    "RouteSpec",
-    "Runtime",
-    "SecretFilter",
-    "SecretSpec",
-    "ServiceFilter",
-    "ServiceMode",
-    "ServiceSpec",
-    "ServiceStatus",
-    "ServiceWriteResult",
-    "SsoRule",
-    "SwarmError",
-    "TargetCredentials",
-    "TaskFilter",
-    "TaskSpec",
-    "TaskState",
-    "TlsMode",
-    "Tokens",
-    "UnlockKeys",
-    "UpdateConfig",
-    "UpdateHook",
-    "UpdatedConfig",
-    "UpdatedSecret",
-    "Written",
-]
+    ReleasePolicy = RolloutPolicy  # COMPAT(0.10.0): see `_FORMER_NAMES`
+    Written = ServiceWriteResult
 
 _EXPORTS_BY_MODULE: Final = {
     "swarmpy.client.blocking": "BlockingClient",
     "swarmpy.client.client": "Client",
+    "swarmpy.client.containers": "FileChange FileStat Pull WaitFor",
+    "swarmpy.client.images": "FileTree FoundImage PulledImage RemovedImages",
+    "swarmpy.client.local_networks": "KnownNetworks",
     "swarmpy.client.log_lines": "LogBatch LogLine MissingNode PurgedLogs",
-    "swarmpy.client.progress": "Progress",
+    "swarmpy.client.node_client": "NodeClient",
+    "swarmpy.client.progress": "Progress SlotProgress",
     "swarmpy.client.results": (
-        "Change Changes ClusterInfo Consensus ConsensusMember FormerUnlockKey Initialised Joined NodeInfo ObjectKind "
-        "Recovered RootCertificate Tokens UnlockKeys UpdatedConfig UpdatedSecret"
+        "Changes Consensus FormerUnlockKey Initialised Joined ObjectKind Recovered Tokens UnlockKeys UpdatedConfig "
+        "UpdatedSecret"
     ),
+    "swarmpy.client.running_tasks": "RunningTask",
     "swarmpy.client.selection": "ConfigFilter NetworkFilter NodeFilter SecretFilter ServiceFilter TaskFilter",
-    "swarmpy.client.service_results": "ListedService Rebalanced ServiceStatus ServiceWriteResult Written",
+    "swarmpy.client.service_results": "ListedService Rebalanced ServiceStatus ServiceWriteResult SpecCheck",
+    "swarmpy.client.sessions": "ContainerSession",
+    "swarmpy.client.sso": "PendingLogin",
+    "swarmpy.client.swarm_images": "ImageUpload UploadResult",
+    "swarmpy.client.task_access": "TaskConnection TaskSession",
+    "swarmpy.client.transport": "ClientTransport",
+    "swarmpy.client.users": "CreatedBundle CreatedToken",
+    "swarmpy.clock": "Clock",
     "swarmpy.errors": "Code SwarmError",
-    "swarmpy.reasons": "Reason",
-    "swarmpy.model.access": "Grant Quota Role",
+    "swarmpy.model.access": "CallerIdentity Grant Quota Role Token User",
     "swarmpy.model.alerts": "AlertMute MuteKind ReceiverKind ReceiverStatus",
+    "swarmpy.model.attachment": "ContainerAttachment",
+    "swarmpy.model.audit": "AuditPage",
     "swarmpy.model.autoscaling": "AutoscalingPolicy",
-    "swarmpy.model.backup": "BackupWork",
+    "swarmpy.model.backup": "BackupPoint BackupStatus BackupWork LostData SavedBackup",
     "swarmpy.model.backup_policy": "BackupMode BackupPolicy",
-    "swarmpy.model.backup_target": "TargetCredentials",
-    "swarmpy.model.config": "ConfigSpec",
-    "swarmpy.model.deploy_run": "DesiredService",
-    "swarmpy.model.issues": "ClusterIssue Remedy",
+    "swarmpy.model.backup_target": "BackupTarget RepositoryAccess TargetAccess TargetCredentials",
+    "swarmpy.model.cluster": "Cluster ClusterSpec JoinTokens",
+    "swarmpy.model.config": "Config ConfigSpec",
+    "swarmpy.model.container": "ContainerConfig RestartRule",
+    "swarmpy.model.deploy_run": "DesiredService StackObject",
+    "swarmpy.model.deploys": "StackDeploy",
+    "swarmpy.model.endpoints": "AppProtocol PublishMode Transport",
+    "swarmpy.model.event": "NodeEvent",
+    "swarmpy.model.history": "HistoryEntry StackRollbackStep",
+    "swarmpy.model.host_paths": "PathLocations",
+    "swarmpy.model.image": "ImageDetail LocalImage PullStep RegisteredImage",
+    "swarmpy.model.issues": "ClusterIssue Remedy Severity",
+    "swarmpy.model.mesh": "MeshImpact MeshSpec",
+    "swarmpy.model.network": "Network NetworkSpec",
+    "swarmpy.model.node": "DrainImpact Node NodeDescription NodeSpec",
+    "swarmpy.model.node_info": "NodeInfo",
     "swarmpy.model.operation": "Operation OperationKind",
     "swarmpy.model.ping": "PingResult PingStatus",
-    "swarmpy.model.mesh": "MeshSpec",
-    "swarmpy.model.network": "NetworkSpec",
-    "swarmpy.model.node": "NodeSpec",
-    "swarmpy.model.release": "ReleasePolicy",
+    "swarmpy.model.restore_point": "StackRestorePlan",
+    "swarmpy.model.results": "Change ClusterInfo ConsensusMember RootCertificate",
     "swarmpy.model.rollout": "RolloutPolicy UpdateHook",
+    "swarmpy.model.rollout_status": "RolloutAction",
     "swarmpy.model.route": "AcmeDnsSpec EdgeSpec ProxyProtocolSpec RouteSpec TlsMode",
-    "swarmpy.model.route_status": "RouteListing",
-    "swarmpy.model.secret": "SecretSpec",
+    "swarmpy.model.route_status": "CertificateStatus EdgeNodeStatus RouteListing RouteStatus",
+    "swarmpy.model.secret": "Secret SecretSpec",
+    "swarmpy.model.service": "RegistryAuth Service ServiceVersion SourceRevision",
     "swarmpy.model.spec": (
-        "ContainerSpec EndpointSpec Healthcheck NetworkAttachment Placement PortSpec Resources RestartPolicy "
-        "ServiceMode ServiceSpec TaskSpec UpdateConfig"
+        "ContainerSpec DeviceMapping EndpointSpec FileReference Healthcheck Isolation LogDriver Mount "
+        "NetworkAttachment OmittedSettings Placement PortSpec Resources RestartPolicy Schedule ServiceMode "
+        "ServiceSpec TaskSpec Ulimit UpdateConfig"
     ),
-    "swarmpy.model.sso": "IssuerKind IssuerSpec SsoRule",
-    "swarmpy.model.states": "ModeKind Runtime TaskState",
+    "swarmpy.model.sso": "Issuer IssuerKind IssuerSpec SsoRule",
+    "swarmpy.model.states": (
+        "Availability ConcurrencyPolicy EndpointMode FailureAction ModeKind MountType NamespaceMode NetworkDriver "
+        "NodeRole PlacementStrategy RestartCondition Runtime TaskState UpdateOrder VolumeAffinity"
+    ),
+    "swarmpy.model.stats": "NodeStats ServiceStats StatsPoint TaskStats",
+    "swarmpy.model.swarm_image": "ImageBlob SwarmImage SwarmImageStatus",
+    "swarmpy.model.task": "Task",
+    "swarmpy.model.unsaved_files": "UnsavedDatabase",
+    "swarmpy.model.upgrade": "Upgrade UpgradeAction UpgradeArchive",
+    "swarmpy.model.usage": "ContainerFigures ContainerProcess",
+    "swarmpy.model.verdict": "NodeVerdict",
+    "swarmpy.model.volume": "LocalVolume",
+    "swarmpy.model.volume_transfer": "TransferPlan VolumeTransfer",
+    "swarmpy.reasons": "Reason",
+    "swarmpy.spec_diff.versions": "VersionDiff",
 }
-
+# COMPAT(0.10.0): the manual of 0.8.0 shows these names.
+_FORMER_NAMES: Final = {"ReleasePolicy": "RolloutPolicy", "Written": "ServiceWriteResult"}
 
 if not TYPE_CHECKING:  # type checkers use the imports above
+    _MODULES: Final = {name: module for module, names in _EXPORTS_BY_MODULE.items() for name in names.split()}
+    __all__ = list(_MODULES)
 
     def __getattr__(name: str) -> object:
         """Import a public name on first use; most programs and all commands need only a few of them."""
-        for module, names in _EXPORTS_BY_MODULE.items():
-            if name in names.split():
-                found = globals()[name] = getattr(importlib.import_module(module), name)
-                return found
-        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        current = _FORMER_NAMES.get(name, name)
+        if current not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        found = globals()[name] = getattr(importlib.import_module(_MODULES[current]), current)
+        return found

@@ -8,9 +8,6 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.client.cluster import ClusterCalls
-from swarmpy.errors import precondition
-from swarmpy.model import features
 from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverKind, ReceiverStatus, check_receiver_url
 from swarmpy.model.mail import parse_mail_server
 from swarmpy.model.validate.alerts import check_email_options, check_headers, check_mute
@@ -29,10 +26,9 @@ class Alerts:
     URLs, passwords and the values of headers cannot be read back.
     """
 
-    def __init__(self, stub: AlertsAsyncStub, call: Caller, cluster: ClusterCalls | None = None) -> None:
+    def __init__(self, stub: AlertsAsyncStub, call: Caller) -> None:
         self._stub = stub
         self._call = call
-        self._cluster = cluster
 
     async def add(
         self,
@@ -56,9 +52,6 @@ class Alerts:
         """
         check_receiver_url(url)
         check_headers(headers or {})
-        if stacks or severities or headers or ca_pem:
-            what = "a receiver's stacks, severities, headers or CA"
-            await self._require_level(features.RECEIVER_OPTIONS, what, timeout_s)
         request = pb.AddReceiverRequest(
             request_id=self._call.request_id(),
             name=name,
@@ -95,7 +88,6 @@ class Alerts:
         """
         parsed = parse_mail_server(server, username, password)
         check_email_options(parsed, recipients, sender, {})
-        await self._require_level(features.EMAIL_RECEIVERS, "email receivers", timeout_s)
         request = pb.AddReceiverRequest(
             request_id=self._call.request_id(),
             name=name,
@@ -151,10 +143,3 @@ class Alerts:
         """Return the mutes that are in effect, except those of stacks that the caller may not see."""
         response = await self._call(self._stub.ListMutes, pb.ListMutesRequest(), timeout_s)
         return [from_proto(mute, AlertMute) for mute in response.mutes]
-
-    async def _require_level(self, level: int, what: str, timeout_s: float | None) -> None:
-        """Raise FAILED_PRECONDITION if the cluster's feature level is below `level`: old managers ignore new fields."""
-        if self._cluster is None:
-            raise precondition(f"storing {what} needs access to the cluster's settings: use `client.alerts`")
-        if (await self._cluster.get(timeout_s=timeout_s)).cluster.feature_level < level:
-            raise precondition(f"a manager of this cluster cannot store {what} yet: upgrade all managers first")

@@ -174,10 +174,7 @@ class Backups:
     async def plan_restore(
         self, volumes: Sequence[str], *, at: float = 0.0, backup: str = "", node: str = "", target: str = ""
     ) -> TransferPlan:
-        """Return what `restore` would do to the existing volumes, or raise the error that it would raise.
-
-        Managers of release 0.4.0 raise NOT_SUPPORTED.
-        """
+        """Return what `restore` would do to the existing volumes, or raise the error that it would raise."""
         request = restores_pb2.RestoreVolumesRequest(volumes=volumes, at=at, backup=backup, node=node, target=target)
         response = await self._call(self._restores.PlanRestore, request, TARGET_TIMEOUT_S)
         transfer = from_proto(response.transfer, VolumeTransfer)

@@ -7,13 +7,16 @@ import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
 from contextvars import ContextVar
-from typing import Any, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 import grpc
 
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import RandomBytes, new_id
+
+if TYPE_CHECKING:
+    from swarmpy.client.manager_check import ManagerCheck
 
 DEFAULT_TIMEOUT_S: Final = 10.0
 PAGE_SIZE: Final = 1000
@@ -47,6 +50,7 @@ class Caller:
         clock: Clock | None = None,
         random_bytes: RandomBytes = os.urandom,
         explain: Callable[[], Awaitable[None]] = _noop,
+        managers: ManagerCheck | None = None,
     ) -> None:
         """Create a caller.
 
@@ -55,12 +59,14 @@ class Caller:
             timeout_s: the default timeout of a call.
             clock: defaults to the system clock.
             explain: called when the retries are exhausted; may raise a more specific error.
+            managers: the check before the first write, if the socket leads to the managers.
         """
         self.check = check
         self.timeout_s = timeout_s
         self.clock = clock or SystemClock()
         self.random_bytes = random_bytes
         self.explain = explain
+        self._managers = managers
 
     def request_id(self) -> str:
         """Return a request id for a new mutation. Its retries reuse the id."""
@@ -87,9 +93,8 @@ class Caller:
             finally:
                 # The first check may include an SSH login with a password prompt, which has its own time limit.
                 deadline_s = deadline_s or self.clock.monotonic() + limit_s
-            remaining_s = max(deadline_s - self.clock.monotonic(), 0.001)
             try:
-                return await method(request, timeout=remaining_s)
+                return await self._send(method, request, deadline_s)
             except grpc.RpcError as error:
                 errors.append(_translate_error(error, limit_s))
                 raise errors[-1] from error
@@ -102,6 +107,23 @@ class Caller:
             if error.code is Code.DEADLINE_EXCEEDED and reasons:
                 raise reasons[-1] from error
             raise
+
+    async def _send(self, method: Method[Req, Res], request: Req, deadline_s: float) -> Res:
+        def remaining_s() -> float:
+            return max(deadline_s - self.clock.monotonic(), 0.001)
+
+        if self._managers is None:
+            return await method(request, timeout=remaining_s())
+        if self._managers.is_needed_for(request):
+            await self._managers.run(timeout=remaining_s())
+        response = await method(request, timeout=remaining_s())
+        self._managers.observe(response)
+        return response
+
+    async def require_current_managers(self) -> None:
+        """Raise FAILED_PRECONDITION if the managers are too old for this client. Writes check that by themselves."""
+        if (managers := self._managers) is not None and not managers.has_passed:
+            await self(managers.run, None)
 
     async def pages(self, method: Method[Req, Res], request: Any, timeout_s: float | None) -> AsyncGenerator[Res, None]:
         """Call a list method once for each page, and yield the responses. The timeout applies to each call."""

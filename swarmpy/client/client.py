@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import AsyncGenerator, Callable, Mapping, Sequence
-from functools import cached_property
+from functools import cached_property, partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Self
@@ -13,9 +13,10 @@ from swarmpy.api.v1 import control_pb2
 from swarmpy.client import reach
 from swarmpy.client.call import DEFAULT_TIMEOUT_S, Caller
 from swarmpy.client.contexts import ContextStore
+from swarmpy.client.manager_check import ManagerCheck
 from swarmpy.client.paths import Sockets, sockets
 from swarmpy.client.paths import state_dir as find_state_dir
-from swarmpy.client.transport import GrpcTransport, Transport
+from swarmpy.client.transport import ClientTransport, GrpcTransport
 from swarmpy.client.user_context import UserPortContext, parse_hosts
 from swarmpy.client.user_transport import UserTransport
 from swarmpy.clock import Clock, SystemClock
@@ -74,7 +75,7 @@ class Client:
         timeout_s: float = DEFAULT_TIMEOUT_S,
         clock: Clock | None = None,
         stale: bool = False,
-        transport: Callable[..., Transport] = GrpcTransport,
+        transport: Callable[..., ClientTransport] = GrpcTransport,
         remote: RemoteSockets | None = None,
     ) -> None:
         """Create a client that connects through `at`: a node's sockets, or a remote user's connection.
@@ -84,22 +85,21 @@ class Client:
         Args:
             timeout_s: the default timeout of a call.
             stale: read from this node's manager even if it is out of date; this needs no quorum.
-            transport: the factory for the `Transport`.
+            transport: the factory for the `ClientTransport`.
             remote: the owner of `at` if the node is reached over SSH; the client closes it.
         """
         clock = clock or SystemClock()
         self.remote = remote
-        self._transport: Transport
+        self._transport: ClientTransport = at if isinstance(at, UserTransport) else transport(at, stale=stale)
+        self._control = self._transport.control(control_pb2, "Control")
+        to_managers = partial(Caller, timeout_s=timeout_s, clock=clock, managers=ManagerCheck(self._control))
         if isinstance(at, UserTransport):
-            self._transport = at
             self._local = Caller(at.connect, timeout_s, clock, explain=at.fail_over)
-            self._call = Caller(at.connect, timeout_s, clock, explain=lambda: self._fail_over_user_port(at))
+            self._call = to_managers(at.connect, explain=lambda: self._fail_over_user_port(at))
         else:
-            self._transport = transport(at, stale=stale)
             self._local = Caller(remote.check_node if remote else lambda: reach.check_node(at), timeout_s, clock)
             explain = self._fail_over if remote else self._check_member
-            self._call = Caller(lambda: self._check_control(at), timeout_s, clock, explain=explain)
-        self._control = self._transport.control(control_pb2, "Control")
+            self._call = to_managers(lambda: self._check_control(at), explain=explain)
 
     @classmethod
     def connect(
@@ -110,7 +110,7 @@ class Client:
         environ: Mapping[str, str] | None = None,
         clock: Clock | None = None,
         stale: bool = False,
-        transport: Callable[..., Transport] = GrpcTransport,
+        transport: Callable[..., ClientTransport] = GrpcTransport,
         context: str | None = None,
     ) -> Self:
         """Return a client for the node or context that the CLI would use. It connects on the first call.
@@ -228,15 +228,15 @@ class Client:
         since: float = 0.0,
         until: float = 0.0,
     ) -> AsyncGenerator[LogBatch]:
-        """Yield the logs of a service's current tasks or of one task, in no order between tasks. See `search_logs`.
+        """Yield the logs of a service's current tasks or of one task. For removed tasks, see `search_logs`.
 
         Args:
             tail: how many of each task's last lines to return; None for all.
             since, until: Unix timestamps; 0 is no limit.
         """
-        from swarmpy.client import streams
+        from swarmpy.client.log_search import of_current_tasks
 
-        return streams.logs(self._control, self._call, ref, follow=follow, tail=tail, since=since, until=until)
+        return of_current_tasks(self.search_logs(ref, follow=follow, tail=tail, since=since, until=until), self.tasks)
 
     def search_logs(
         self,
@@ -346,7 +346,7 @@ class Client:
     def services(self) -> Services:
         from swarmpy.client.services import Services
 
-        return Services(self._control, self._call, self.on_node)
+        return Services(self._control, self._call, self.on_node, self.search_logs)
 
     @cached_property
     def tasks(self) -> Tasks:
@@ -389,7 +389,7 @@ class Client:
         from swarmpy.api.v1 import alerts_pb2
         from swarmpy.client.alerts import Alerts
 
-        return Alerts(self._transport.control(alerts_pb2, "Alerts"), self._call, self.cluster)
+        return Alerts(self._transport.control(alerts_pb2, "Alerts"), self._call)
 
     @cached_property
     def backups(self) -> Backups:

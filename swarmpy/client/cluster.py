@@ -20,8 +20,6 @@ from swarmpy.client.results import (
     UnlockKeys,
 )
 from swarmpy.digest import hex_digest
-from swarmpy.errors import precondition
-from swarmpy.model import features
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens
 from swarmpy.model.issues import ClusterIssue
@@ -63,19 +61,10 @@ class ClusterCalls:
         """
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), version=cluster.version)
         fill(request.spec, spec)
-        request.spec.logs.SetInParent()  # without the field, the manager keeps the current log settings
-        request.spec.edge.acme_dns.SetInParent()  # without the field, the manager keeps the current DNS provider
-        request.spec.edge.proxy_protocol.SetInParent()  # without the field, the manager keeps the PROXY settings
-        is_new = spec.edge.proxy_protocol != cluster.spec.edge.proxy_protocol
-        if is_new and cluster.feature_level < features.PROXY_PROTOCOL:  # an older manager would drop the setting
-            raise precondition(
-                "a manager of this cluster does not support the PROXY protocol: upgrade all managers first"
-            )
+        # COMPAT(0.10.0): managers of 0.8.0 keep their current settings for each of these fields that is absent.
+        for settings in (request.spec.logs, request.spec.edge.acme_dns, request.spec.edge.proxy_protocol):
+            settings.SetInParent()
         if spec.edge.acme_dns.provider and spec.edge.acme_dns != cluster.spec.edge.acme_dns:
-            if cluster.feature_level < features.ACME_DNS:  # an older manager would drop the setting
-                raise precondition(
-                    "a manager of this cluster does not support DNS providers: upgrade all managers first"
-                )
             timeout_s = timeout_s or _DNS_TEST_TIMEOUT_S
         response = await self._call(self._stub.UpdateCluster, request, timeout_s)
         return from_proto(response.cluster, Cluster)
@@ -86,8 +75,6 @@ class ClusterCalls:
         Raises:
             SwarmError: FAILED_PRECONDITION if the swarm is not halted.
         """
-        if (await self.get(timeout_s=timeout_s)).cluster.feature_level < features.STATE_HISTORY:
-            raise precondition("a swarm with an older manager never halts, so there is nothing to accept")
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), accept_older_state=True)
         return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
 

@@ -160,8 +160,7 @@ async def _follow_detailed(
                             yield swarm_event(event)
         except SwarmError as error:
             if not is_failing:
-                is_old = error.code is Code.NOT_SUPPORTED
-                on_interruption("this manager reports no task events: upgrade it" if is_old else error.message)
+                on_interruption(error.message)
             is_failing = True
         await asyncio.sleep(pause_s)
 

@@ -9,14 +9,13 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.client import streams
 from swarmpy.client.call import Caller
+from swarmpy.client.log_duplicates import skip_duplicates
 from swarmpy.client.log_lines import LogBatch
 from swarmpy.client.running_tasks import RunningTask, is_running
 from swarmpy.client.selection import TaskFilter
 from swarmpy.client.tasks import Tasks
 from swarmpy.errors import Code, precondition
-from swarmpy.model import features
 from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.service import Service
 from swarmpy.model.states import Runtime, TaskState
@@ -37,8 +36,14 @@ _SIGNAL_BASE: Final = 128
 class CommandRuns:
     """Implements `Services.run`, `Services.run_attached` and `Services.run_detached`."""
 
-    def __init__(self, stub: ControlAsyncStub, call: Caller, on_node: Callable[[str], NodeClient]) -> None:
-        self._stub, self._call, self._on_node = stub, call, on_node
+    def __init__(
+        self,
+        stub: ControlAsyncStub,
+        call: Caller,
+        on_node: Callable[[str], NodeClient],
+        search_logs: Callable[..., AsyncGenerator[LogBatch]],
+    ) -> None:
+        self._stub, self._call, self._on_node, self._search_logs = stub, call, on_node, search_logs
 
     async def run(
         self,
@@ -61,11 +66,12 @@ class CommandRuns:
                 job, task = await anext(states)
                 if task is not None and task.state >= TaskState.STARTING:
                     cursors[task.id].prepare_replay()
-                    since = cursors[task.id].since
-                    logs = streams.logs(self._stub, self._call, task.id, follow=False, tail=None, since=since, until=0)
-                    async with aclosing(logs) as batches:
+                    async with aclosing(self._search_logs(task.id, since=cursors[task.id].since)) as batches:
                         async for batch in batches:
-                            on_output(LogBatch(tuple(streams.skip_duplicates(batch.lines, cursors)), batch.warnings))
+                            unrelated = {str(node) for node in batch.missing if node.node_id != task.node_id}
+                            warnings = tuple(warning for warning in batch.warnings if warning not in unrelated)
+                            if (lines := tuple(skip_duplicates(batch.lines, cursors))) or warnings:
+                                on_output(LogBatch(lines, warnings))
                 if not job.runs[-1].is_active:
                     if task is None or task.exit_code is None:
                         raise precondition(f"the command did not run to its end: {_cause(job, task)}")
@@ -111,13 +117,6 @@ class CommandRuns:
                 raise precondition(f"the command did not start: {_cause(job, task)}")
 
     async def create_job(self, request: pb.RunCommandRequest) -> Service:
-        if request.env:
-            cluster = (await self._call(self._stub.GetCluster, pb.GetClusterRequest())).cluster
-            if cluster.feature_level < features.RUN_VARIABLES:
-                raise precondition(
-                    "a manager of this swarm would ignore the environment variables: finish the upgrade, or run "
-                    "`env KEY=value COMMAND`"
-                )
         request.request_id = self._call.request_id()
         return from_proto((await self._call(self._stub.RunCommand, request)).service, Service)
 

@@ -20,10 +20,6 @@ def run_to_wait_for(service: Service) -> int:
     return service.iteration if service.spec.mode.schedule is None or is_forced else 0
 
 
-begun = run_to_wait_for
-"""The former name of `run_to_wait_for`."""
-
-
 def run_progress(service: Service, iteration: int, tasks: Iterable[Task], nodes: Iterable[Node]) -> Progress:
     """Return the progress of one run of a job. The outcome is the one that the manager recorded.
 

@@ -92,7 +92,7 @@ class DataObjects(Generic[SpecT, RowT, UpdatedT]):
     async def find_payload(self, row: RowT, data: bytes, *, timeout_s: float | None = None) -> str:
         """Return the id of the data version in `row` if its content equals `data`, and otherwise "".
 
-        Only a digest of `data` is sent. The call needs cluster feature level 9, and the permission to update the
+        Only a digest of `data` is sent. The call needs the permission to update the
         object.
         """
         options = pb.DataUpdate(dry_run=True, digest=sha256(data).digest())

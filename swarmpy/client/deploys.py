@@ -27,15 +27,12 @@ _OUTAGE_S: Final = 120.0
 
 
 class Deploys:
-    """The calls for stack deploys (`client.deploys`). `run` asks the managers to execute a deploy.
-
-    Older managers cannot do that. With them, the client gets a `ticket`, builds the images, calls `begin`, makes the
-    changes itself, and calls `end`.
-    """
+    """The calls for stack deploys (`client.deploys`). `run` asks the managers to execute a deploy."""
 
     def __init__(self, stub: DeploysAsyncStub, call: Caller) -> None:
         self._stub = stub
         self._call = call
+        self.steps = DeploySteps(stub, call)
 
     async def run(
         self,
@@ -46,7 +43,6 @@ class Deploys:
         unused: Sequence[StackObject] = (),
         detach: bool = False,
         show: Callable[[StackDeploy], None] = lambda deploy: None,
-        begun: StackDeploy | None = None,
         skip_backup: bool = False,
         allow_regressions: bool = False,
     ) -> StackDeploy:
@@ -56,32 +52,17 @@ class Deploys:
             services: with their full names, such as `shop_web`. They get the stack's label.
             prune: remove the stack's other services once `services` are confirmed to work.
             unused: the networks, secrets and configs to remove after that.
-            begun: the result of `begin` with `is_staged`, for a caller that has made other writes of this deploy.
             skip_backup: make no backups before a ready-made image changes.
-            allow_regressions: accept that a task, a listener or a route stops working (needs feature level 11).
+            allow_regressions: accept that a task, a listener or a route stops working.
 
         Raises:
             SwarmError: the deploy was refused, and changed no service; or as `follow`.
         """
-        if begun is None:
-            names = [service.spec.name for service in services]
-            begun = await self.begin(stack, await self.ticket(), names, is_staged=True)
-        async with self.ending_on_error(begun):
-            for batch in _batches([_with_stack_label(service, stack) for service in services]):
-                request = pb.StageDeployRequest(request_id=self._call.request_id(), id=begun.id)
-                for service in batch:
-                    fill(request.services.add(), service)
-                await self._call(self._stub.StageDeploy, request)
-            commit = pb.CommitDeployRequest(
-                request_id=self._call.request_id(),
-                id=begun.id,
-                prune=prune,
-                skip_backup=skip_backup,
-                allow_regressions=allow_regressions,
-            )
-            for stack_object in unused:
-                fill(commit.unused.add(), stack_object)
-            committed = from_proto((await self._call(self._stub.CommitDeploy, commit)).deploy, StackDeploy)
+        names = [service.spec.name for service in services]
+        begun = await self.steps.begin(stack, await self.steps.ticket(), names, is_staged=True)
+        committed = await self.steps.commit(
+            begun, services, prune=prune, unused=unused, skip_backup=skip_backup, allow_regressions=allow_regressions
+        )
         return await self.follow(committed, detach=detach, show=show)
 
     async def follow(
@@ -111,6 +92,17 @@ class Deploys:
         response = await self._call(self._stub.ListDeploys, pb.ListDeploysRequest(stack=stack))
         return [from_proto(deploy, StackDeploy) for deploy in response.deploys]
 
+
+class DeploySteps:
+    """The parts of `Deploys.run`, for `swarmpy.deploy`, which builds images and creates networks between them.
+
+    The order is `ticket`, the builds, `begin`, other writes inside `writing`, and `commit`. This class is not public.
+    """
+
+    def __init__(self, stub: DeploysAsyncStub, call: Caller) -> None:
+        self._stub = stub
+        self._call = call
+
     async def ticket(self) -> DeployTicket:
         """Return a ticket that marks when a deploy started. Of two overlapping deploys, the later ticket wins."""
         response = await self._call(self._stub.GetDeployTicket, pb.GetDeployTicketRequest())
@@ -132,7 +124,7 @@ class Deploys:
         """Record a deploy before its first change. For the arguments, see `StackDeploy`.
 
         Args:
-            is_staged: the managers change the services, instead of the client; see `run`.
+            is_staged: the managers change the services, instead of the client; see `commit`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if a deploy with a later ticket has already been recorded.
@@ -151,6 +143,34 @@ class Deploys:
         if source is not None:
             fill(request.source, source)
         return from_proto((await self._call(self._stub.BeginDeploy, request)).deploy, StackDeploy)
+
+    async def commit(
+        self,
+        begun: StackDeploy,
+        services: Sequence[DesiredService],
+        *,
+        prune: bool = False,
+        unused: Sequence[StackObject] = (),
+        skip_backup: bool = False,
+        allow_regressions: bool = False,
+    ) -> StackDeploy:
+        """Hand the services of a staged deploy to the managers, which then carry it out. See `Deploys.run`."""
+        async with self.ending_on_error(begun):
+            for batch in _batches([_with_stack_label(service, begun.stack) for service in services]):
+                request = pb.StageDeployRequest(request_id=self._call.request_id(), id=begun.id)
+                for service in batch:
+                    fill(request.services.add(), service)
+                await self._call(self._stub.StageDeploy, request)
+            commit = pb.CommitDeployRequest(
+                request_id=self._call.request_id(),
+                id=begun.id,
+                prune=prune,
+                skip_backup=skip_backup,
+                allow_regressions=allow_regressions,
+            )
+            for stack_object in unused:
+                fill(commit.unused.add(), stack_object)
+            return from_proto((await self._call(self._stub.CommitDeploy, commit)).deploy, StackDeploy)
 
     @contextmanager
     def writing(self, deploy: StackDeploy) -> Iterator[None]:

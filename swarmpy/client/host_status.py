@@ -49,7 +49,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
 
 
 class MembersStatus(msgspec.Struct, frozen=True):
-    """The IDs of the host's node and of its swarm's nodes. All are empty if the host cannot tell, or runs 0.4.0."""
+    """The IDs of the host's node and of its swarm's nodes. All are empty if the host cannot tell."""
 
     node_id: str = ""
     managers: frozenset[str] = frozenset()

@@ -25,7 +25,6 @@ TRANSFER_TIMEOUT_S: Final = 24 * 3600.0
 """Effectively unlimited: the duration of a pull, push, load or save depends on the network and the disk."""
 REGISTRY_TIMEOUT_S: Final = 60.0
 PIECE_BYTES: Final = 1 << 20
-Watch = Callable[[PullStep], None]
 
 
 async def pieces_of(archive: IO[bytes], source: str) -> AsyncIterator[bytes]:
@@ -83,7 +82,12 @@ class Images:
         self._call = call
 
     async def pull(
-        self, reference: str, *, platform: str = "", auth: RegistryAuth | None = None, watch: Watch | None = None
+        self,
+        reference: str,
+        *,
+        platform: str = "",
+        auth: RegistryAuth | None = None,
+        watch: Callable[[PullStep], None] | None = None,
     ) -> PulledImage:
         """Pull an image from its registry. `watch` is a progress callback."""
         request = pb.PullImageRequest(reference=reference, platform=platform)
@@ -98,7 +102,9 @@ class Images:
                 _report_progress(watch, response.step)
         raise AssertionError("the last response has the image")
 
-    async def push(self, reference: str, *, auth: RegistryAuth | None = None, watch: Watch | None = None) -> str:
+    async def push(
+        self, reference: str, *, auth: RegistryAuth | None = None, watch: Callable[[PullStep], None] | None = None
+    ) -> str:
         """Push an image to the registry in its name, and return its digest."""
         request = pb.PushImageRequest(reference=reference)
         _set_auth(request, auth)
@@ -235,7 +241,7 @@ def _set_auth(request: Any, auth: RegistryAuth | None) -> None:
         fill(request.auth, auth)
 
 
-def _report_progress(watch: Watch | None, step: Any) -> None:
+def _report_progress(watch: Callable[[PullStep], None] | None, step: Any) -> None:
     if watch is not None:
         watch(PullStep(step.reference, step.digest, step.stage, step.done_bytes, step.total_bytes))
 

@@ -11,8 +11,6 @@ from typing import Final, Self
 PIECE_BYTES: Final = 256 * 1024
 MAX_REMAINING_BYTES: Final = 2 * 1024 * 1024
 """The maximum output that can be left in the pipes when a command exits. More comes from background processes."""
-MOST_LEFT_BYTES: Final = MAX_REMAINING_BYTES
-"""The former name of `MAX_REMAINING_BYTES`."""
 _OUTPUTS: Final = ("stdout", "stderr")
 
 
@@ -107,10 +105,6 @@ class StdioPipes:
         if descriptor is not None:
             asyncio.get_running_loop().remove_writer(descriptor)
             os.close(descriptor)
-
-
-LentPipes = StdioPipes
-"""The former name of `StdioPipes`."""
 
 
 def _open_fifo(path: Path, flags: int) -> int:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from swarmpy import legacy_messages
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import Caller
@@ -59,7 +58,7 @@ class LocalNode:
             metrics_addr=response.metrics_addr,
             missing=dict(response.missing),
             problems=tuple(response.problems),
-            error_reason=response.error_reason or legacy_messages.node_error_reason(response.error).value,
+            error_reason=response.error_reason,
             unsupported_limits=tuple(response.unsupported_limits),
             apparmor_profile=response.apparmor_profile,
             waiting_tasks=response.waiting_tasks,
@@ -172,7 +171,7 @@ class LocalNode:
         Args:
             chunks: returns the file's bytes in chunks of at most a few megabytes; called for each attempt.
             advertise_addr: host or host:port; defaults to the node's address and port 2377.
-            is_drill: leave out the alert receivers, because the original is still running. Nodes up to 0.5.0 keep them.
+            is_drill: leave out the alert receivers, because the original is still running.
         """
         from swarmpy.client.results import Recovered
 

@@ -20,10 +20,6 @@ class KnownNetworks(NamedTuple):
     joined: tuple[NetworkRow, ...]
 
 
-Known = KnownNetworks
-"""The former name of `KnownNetworks`."""
-
-
 class LocalNetworks:
     """Node-local network operations (`client.local_networks`). A `ref` is an id, a name, or a unique id prefix."""
 

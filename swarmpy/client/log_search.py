@@ -13,12 +13,14 @@ from swarmpy.api.v1 import logs_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.client.log_duplicates import skip_duplicates
 from swarmpy.client.log_lines import LogBatch, LogLine, MissingNode, PurgedLogs
-from swarmpy.errors import SwarmError, precondition
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.logs.search import LogPage
+from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.logs_pb2_grpc import LogsAsyncStub  # exists only in the type stubs
+    from swarmpy.client.tasks import Tasks
 
 PURGE_TIMEOUT_S: Final = 90.0
 _PAGE_DECODER: Final = msgspec.msgpack.Decoder(LogPage)
@@ -34,11 +36,6 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
         try:
             async with aclosing(call.read(lambda: stub.SearchLogs(request), lambda response: response)) as responses:
                 async for response in responses:
-                    if not progressed and not response.has_context and (has_context or request.stderr_only):
-                        raise precondition(
-                            "the leader runs a release that cannot show the lines around a match or search only "
-                            "standard error: upgrade all managers"
-                        )
                     progressed = True
                     lines = tuple(skip_duplicates(_to_lines(response.page), cursors))
                     missing = _to_missing(response.missing)
@@ -48,8 +45,6 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
                         since, caught_up = max(request.since, response.caught_up_at), True
                     elif lines and not caught_up:
                         since = lines[-1].at  # stored lines come in time order
-                    if request.stderr_only and not has_context:  # an older node sends both streams
-                        lines = tuple(line for line in lines if line.stderr)
                     if lines or warnings or catches_up:
                         yield LogBatch(lines=lines, warnings=warnings, missing=missing, caught_up=catches_up)
             return
@@ -67,6 +62,27 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
             # Context lines from before `since` may not have been sent yet, so resume each task at its own last line.
             if cursor.since > since or has_context:
                 request.task_since[task_id] = cursor.since
+
+
+async def of_current_tasks(batches: AsyncGenerator[LogBatch], tasks: Tasks) -> AsyncGenerator[LogBatch]:
+    """Yield the result of a search without the stored lines of tasks that have been removed."""
+    exists: dict[str, bool] = {}
+    is_live = False
+    async with aclosing(batches):
+        async for batch in batches:
+            for task_id in () if is_live else {line.task_id for line in batch.lines} - exists.keys():
+                exists[task_id] = await _task_exists(tasks, task_id)
+            lines = tuple(line for line in batch.lines if is_live or exists[line.task_id])
+            is_live = is_live or batch.caught_up
+            if lines or batch.warnings:
+                yield msgspec.structs.replace(batch, lines=lines)
+
+
+async def _task_exists(tasks: Tasks, task_id: str) -> bool:
+    with suppress_code(Code.NOT_FOUND):
+        await tasks.get(task_id)
+        return True
+    return False
 
 
 async def purge_logs(stub: LogsAsyncStub, call: Caller, ref: str) -> PurgedLogs:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from swarmpy.client.call import Caller
-from swarmpy.client.transport import Transport
+from swarmpy.client.transport import ClientTransport
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.model.host_paths import FoundPaths
 from swarmpy.model.ping import PathMeasurement
@@ -37,7 +37,7 @@ class NodeClient:
     The node allows only some calls (SECURITY.md lists them) and refuses the others with PERMISSION_DENIED.
     """
 
-    def __init__(self, ref: str, transport: Transport, call: Caller) -> None:
+    def __init__(self, ref: str, transport: ClientTransport, call: Caller) -> None:
         encoded = ref.encode(errors="replace")
         if not 0 < len(encoded) <= MAX_REF_BYTES:
             raise invalid(f"a node's name or id must have 1 to {MAX_REF_BYTES} bytes: see `swarmpy node ls`")

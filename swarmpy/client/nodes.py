@@ -10,11 +10,10 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import NodeFilter
-from swarmpy.errors import Code, invalid, precondition
+from swarmpy.errors import invalid, precondition
 from swarmpy.model.absence import node_absence
 from swarmpy.model.node import AbsenceCause, DrainImpact, Node, NodeAbsence, NodeSpec
 from swarmpy.rpc.convert import fill, from_proto, unpack
-from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
@@ -55,21 +54,19 @@ class Nodes:
             async for response in pages:
                 for row in response.rows:
                     yield unpack(row.object, Node)
-                for node in response.nodes:  # older managers send no `rows`
+                for node in response.nodes:  # a remote user gets no `rows`
                     yield from_proto(node, Node)
 
     async def impact(self, ref: str, spec: NodeSpec | None = None, *, timeout_s: float | None = None) -> Sequence[str]:
         """Return which data a new spec would leave behind, and which services it would stop. Nothing is changed.
 
-        Without a spec, that is the impact of removing the node. Managers before release 0.4.0 report none.
+        Without a spec, that is the impact of removing the node.
         """
         request = pb.GetNodeImpactRequest(ref=ref)
         if spec is not None:
             request.spec.SetInParent()  # even if all its fields have their defaults
             fill(request.spec, spec)
-        with suppress_code(Code.NOT_SUPPORTED):
-            return tuple((await self._call(self._stub.GetNodeImpact, request, timeout_s)).warnings)
-        return ()
+        return tuple((await self._call(self._stub.GetNodeImpact, request, timeout_s)).warnings)
 
     async def update(self, node: Node, spec: NodeSpec, *, timeout_s: float | None = None) -> Node:
         """Replace a node's spec. `node` is the object as last read.
@@ -88,7 +85,7 @@ class Nodes:
         Raises:
             SwarmError: FAILED_PRECONDITION if the node has no clone, or is a manager and `machine` is its clone.
         """
-        if not node.clones:  # this includes every older manager, which would ignore the choice
+        if not node.clones:
             raise precondition(f"node {node.name} has no clone, so there is no machine to choose")
         if not machine:
             raise invalid("the machine to keep is empty: use its address")

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final
-
-import msgspec
+from typing import Final
 
 from swarmpy.model.base import Model
 from swarmpy.model.rollout_status import RolloutAction
@@ -36,23 +34,10 @@ class SlotProgress(Model, frozen=True):
     awaits_update: bool = False
     awaits_listener: bool = False
 
-    def __post_init__(self) -> None:
-        """Also accept the positional arguments of release 0.2.0, which had `given_up` before `reason`."""
-        first: Any = self.reason
-        if isinstance(first, bool):
-            shifted = {"reason": self.retrying or "", "retrying": bool(self.node_id), "node_id": self.given_up or ""}
-            for name, value in {**shifted, "given_up": first}.items():
-                msgspec.structs.force_setattr(self, name, value)
-
     @property
     def slot_id(self) -> SlotId:
         """The slot, or the node for a global service."""
         return SlotId(self.slot) if self.slot else SlotId(node_id=self.node_id)
-
-    @property
-    def place(self) -> SlotId:
-        """The former name of `slot_id`."""
-        return self.slot_id
 
 
 class Progress(Model, frozen=True):

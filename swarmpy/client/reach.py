@@ -30,10 +30,6 @@ def probe_socket(path: Path) -> int:
     return 0
 
 
-knock = probe_socket
-"""The former name of `probe_socket`."""
-
-
 async def check_node(sockets: Sockets) -> None:
     """Raise unless the node's own socket can be reached."""
     failure = probe_socket(sockets.node)

@@ -3,15 +3,7 @@
 from __future__ import annotations
 
 import enum
-from typing import Any
 
-import msgspec
-
-from swarmpy.client.log_lines import LogBatch as LogBatch  # these five are re-exported for compatibility
-from swarmpy.client.log_lines import LogLine as LogLine
-from swarmpy.client.service_results import ListedService as ListedService
-from swarmpy.client.service_results import ServiceStatus as ServiceStatus
-from swarmpy.client.service_results import Written as Written
 from swarmpy.model.base import Model
 from swarmpy.model.cluster import JoinTokens
 from swarmpy.model.config import Config
@@ -68,13 +60,6 @@ class Consensus(Model, frozen=True):
     failing_loops: str = ""
     upgrade: str = ""
     reboots: str = ""
-
-    def __post_init__(self) -> None:
-        """Also accept the positional arguments of release 0.2.0, which had `snapshot_problem` before `members`."""
-        first: Any = self.members
-        if isinstance(first, str):
-            msgspec.structs.force_setattr(self, "members", self.snapshot_problem or ())
-            msgspec.structs.force_setattr(self, "snapshot_problem", first)
 
 
 class Tokens(Model, frozen=True):

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from swarmpy.client.client import Client
 
 POLL_INTERVAL_S: Final = 0.2
-LOOK_S: Final = POLL_INTERVAL_S
-"""The former name of `POLL_INTERVAL_S`."""
 
 
 class RootProgress(Model, frozen=True):

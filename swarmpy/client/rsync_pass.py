@@ -14,10 +14,7 @@ from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import from_proto
 
 _FAR_FUTURE: Final = 2.0**32
-"""The `changed_since` timestamp of a pass that only checks a copy.
-
-A sending node of release 0.4.0 lists changed files even for a check. A time in the far future makes that list empty.
-"""
+"""The `changed_since` timestamp of a pass that only checks a copy. With 0, the sender would measure the volume."""
 
 
 class RawCall(Protocol):
@@ -53,7 +50,7 @@ class RsyncPass:
         begin.changed_since, begin.checked_since = _FAR_FUTURE, checked_since
         _, last = await self._run(begin, transfer.node_id)
         if not (result := pb.RsyncMessage.FromString(last)).HasField("check"):
-            raise precondition(f"node {transfer.node_name} has not checked its copy of {volume}: upgrade that node")
+            raise precondition(f"node {transfer.node_name} has not checked its copy of {volume}: see that node's log")
         return from_proto(result.check, CopyCheck)
 
     async def _run(self, begin: pb.RsyncBegin, receiver_node_id: str) -> tuple[bytes, bytes]:

@@ -35,10 +35,6 @@ class ServiceWriteResult(Model, frozen=True):
     warnings: tuple[str, ...] = ()
 
 
-Written = ServiceWriteResult
-"""The former name of `ServiceWriteResult`."""
-
-
 class Rebalanced(Model, frozen=True):
     """The result of a rebalance: the service with its started `moves`. If there are none, `note` explains why."""
 

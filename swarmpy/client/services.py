@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
 from typing import TYPE_CHECKING, Final
 
@@ -14,15 +14,13 @@ from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import ServiceFilter
 from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, SpecCheck
-from swarmpy.errors import Code, Problem, SwarmError, precondition
-from swarmpy.model import features
+from swarmpy.errors import Code, Problem, precondition
 from swarmpy.model.autoscaling import AutoscalingPolicy
 from swarmpy.model.manual_scaling import check_manual_scaling
-from swarmpy.model.secret_variables import secret_variables
 from swarmpy.model.service import RegistryAuth, Service, SourceRevision
 from swarmpy.model.spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
-from swarmpy.model.verdict import check_regressions_can_be_allowed
+from swarmpy.retry import retry
 from swarmpy.rpc.convert import fill, from_proto, unpack
 
 if TYPE_CHECKING:
@@ -51,11 +49,16 @@ class Services:
     """Service operations (`client.services`). A `ref` is tried as a full id, a name, then a unique id prefix."""
 
     def __init__(
-        self, stub: ControlAsyncStub, call: Caller, on_node: Callable[[str], NodeClient] | None = None
+        self,
+        stub: ControlAsyncStub,
+        call: Caller,
+        on_node: Callable[[str], NodeClient],
+        search_logs: Callable[..., AsyncGenerator[LogBatch]],
     ) -> None:
         self._stub = stub
         self._call = call
         self._on_node = on_node
+        self._search_logs = search_logs
 
     async def create(
         self,
@@ -73,13 +76,12 @@ class Services:
             auth: registry credentials for pulling the image.
             deploy_id: a name for all changes of one stack deploy, which `rollback_stack` undoes together.
             take_routes: take conflicting routes from other services of the stack in the same step, so that no request
-                finds the host without a route. Managers up to 0.3.0 ignore it.
-            source: the Git commit to show in the history. Managers up to 0.3.0 ignore it.
+                finds the host without a route.
+            source: the Git commit to show in the history.
 
         Raises:
             SwarmError: ALREADY_EXISTS, or INVALID_ARGUMENT listing all problems of the spec.
         """
-        await self._check_feature_level(spec, timeout_s)
         request = pb.CreateServiceRequest(
             request_id=self._call.request_id(), deploy_id=deploy_id, take_routes=take_routes
         )
@@ -109,22 +111,18 @@ class Services:
             auth: registry credentials for pulling the image; None keeps the previous ones.
             deploy_id: as in `create`.
             take_routes, source: as in `create`.
-            allow_regressions: accept a version that stops doing what the previous one did (needs feature level 11).
+            allow_regressions: accept a version that stops doing what the previous one did.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the service has changed since it was read.
         """
-        await self._check_feature_level(spec, timeout_s)
-        if allow_regressions:
-            response = await self._call(self._stub.GetCluster, pb.GetClusterRequest(), timeout_s)
-            check_regressions_can_be_allowed(response.cluster.feature_level)
         request = pb.UpdateServiceRequest(
             request_id=self._call.request_id(),
             service_id=service.id,
             version=service.version,
             deploy_id=deploy_id,
             take_routes=take_routes,
-            knows_at_most_one=True,
+            knows_at_most_one=True,  # COMPAT(0.10.0): without it, managers of 0.8.0 keep the stored `at_most_one`
             allow_regressions=allow_regressions,
         )
         fill(request.spec, spec)
@@ -133,19 +131,6 @@ class Services:
         if source is not None:
             fill(request.source, source)
         return await self._update(request, timeout_s)
-
-    async def _check_feature_level(self, spec: ServiceSpec, timeout_s: float | None) -> None:
-        """Raise if a spec sets environment variables from secrets, and the managers are too old for that.
-
-        Those managers would reject the spec with a misleading error about a file path.
-        """
-        if variables := secret_variables(spec.task.container):
-            response = await self._call(self._stub.GetCluster, pb.GetClusterRequest(), timeout_s)
-            if response.cluster.feature_level < features.SECRET_VARIABLES:
-                raise precondition(
-                    f"service {spec.name}: this swarm's release cannot set the variable {next(iter(variables))} from a "
-                    "secret: mount the secret as a file, or run `swarmpy swarm upgrade` and finalize the upgrade"
-                )
 
     async def rollback(
         self, service: Service, *, timeout_s: float | None = None, to: int | None = None
@@ -215,14 +200,14 @@ class Services:
 
         Use it only for changes that are valid whatever else the spec contains, such as the replica count.
         """
-        for remaining in reversed(range(_MODIFY_ATTEMPTS)):
+
+        async def attempt() -> ServiceWriteResult:
             listed = await self.get(ref, timeout_s=timeout_s)
-            try:
-                return await self.update(listed.service, change(listed.service.spec), timeout_s=timeout_s)
-            except SwarmError as error:
-                if error.code is not Code.OUT_OF_SEQUENCE or remaining == 0:
-                    raise
-        raise AssertionError("the last attempt returns or raises")
+            return await self.update(listed.service, change(listed.service.spec), timeout_s=timeout_s)
+
+        return await retry(
+            attempt, self._call.clock, when=lambda error: error.code is Code.OUT_OF_SEQUENCE, attempts=_MODIFY_ATTEMPTS
+        )
 
     async def scale(self, ref: str, replicas: int, *, timeout_s: float | None = None) -> ServiceWriteResult:
         """Set the number of replicas (>= 0) of a replicated service, or of completions of a replicated job.
@@ -386,7 +371,7 @@ class Services:
     def _command_runs(self) -> CommandRuns:
         from swarmpy.client.command_runs import CommandRuns
 
-        return CommandRuns(self._stub, self._call, self._node)
+        return CommandRuns(self._stub, self._call, self._on_node, self._search_logs)
 
     async def acknowledge(self, ref: str, *, timeout_s: float | None = None) -> tuple[str, ...]:
         """Dismiss the issue about data that a service's tasks left behind, and describe the data. Nothing is deleted.
@@ -413,8 +398,6 @@ class Services:
         Raises:
             SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.
         """
-        if isinstance(spec, ServiceSpec):
-            await self._check_feature_level(spec, None)
         request = pb.CheckSpecRequest(replaced=replaced, empty_directories=empty_directories)
         fill(getattr(request, type(spec).__name__.removesuffix("Spec").lower()), spec)
         response = await self._call(self._stub.CheckSpec, request)
@@ -492,12 +475,7 @@ class Services:
         )
 
     def _access(self, target: RunningTask) -> TaskAccess:
-        return self._node(target.task.node_id).task_access
-
-    def _node(self, node_id: str) -> NodeClient:
-        if self._on_node is None:
-            raise precondition("this object cannot reach other nodes: use `client.services`")
-        return self._on_node(node_id)
+        return self._on_node(target.task.node_id).task_access
 
     async def list(
         self, selection: ServiceFilter = EVERY_SERVICE, *, timeout_s: float | None = None
@@ -522,7 +500,7 @@ class Services:
             async for response in pages:
                 for row in response.rows:
                     yield ListedService(service=unpack(row.object, Service), status=_to_service_status(row.status))
-                for listed in response.services:  # older managers send no `rows`
+                for listed in response.services:  # a remote user gets no `rows`
                     yield ListedService(
                         service=from_proto(listed.service, Service), status=_to_service_status(listed.status)
                     )

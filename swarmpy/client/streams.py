@@ -1,24 +1,18 @@
-"""Resumable streams of store changes and task logs."""
+"""The resumable stream of store changes."""
 
 from __future__ import annotations
 
-from collections import defaultdict
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from typing import TYPE_CHECKING
 
-import msgspec
-
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.client.log_duplicates import skip_duplicates as skip_duplicates
-from swarmpy.client.log_lines import LogBatch, LogLine
 from swarmpy.client.results import Change, Changes, ObjectKind
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.config import Config
 from swarmpy.model.event import NodeEvent
-from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.network import Network
 from swarmpy.model.node import Node
 from swarmpy.model.secret import Secret
@@ -39,6 +33,8 @@ async def watch(
     Raises:
         SwarmError: COMPACTED if `since` is no longer retained, or the error if no manager responds in time.
     """
+    if service_id:  # a wait for a service would last until its timeout, since old managers store no verdict
+        await call.require_current_managers()
     last_revision = since
     while True:
         request = pb.WatchRequest(
@@ -57,42 +53,6 @@ async def watch(
         else:
             if not progressed:
                 return
-
-
-async def logs(
-    stub: ControlAsyncStub,
-    call: Caller,
-    ref: str,
-    *,
-    follow: bool,
-    tail: int | None,
-    since: float,
-    until: float,
-) -> AsyncGenerator[LogBatch]:
-    """Yield batches of log lines as they arrive. Without `follow`, stop after the last line.
-
-    If the stream breaks, for example during a leader election, it resumes after the last line received.
-    """
-    request = pb.LogsRequest(ref=ref, follow=follow, since=since, until=until)
-    if tail is not None:
-        request.tail = tail
-    cursors: defaultdict[str, LogCursor] = defaultdict(LogCursor)
-    while True:
-        progressed = False
-        try:
-            async with aclosing(call.read(lambda: stub.Logs(request), _to_log_batch)) as batches:
-                async for batch in batches:
-                    progressed = True
-                    lines = tuple(skip_duplicates(batch.lines, cursors))
-                    if lines or batch.warnings:
-                        yield msgspec.structs.replace(batch, lines=lines)
-            return
-        except SwarmError as error:
-            if not (error.retryable and progressed):
-                raise
-        for task_id, cursor in cursors.items():
-            cursor.prepare_replay()
-            request.task_since[task_id] = cursor.since
 
 
 def _to_changes(response: pb.WatchResponse) -> Changes:
@@ -116,21 +76,6 @@ def _to_change(message: pb.Change) -> Change:
             return Change(object=from_proto(message.secret, Secret), removed=message.removed)
         case _:
             return Change(object=from_proto(message.task, Task), removed=message.removed)
-
-
-def _to_log_batch(response: pb.LogsResponse) -> LogBatch:
-    lines = tuple(
-        LogLine(
-            task_id=line.task_id,
-            node_id=line.node_id,
-            at=line.at,
-            data=line.data,
-            stderr=line.stream == pb.LOG_STREAM_STDERR,
-            partial=line.partial,
-        )
-        for line in response.lines
-    )
-    return LogBatch(lines=lines, warnings=tuple(response.warnings))
 
 
 def to_events(response: events_pb2.ListEventsResponse) -> tuple[list[NodeEvent], int]:

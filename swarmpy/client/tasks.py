@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+import builtins
+from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
@@ -16,9 +17,6 @@ if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
 
 EVERY_TASK: Final = TaskFilter()
-
-TaskList: TypeAlias = list[Task]
-"""An alias, because the method `Tasks.list` shadows the builtin inside the class."""
 
 
 class Tasks:
@@ -53,7 +51,7 @@ class Tasks:
 
     async def snapshot(
         self, selection: TaskFilter = EVERY_TASK, *, timeout_s: float | None = None
-    ) -> tuple[TaskList, int]:
+    ) -> tuple[builtins.list[Task], int]:
         """Return the selected tasks, and a store revision from which a watch continues without a gap.
 
         It is the first page's revision, so changes made during pagination are seen twice rather than missed.
@@ -68,10 +66,10 @@ class Tasks:
             ),
             page=pb.Page(limit=PAGE_SIZE, packed=True),
         )
-        tasks: TaskList = []
+        tasks: builtins.list[Task] = []
         revision = 0
         async for response in self._call.pages(self._stub.ListTasks, request, timeout_s):
             revision = revision or response.revision
             tasks.extend(unpack(row.object, Task) for row in response.rows)
-            tasks.extend(from_proto(task, Task) for task in response.tasks)  # older managers send no `rows`
+            tasks.extend(from_proto(task, Task) for task in response.tasks)  # a remote user gets no `rows`
         return tasks, revision

@@ -13,7 +13,7 @@ from swarmpy.rpc.dial import unix_channel
 from swarmpy.rpc.stale import stale_interceptors
 
 
-class Transport(Protocol):
+class ClientTransport(Protocol):
     """A client's two connections, to the manager and to the node, and their gRPC stubs."""
 
     def control(self, messages: ModuleType, service: str) -> Any:
@@ -30,7 +30,7 @@ class Transport(Protocol):
 
 
 class GrpcTransport:
-    """A `Transport` over the node's UNIX sockets; needs a running event loop."""
+    """A `ClientTransport` over the node's UNIX sockets; needs a running event loop."""
 
     def __init__(self, at: Sockets, *, stale: bool) -> None:
         self._control = unix_channel(at.control, stale_interceptors() if stale else ())
@@ -53,7 +53,3 @@ class GrpcTransport:
 
 def make_stub(channel: Any, messages: ModuleType, service: str) -> Any:
     return getattr(importlib.import_module(f"{messages.__name__}_grpc"), f"{service}Stub")(channel)
-
-
-PlainTransport = GrpcTransport
-"""An alias for compatibility: programs written for release 0.2.0 may pass this name to `Client`."""

@@ -17,7 +17,7 @@ Metadata: TypeAlias = tuple[tuple[str, str | bytes], ...]
 
 
 class UserTransport(abc.ABC):
-    """A `Transport` whose calls go to its current channel, with the credential in their metadata."""
+    """A `ClientTransport` whose calls go to its current channel, with the credential in their metadata."""
 
     @property
     @abc.abstractmethod

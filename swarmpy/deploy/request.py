@@ -187,7 +187,7 @@ async def read_request(
     images = StackImages(listener, environ, name, loaded.directory, *building, source, whole)
     policy = parse_choice(options.resolve_image or "always", ResolveImagePolicy)
     # Record the start first: a secret's command may wait minutes for a password, and a later deploy must still win.
-    ticket = await client.deploys.ticket() if upload and any(item.command for item in desired.data) else None
+    ticket = await client.deploys.steps.ticket() if upload and any(item.command for item in desired.data) else None
     data = await run_secret_commands(listener, environ, desired.data, is_allowed=options.allow_commands)
     return DeployRequest(
         name,

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -67,7 +67,7 @@ class DeployRunner:
 
     async def run(self) -> DeploySummary:
         listener, client, cluster = self._listener, self._client, self._cluster
-        ticket = self._request.ticket or await client.deploys.ticket()
+        ticket = self._request.ticket or await client.deploys.steps.ticket()
         request = self._request = await check_stack(listener, client, cluster, self._request, self._resolver)
         built = await request.images.provide(client, request.desired)
         if request.take_over is not None:
@@ -115,24 +115,24 @@ class DeployRunner:
     async def _carry_out(self, ticket: DeployTicket, built: ConvertedStack) -> DeployOutcome:
         request, deploys = self._request, self._client.deploys
         begun = await self._begin(ticket)
-        async with deploys.ending_on_error(begun):
-            with deploys.writing(begun):
+        async with deploys.steps.ending_on_error(begun):
+            with deploys.steps.writing(begun):
                 await self._prepare(built)
                 services, unused = await self._desired_services(), await self._unused_objects()
         follower = DeployFollower(self._listener, self._client, request.name, detach=request.detach, data=self._rotated)
-        return await follower.follow(
-            lambda show: deploys.run(
-                request.name,
+
+        async def run(show: Callable[[StackDeploy], None]) -> StackDeploy:
+            committed = await deploys.steps.commit(
+                begun,
                 services,
                 prune=request.prune,
                 unused=unused,
-                detach=request.detach,
-                show=show,
-                begun=begun,
                 skip_backup=request.no_backup,
                 allow_regressions=request.allow_regressions,
             )
-        )
+            return await deploys.follow(committed, detach=request.detach, show=show)
+
+        return await follower.follow(run)
 
     async def _begin(self, ticket: DeployTicket) -> StackDeploy:
         """Register the deploy with the managers, before its first change.
@@ -143,7 +143,7 @@ class DeployRunner:
         if images.source is not None:
             where = (images.directory, images.source.commit, images.environ)
             subject, author = await read_commit_field(*where, SUBJECT), await read_commit_field(*where, AUTHOR)
-        return await self._client.deploys.begin(
+        return await self._client.deploys.steps.begin(
             request.name,
             ticket,
             [service.spec.name for service in request.desired.services],

@@ -10,7 +10,6 @@ from typing import Final
 import grpc
 import msgspec
 
-from swarmpy import legacy_messages
 from swarmpy.errors import Code, InvalidSpecError, NotLeaderError, Problem, SwarmError
 from swarmpy.reasons import Reason
 
@@ -18,7 +17,7 @@ CODE_KEY: Final = "swarmpy-code"
 RETRY_KEY: Final = "swarmpy-retryable"
 ABOUT_KEY: Final = "swarmpy-about"
 REASON_KEY: Final = "swarmpy-reason"
-"""The metadata key for an error's `Reason`. It is sent even if empty, so its absence identifies an older release."""
+"""The metadata key for an error's `Reason`."""
 PROBLEMS_KEY: Final = "swarmpy-problems"
 """The problems of an `InvalidSpecError`, as a JSON list of `[field path, message]`."""
 LEADER_KEY: Final = "swarmpy-leader"
@@ -120,10 +119,7 @@ def status_to_error(status: grpc.StatusCode, details: str, metadata: Mapping[str
     if name not in _NAMES:
         return _transport_error(status, details)
     code = Code(name)
-    if REASON_KEY in metadata:
-        reason, problems = Reason.parse(metadata[REASON_KEY]), _decode_problems(metadata.get(PROBLEMS_KEY, "[]"))
-    else:
-        reason, problems = legacy_messages.error_reason(code, details), legacy_messages.problems(details)
+    reason, problems = Reason.parse(metadata.get(REASON_KEY, "")), _decode_problems(metadata.get(PROBLEMS_KEY, "[]"))
     if problems and code is Code.INVALID_ARGUMENT:
         return InvalidSpecError(starmap(Problem, problems), details)
     retryable, about = metadata.get(RETRY_KEY) == "1", metadata.get(ABOUT_KEY, "")

@@ -285,9 +285,9 @@ async def test_the_leader_writes_with_the_authors_rights(world):
 @scenario
 async def test_no_one_else_stages_specs_for_an_admins_deploy(world):
     admin, other = connect(world.cluster).deploys, connect(world.cluster, await deployer(world)).deploys
-    begun = await admin.begin(APP, await admin.ticket(), ["app_web"], is_staged=True)
+    begun = await admin.steps.begin(APP, await admin.steps.ticket(), ["app_web"], is_staged=True)
     with pytest.raises(SwarmError, match="did not begin this deploy") as raised:
-        await other.run(APP, [service("web", 1, port=22)], begun=begun)
+        await other.steps.commit(begun, [service("web", 1, port=22)])
     assert raised.value.code is Code.PERMISSION_DENIED
 
 

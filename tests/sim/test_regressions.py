@@ -376,7 +376,7 @@ async def test_a_young_replica_of_an_old_service_without_a_verdict_fails_no_depl
     (process,) = world.cluster.serving("app_web")
     world.cluster.workers[process.node].crash(process)
     deploys = connect(world.cluster).deploys
-    await deploys.end(await deploys.begin("app", await deploys.ticket(), ["app_web"]))
+    await deploys.steps.end(await deploys.steps.begin("app", await deploys.steps.ticket(), ["app_web"]))
     await world.until(lambda: app.latest.ended_at)
     assert app.latest.result is SUCCEEDED
     assert world.cluster.service("app_web").verdict is not None

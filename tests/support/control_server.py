@@ -15,6 +15,7 @@ from typing import Any, Self
 
 import dnslib
 import grpc
+import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import deploys_pb2, images_pb2, logs_pb2, node_pb2, types_pb2
@@ -23,6 +24,7 @@ from swarmpy.api.v1.control_pb2_grpc import add_ControlServicer_to_server
 from swarmpy.api.v1.deploys_pb2_grpc import add_DeploysServicer_to_server
 from swarmpy.api.v1.host_paths_pb2_grpc import add_HostPathsServicer_to_server
 from swarmpy.api.v1.images_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
+from swarmpy.api.v1.logs_pb2_grpc import LogsServicer, add_LogsServicer_to_server
 from swarmpy.api.v1.node_pb2_grpc import LocalNodeServicer, add_LocalNodeServicer_to_server
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.api.adoptions import AdoptionsServicer
@@ -32,6 +34,7 @@ from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.store.tables import STACK_DEPLOYS
 from swarmpy.model.adoption import NodeSurvey, SurveyQuery
 from swarmpy.model.host_paths import FoundPaths
+from swarmpy.model.logs.search import FoundLine, LoggedTask, LogPage
 from swarmpy.model.node import NodeSpec
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.reasons import Reason
@@ -42,20 +45,10 @@ from tests.support.api import control_servicer
 from tests.support.control import FakeCluster
 from tests.support.control_keys import KeyCalls
 
-_NO_VOLUMES = grpc.method_handlers_generic_handler(
-    "swarmpy.api.v1.Volumes", {"List": grpc.unary_unary_rpc_method_handler(lambda request, context: b"")}
-)
 
-
-def _quotes(cluster: FakeCluster) -> grpc.GenericRpcHandler:
-    def quote(data: bytes, context: Any) -> bytes:
-        task_id = logs_pb2.QuoteLogsRequest.FromString(data).ref
-        lines = [line.data.decode() for line in cluster.output if line.task_id == task_id]
-        return logs_pb2.QuoteLogsResponse(lines=lines).SerializeToString()
-
-    return grpc.method_handlers_generic_handler(
-        "swarmpy.api.v1.Logs", {"QuoteLogs": grpc.unary_unary_rpc_method_handler(quote)}
-    )
+def _empty_response(service: str, method: str) -> grpc.GenericRpcHandler:
+    handler = grpc.unary_unary_rpc_method_handler(lambda request, context: b"")
+    return grpc.method_handlers_generic_handler(f"swarmpy.api.v1.{service}", {method: handler})
 
 
 class FakeServer:
@@ -73,7 +66,7 @@ class FakeServer:
         add_LocalNodeServicer_to_server(_Local(cluster), self._server)
         images = _Images(cluster)  # type: ignore[abstract]  # only some methods are needed
         add_ImagesServicer_to_server(images, self._server)
-        self._server.add_generic_rpc_handlers((_NO_VOLUMES,))
+        self._server.add_generic_rpc_handlers((_empty_response("Volumes", "List"),))
         self._server.add_insecure_port(f"unix:{run / 'node.sock'}")
         if control:
             add_ControlServicer_to_server(_Control(cluster), self._server)
@@ -83,7 +76,10 @@ class FakeServer:
             add_HostPathsServicer_to_server(
                 _Relay(cluster, HostPathsServicer(_find_no_paths, cluster.api_store)), self._server
             )
-            self._server.add_generic_rpc_handlers((_quotes(cluster),))
+            add_LogsServicer_to_server(_Logs(cluster), self._server)  # type: ignore[abstract]  # it purges no logs
+            self._server.add_generic_rpc_handlers(
+                (_empty_response("Upgrades", "GetUpgrade"), _empty_response("Operations", "ListOperations"))
+            )
             self._server.add_insecure_port(f"unix:{run / 'control.sock'}")
 
     def __enter__(self) -> Self:
@@ -130,6 +126,44 @@ class _ErrorInterceptor(grpc.ServerInterceptor):
         else:
             make = grpc.unary_unary_rpc_method_handler
         return make(call, handler.request_deserializer, handler.response_serializer)
+
+
+class _Logs(LogsServicer):
+    """Serves `cluster.output` as the stored lines of every service."""
+
+    def __init__(self, cluster: FakeCluster) -> None:
+        self._cluster = cluster
+
+    def QuoteLogs(self, request: Any, context: Any) -> Any:
+        lines = [line.data.decode() for line in self._cluster.output if line.task_id == request.ref]
+        return logs_pb2.QuoteLogsResponse(lines=lines)
+
+    def SearchLogs(self, request: Any, context: Any) -> Iterator[Any]:
+        services = self._cluster.services
+        if services and request.ref not in (*services, *(service.name for service in services.values())):
+            raise SwarmError(Code.NOT_FOUND, f"no such service or task: {request.ref}")
+        return self._search(request, context)
+
+    def _search(self, request: Any, context: Any) -> Iterator[Any]:
+        lines = [
+            line
+            for line in self._cluster.output
+            if line.at >= max(request.since, request.task_since.get(line.task_id, 0.0))
+            and request.grep.encode() in line.data
+        ]
+        if self._cluster.broken_logs:
+            yield self._page(lines[: self._cluster.broken_logs.pop(0)])
+            context.abort(grpc.StatusCode.UNAVAILABLE, "the leader has gone")
+        yield self._page(lines[-request.tail :] if request.tail else lines)
+
+    def _page(self, lines: Sequence[pb.LogLine]) -> Any:
+        page = LogPage(node_names={node.id: node.name for node in self._cluster.nodes.values()})
+        for line in lines:
+            task = self._cluster.tasks.get(line.task_id)
+            service, slot = (self._cluster.services[task.service_id].name, str(task.slot_id)) if task else ("", "")
+            page.tasks[line.task_id] = LoggedTask(line.task_id, service=service, slot=slot, node_id=line.node_id)
+            page.lines.append(FoundLine(line.at, line.task_id, False, line.data + b"\n"))
+        return logs_pb2.SearchLogsResponse(page=msgspec.msgpack.encode(page))
 
 
 class _Images(ImagesServicer):
@@ -329,19 +363,6 @@ class _Control(KeyCalls, _Relay):
             yield response
         if not reading.cancelled():
             reading.result()
-
-    def Logs(self, request: Any, context: Any) -> Iterator[Any]:
-        if self._cluster.services and request.ref not in (one.name for one in self._cluster.services.values()):
-            raise SwarmError(Code.NOT_FOUND, f"no such service or task: {request.ref}")
-        return self._log_responses(request, context)
-
-    def _log_responses(self, request: Any, context: Any) -> Iterator[Any]:
-        since = request.task_since
-        lines = [line for line in self._cluster.output if line.at >= since.get(line.task_id, 0.0)]
-        if self._cluster.broken_logs:
-            yield pb.LogsResponse(lines=lines[: self._cluster.broken_logs.pop(0)])
-            context.abort(grpc.StatusCode.UNAVAILABLE, "the leader has gone")
-        yield pb.LogsResponse(lines=lines[-request.tail :] if request.tail else lines)
 
     def GetConsensus(self, request: Any, context: Any) -> Any:
         return self._cluster.consensus

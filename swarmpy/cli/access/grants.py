@@ -13,7 +13,6 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model import features
 from swarmpy.model.access import NO_QUOTA, Grant, Role, Token
 from swarmpy.model.allowlist.exceptions import HELP, ExceptionKind, parse_allow
 from swarmpy.model.cluster import Cluster
@@ -104,7 +103,6 @@ def new_grant(session: Session, grant: Grant) -> Grant:
 
     If the user's tasks would have no other node to run on, the returned grant also allows manager nodes.
     """
-    _require_quota_support(session, grant)
     return _allow_managers_if_needed(session, grant)
 
 
@@ -118,20 +116,11 @@ def changed_grant(session: Session, grant: Grant, change: GrantChange) -> Grant:
     changed = change.apply(grant)
     if changed == grant:
         session.warn("Nothing changed: this is already granted. To remove an exception, use --allow-rm.")
-    _require_quota_support(session, changed)
     return changed
 
 
 def is_same_scope(grant: Grant, other: Grant) -> bool:
     return (grant.role, grant.stacks) == (other.role, other.stacks)
-
-
-def _require_quota_support(session: Session, grant: Grant) -> None:
-    """Raise FAILED_PRECONDITION if a manager of an earlier release would store the grant without its quota."""
-    if grant.quota == NO_QUOTA:
-        return
-    if session.run(lambda client: client.cluster.get()).cluster.feature_level < features.QUOTAS:
-        raise precondition("a manager of this cluster cannot enforce quotas yet: upgrade all managers first")
 
 
 def _allow_managers_if_needed(session: Session, grant: Grant) -> Grant:

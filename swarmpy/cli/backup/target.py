@@ -15,8 +15,6 @@ from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago
-from swarmpy.errors import precondition
-from swarmpy.model import features
 from swarmpy.model.backup_policy import format_keep
 from swarmpy.model.backup_target import Ownership, TargetCredentials
 from swarmpy.parsing.backup import parse_keep_s
@@ -78,7 +76,6 @@ def add(session: Session, /, name: str, url: str, **values: Any) -> None:
     given = "" if key_file is None else read_recovery_key(session, key_file)
 
     async def work(client: Client) -> str:
-        await _check_feature_level(client, flags, "keep-state")
         key = await client.backups.add_target(
             name,
             url,
@@ -119,7 +116,6 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
     unset = [field for flag, field in _UNSET_FIELDS.items() if flags.enabled(flag)]
 
     async def work(client: Client) -> None:
-        await _check_feature_level(client, flags, "keep-state", *_UNSET_FIELDS)
         stored = next((target.url for target in await client.backups.targets() if target.name == ref), "/")
         credentials = read_credentials(url or stored, flags, session.environ if flags.enabled("credentials") else {})
         if flags.enabled("credentials") and credentials == TargetCredentials():
@@ -147,13 +143,6 @@ def _read_only(flags: FlagValues, *opposites: str) -> bool | None:
     if opposite and flags.enabled("read-only"):
         raise usage_error(f"specify either --read-only or --{opposite}")
     return flags.enabled("read-only") or (False if opposite else None)
-
-
-async def _check_feature_level(client: Client, flags: FlagValues, *names: str) -> None:
-    """Raise FAILED_PRECONDITION if one of the flags in `names` is given and a manager is too old to support it."""
-    used = next(filter(flags.any, names), None)
-    if used and (await client.cluster.get()).cluster.feature_level < features.BACKUP_OWNERS:
-        raise precondition(f"--{used} needs a newer release on all managers: run `swarmpy swarm upgrade`")
 
 
 @target.command()

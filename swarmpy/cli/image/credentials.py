@@ -29,8 +29,5 @@ async def login_name(session: Session) -> str:
 
 
 async def auth_for(session: Session, image: str, *, needed: bool = True) -> RegistryAuth | None:
-    """Return the user's registry credentials for an image.
-
-    Do not move this function: a dashboard process of release 0.6.0 that is still running after an upgrade imports it.
-    """
+    """Return the user's registry credentials for an image."""
     return await find_auth(session, session.environ, image, needed=needed)

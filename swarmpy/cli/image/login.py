@@ -96,9 +96,9 @@ async def _log_in(session: Session, auth: RegistryAuth, client: Client | None) -
         verified = await client.images.login(auth)
         credentials = Credentials(verified.username or auth.username, verified.password, verified.identity_token)
     else:
-        from swarmpy.cli.image.local_registry import local_registry
+        from swarmpy.deploy.local_registry import open_registry
 
-        async with local_registry(session) as registry:
+        async with open_registry(session.environ) as registry:
             credentials = await registry.login(auth.registry, Credentials(auth.username, auth.password))
     return await docker_config(session.environ).store(auth.registry, credentials)
 

@@ -97,9 +97,9 @@ async def _upgrade_steps(client: Client) -> dict[str, str]:
     try:
         upgrade = await client.upgrades.get()
     except SwarmError as error:
-        if error.code not in (Code.NOT_SUPPORTED, Code.PERMISSION_DENIED):
+        if error.code is not Code.PERMISSION_DENIED:
             raise
-        # The manager is too old for this call, or this node is a worker, which may not forward it to the managers.
+        # This node is a worker, which may not forward it to the managers.
         return {}
     nodes = () if upgrade is None else upgrade.not_restored if upgrade.has_ended else upgrade.nodes
     return {node.node_id: node.step.capitalize() for node in nodes}

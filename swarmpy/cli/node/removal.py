@@ -22,13 +22,8 @@ async def removal_effects(client: Client, node_id: str, *, with_data: bool) -> l
         message = "it is not a node of this swarm: select its context, or run `swarmpy swarm leave` there"
         raise precondition(message) from error
     effects = list(await client.nodes.impact(node_id))
-    try:
-        volumes = (await client.nodes.drain_impact(node_id)).volumes
-        latest = {status.volume: status.latest for status in await client.backups.list()}
-    except SwarmError as error:
-        if error.code is not Code.NOT_SUPPORTED:
-            raise
-        return [*effects, f"any data on node {node.name} is left behind; managers before 0.4.0 cannot list it"]
+    volumes = (await client.nodes.drain_impact(node_id)).volumes
+    latest = {status.volume: status.latest for status in await client.backups.list()}
     fate = "will be deleted" if with_data else "stays on its host's disk, outside the swarm"
     for volume in volumes:
         point = latest.get(volume)

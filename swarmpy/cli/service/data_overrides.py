@@ -66,6 +66,9 @@ def acknowledge(session: Session, refs: Sequence[str]) -> int:
 
     Nothing is copied or deleted, and the tasks stay where they are. Files that later tasks write at the same paths
     are not reported again.
+
+    If the issue `rules_changed` lists the service, the command only takes the service off that list. Run it again to
+    acknowledge data.
     """
 
     async def acknowledge_one(client: Client, ref: str) -> None:

@@ -9,7 +9,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 import click
-from msgspec.structs import replace
 
 from swarmpy import units
 from swarmpy.cli.confirmation import confirm, force_option
@@ -22,7 +21,6 @@ from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.logs.search import MAX_CONTEXT_LINES
-from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, LogBatch, LogLine
@@ -163,15 +161,7 @@ def _show_logs(
 
     async def work(client: Client) -> None:
         show = partial(_print_json, session) if as_json else partial(_print, session, _PrefixFormat(**flags))
-        try:
-            found = client.search_logs(ref, stack=stack, grep=grep, before=before, after=after, **extent)
-            await show(found)
-        except SwarmError as error:
-            if error.code is not Code.NOT_SUPPORTED:
-                raise
-            if stack or grep:
-                raise precondition("the leader runs a release that cannot search logs: upgrade all managers") from error
-            await show(_logs_from_older_leader(client, ref, extent))
+        await show(client.search_logs(ref, stack=stack, grep=grep, before=before, after=after, **extent))
 
     session.run(work)
 
@@ -213,25 +203,3 @@ async def _print(session: Session, prefix_format: _PrefixFormat, batches: AsyncG
             for warning in batch.warnings:
                 session.warn(f"Warning: {warning}")
     output.end()
-
-
-async def _logs_from_older_leader(client: Client, ref: str, extent: dict[str, Any]) -> AsyncGenerator[LogBatch]:
-    """Yield the logs of current tasks from a leader too old for log searches, adding service, slot and node names."""
-    nodes = {node.id: node.name for node in await client.nodes.list()}
-    names: dict[str, tuple[str, str]] = {}
-    async with aclosing(client.logs(ref, **extent)) as batches:
-        async for batch in batches:
-            for task_id in {line.task_id for line in batch.lines} - names.keys():
-                names[task_id] = await _service_and_slot(client, task_id)
-            lines = []
-            for line in batch.lines:
-                service, slot = names[line.task_id]
-                lines.append(replace(line, service=service, slot=slot, node_name=nodes.get(line.node_id, "")))
-            yield replace(batch, lines=tuple(lines))
-
-
-async def _service_and_slot(client: Client, task_id: str) -> tuple[str, str]:
-    with suppress_code(Code.NOT_FOUND):
-        task, _ = await client.tasks.get(task_id)
-        return (await client.services.get(task.service_id)).service.name, str(task.slot_id)
-    return "", ""

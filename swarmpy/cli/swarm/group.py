@@ -31,7 +31,7 @@ from swarmpy.cli.swarm.edge_flags import (
 )
 from swarmpy.cli.swarm.first_host import FirstHost
 from swarmpy.cli.swarm.force_new_cluster import force_new_cluster
-from swarmpy.cli.swarm.log_flags import LOG_FLAGS, apply_log_flags, log_settings_warnings
+from swarmpy.cli.swarm.log_flags import LOG_FLAGS, apply_log_flags
 from swarmpy.cli.swarm.mesh import MESH_FLAGS, convert, requested_mesh
 from swarmpy.cli.swarm.reconnect import reconnect
 from swarmpy.cli.swarm.restore import restore
@@ -39,8 +39,7 @@ from swarmpy.cli.swarm.snapshot import snapshot
 from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
 from swarmpy.cli.swarm.upgrade import upgrade
-from swarmpy.errors import InvalidSpecError, precondition
-from swarmpy.model import features
+from swarmpy.errors import InvalidSpecError
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.states import Availability, Defaults, NodeRole, enum_name
 from swarmpy.units import parse_lifetime_s
@@ -315,16 +314,11 @@ def update(session: Session, /, accept_older_state: bool, detach: bool, force: b
     async def work(client: Client) -> str:
         cluster = (await client.cluster.get()).cluster
         spec = _apply_settings(cluster.spec, flags)
-        # An older manager would silently drop the log settings.
-        if spec.logs != cluster.spec.logs and cluster.feature_level < features.KEPT_LOGS:
-            raise precondition(
-                "a manager of this cluster does not support the log settings: upgrade all managers first"
-            )
-        if spec.firewall is not None and cluster.feature_level < features.MANAGED_FIREWALLS:
-            raise precondition("a manager of this cluster does not support --firewall: upgrade all managers first")
         await client.cluster.update(cluster, spec)
-        for warning in await log_settings_warnings(client, cluster.spec.logs, spec.logs):
-            session.warn(f"Warning: {warning}")
+        if spec.logs.default_driver != cluster.spec.logs.default_driver:
+            session.warn(
+                "Warning: running tasks keep their log driver; replace them with `swarmpy service update --force`"
+            )
         is_new = spec.autolock and not cluster.spec.autolock
         return (await client.cluster.unlock_keys()).unlock_key if is_new else ""
 

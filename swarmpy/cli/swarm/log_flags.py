@@ -14,7 +14,7 @@ from swarmpy.model.spec import LogDriver
 from swarmpy.parsing.pairs import parse_labels
 
 if TYPE_CHECKING:
-    from swarmpy.client import Client
+    pass
 
 LOG_FLAGS: Final = (
     Flag("default-log-driver", "DRIVER", 'Log driver of the services that set none; "" restores json-file'),
@@ -37,16 +37,3 @@ def apply_log_flags(settings: LogSettings, flags: FlagValues) -> LogSettings:
         budget_bytes=settings.budget_bytes if budget_bytes is None else budget_bytes,
         default_driver=driver,
     )
-
-
-async def log_settings_warnings(client: Client, before: LogSettings, after: LogSettings) -> list[str]:
-    """Return warnings about the tasks and nodes that do not use the changed log settings yet."""
-    from swarmpy.model.node import Capability
-
-    warnings = []
-    if before.default_driver != after.default_driver:
-        warnings.append("running tasks keep their log driver; replace them with `swarmpy service update --force`")
-    nodes = await client.nodes.list() if before != after else ()
-    if old := [node.name for node in nodes if Capability.KEPT_LOGS not in node.description.capabilities]:
-        warnings.append(f"these nodes ignore the log settings until they are upgraded: {', '.join(old)}")
-    return warnings

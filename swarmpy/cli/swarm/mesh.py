@@ -11,7 +11,6 @@ from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.polling import ProgressFollower, continuing_note, with_waits_printed
 from swarmpy.cli.session import Session
 from swarmpy.errors import precondition
-from swarmpy.model import features
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.mesh import DEFAULT_MESH_PORT, MeshImpact, MeshPhase, MeshSpec
 from swarmpy.model.node import Node
@@ -46,8 +45,6 @@ def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, fo
             raise precondition("the mesh cannot be turned off: to do without it, create a new swarm")
         session.echo("The swarm has no mesh.")
         return 0
-    if cluster.feature_level < features.MESH:  # an older manager lacks the RPCs that are used below
-        raise precondition("a manager of this cluster does not support the mesh: upgrade all managers first")
     impact = session.run(lambda client: client.cluster.check_mesh(spec, force=force))
     is_new = cluster.spec.mesh is None
     if not is_new and cluster.mesh_status.phase is MeshPhase.ACTIVE:

@@ -61,9 +61,6 @@ class RestoreDestination:
         self._announce(restored)
         print_recovery_notes(self._session, restored.kept)
         if self.is_drill:
-            # A drill must not send alerts, but nodes of release 0.5.0 or earlier restore the alert receivers.
-            for receiver in await client.alerts.list():
-                await client.alerts.remove(receiver.id)
             self._session.echo("- not kept: alert receivers and heartbeat URLs; add them if this copy is to stay")
         return restored
 

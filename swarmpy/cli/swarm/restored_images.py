@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.cli.session import Session
 from swarmpy.clock import SystemClock
-from swarmpy.errors import Code, SwarmError
 from swarmpy.model.swarm_image import SwarmImageStatus
 
 if TYPE_CHECKING:
@@ -47,12 +46,7 @@ async def wait_for_images(session: Session, client: Client) -> list[str]:
 
 async def _missing_images(client: Client) -> tuple[list[SwarmImageStatus], bool]:
     """Return the needed images that no connected node holds, and whether any image is being copied."""
-    try:
-        statuses = await client.swarm_images.list()
-    except SwarmError as error:
-        if error.code is Code.NOT_SUPPORTED:  # a release without swarm images
-            return [], False
-        raise
+    statuses = await client.swarm_images.list()
     connected = {node.id for node in await client.nodes.list() if node.is_ready}
     missing = [
         status

@@ -14,7 +14,6 @@ from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.cli.volume.effects import data_at_stake
 from swarmpy.cli.volume.transfers import announce, describe_age, follow
-from swarmpy.errors import Code, SwarmError
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -100,13 +99,7 @@ def restore(session: Session, /, volumes: Sequence[str], yes: bool, **values: An
 
 async def _preview(session: Session, client: Client, volumes: Sequence[str], options: _Options) -> _Preview:
     heading = f"Restoring {', '.join(volumes)} has these effects:"
-    try:
-        plan = await client.backups.plan_restore(volumes, **options)
-    except SwarmError as error:
-        if error.code is not Code.NOT_SUPPORTED:
-            raise
-        effect = "any present data is replaced with the backup, and its replicas are stopped briefly"
-        return _Preview(format_effects(heading, [effect]), True, options)
+    plan = await client.backups.plan_restore(volumes, **options)
     transfer, at_stake = plan.transfer, await data_at_stake(client, plan)
     effects = [
         f"{volume} returns to its state of {describe_age(session, backup.point)}, without the writes since then"

@@ -35,7 +35,7 @@ from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.deploys import Deploy, follow
 from tests.sim.production.model import ADMIN, DEPLOYER, OPERATOR, SERVICE_NAMES, WEB, LiveSettings, Model, Undoable
 from tests.sim.production.project_files import with_files
-from tests.sim.production.terminal import connect
+from tests.sim.production.terminal import connect, run_detached
 from tests.sim.production.worker import TICK_S, is_bad, listening_port
 from tests.support.cluster import finalize_upgrade
 from tests.support.images import ImageBuilder
@@ -332,7 +332,7 @@ class Operations(Actor):
         deploys, model = connect(self.cluster).deploys, self.model
         model.waits.pop(desired.spec.name, None)
         states: list[StackDeploy] = []
-        command = deploys.run(shop.STACK, [desired], detach=True, show=states.append, begun=deploy.begun)
+        command = run_detached(deploys, shop.STACK, [desired], deploy.begun, show=states.append)
         running = asyncio.ensure_future(command)
         await asyncio.wait([running], timeout=TICK_S)  # most return before the workers' next tick is due
         if not running.done() and not await self.cluster.wait_until(running.done, DETACH_TIMEOUT_S):

@@ -30,7 +30,7 @@ from swarmpy.model.spec import (
 from swarmpy.model.states import MountType, TaskState
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.model import ADMIN, image
-from tests.sim.production.terminal import connect
+from tests.sim.production.terminal import connect, run_detached
 
 APP = "app"
 SETTLE_S = 400.0
@@ -62,11 +62,11 @@ class Releases:
 
         await self.cluster.store.update(change)
 
-    async def start(self, *services, caller=ADMIN, **options) -> None:
+    async def start(self, *services, caller=ADMIN, begun=None, **options) -> None:
         """Commit a deploy, and leave."""
         await self.cluster.clock.sleep(0.001)  # no two commands start at the same instant
         running = asyncio.ensure_future(
-            connect(self.cluster, caller).deploys.run(APP, services, detach=True, **options)
+            run_detached(connect(self.cluster, caller).deploys, APP, services, begun, **options)
         )
         assert await self.cluster.wait_until(running.done, 60)
         if running.exception() is not None and self.latest.run.phase.name == "STAGING":
@@ -76,7 +76,8 @@ class Releases:
         await self.cluster.clock.sleep(0.001)
         deploys, names = connect(self.cluster).deploys, [one.spec.name for one in services]
         await self.start(
-            *services, begun=await deploys.begin(APP, await deploys.ticket(), names, is_partial=True, is_staged=True)
+            *services,
+            begun=await deploys.steps.begin(APP, await deploys.steps.ticket(), names, is_partial=True, is_staged=True),
         )
 
     async def start_and_kill(self, services: Sequence[DesiredService], calls: int, **options) -> None:

@@ -153,3 +153,10 @@ class _Stub:
         if name not in worker.volumes:
             raise not_found(f"there is no volume {name}")
         return volumes_pb2.VolumeResponse(volume={"name": name})
+
+
+async def run_detached(deploys, stack, services, begun, *, show=lambda deploy: None, **options):
+    """Run a deploy with `detach`. `begun` is its record if it has begun already, and otherwise None."""
+    if begun is None:
+        return await deploys.run(stack, services, detach=True, show=show, **options)
+    return await deploys.follow(await deploys.steps.commit(begun, services, **options), detach=True, show=show)

@@ -29,18 +29,18 @@ async def swarm():
 
 
 async def begin(client, services=("shop_web",), ticket=None, **fields):
-    return await client.deploys.begin("shop", ticket or await client.deploys.ticket(), services, **fields)
+    return await client.deploys.steps.begin("shop", ticket or await client.deploys.steps.ticket(), services, **fields)
 
 
 async def test_the_later_start_wins_even_if_nothing_was_written_between_the_starts(swarm):
     ann = await swarm.user(Grant(Role.DEPLOYER, ("shop",)), name="ann")
-    early = await swarm.admin.deploys.ticket()
+    early = await swarm.admin.deploys.steps.ticket()
     await swarm.clock.advance(0.001)
-    late = await ann.deploys.ticket()
+    late = await ann.deploys.steps.ticket()
     assert early.revision == late.revision
     first = await begin(swarm.admin, ticket=early)
     await begin(ann, ticket=late, source=SourceRevision("3f2a1c9" + "0" * 33), subject="Fix\x1b[31m the cart")
-    for call in (swarm.admin.deploys.end(first), begin(swarm.admin, ticket=early)):
+    for call in (swarm.admin.deploys.steps.end(first), begin(swarm.admin, ticket=early)):
         error = await expect_error(call)
         assert error.code is Code.OUT_OF_SEQUENCE
         assert 'token:ann deployed 3f2a1c9 "Fix the cart" at ' in error.message
@@ -57,7 +57,7 @@ async def test_every_write_of_a_superseded_deploy_is_refused(swarm):
     loser = await begin(client)
     await begin(client)
     revision = swarm.store.revision
-    with client.deploys.writing(loser):
+    with client.deploys.steps.writing(loser):
         for call in (
             client.services.create(service_spec("shop_new")),
             client.services.update(web, web.spec),
@@ -80,7 +80,7 @@ async def test_deploys_of_different_services_conflict_only_over_a_change_of_shar
     await client.secrets.create(secret)
     early = await begin(client, data=["shop_key"], is_partial=True)
     await begin(client, ["shop_db"], data=["shop_key"], is_partial=True)
-    with client.deploys.writing(early):
+    with client.deploys.steps.writing(early):
         await client.secrets.update("shop_key", secret)
         assert (await expect_error(client.secrets.update("shop_key", replace(secret, data=b"2")))).code is (
             Code.OUT_OF_SEQUENCE
@@ -89,7 +89,7 @@ async def test_deploys_of_different_services_conflict_only_over_a_change_of_shar
 
 
 async def test_the_history_is_bounded_and_a_forgotten_deploy_still_wins(swarm):
-    early = await swarm.admin.deploys.ticket()
+    early = await swarm.admin.deploys.steps.ticket()
     await swarm.clock.advance(1.0)
     await begin(swarm.admin, is_partial=True)
     for _ in range(MAX_DEPLOYS):
@@ -99,7 +99,7 @@ async def test_the_history_is_bounded_and_a_forgotten_deploy_still_wins(swarm):
 
 
 async def test_a_ticket_from_the_future_is_refused(swarm):
-    ticket = await swarm.admin.deploys.ticket()
+    ticket = await swarm.admin.deploys.steps.ticket()
     error = await expect_error(begin(swarm.admin, ticket=replace(ticket, revision=ticket.revision + 1)))
     assert error.code is Code.INVALID_ARGUMENT
 
@@ -109,9 +109,9 @@ async def test_the_history_is_removed_with_the_stack_which_stops_its_deploy(swar
     deployer = await swarm.user(Grant(Role.DEPLOYER, ("shop",)))
     await deployer.services.remove("shop_web")
     assert not swarm.store.view().all(STACK_DEPLOYS)
-    with swarm.admin.deploys.writing(deploy):
+    with swarm.admin.deploys.steps.writing(deploy):
         assert "was removed" in (await expect_error(swarm.admin.services.create(service_spec("shop_db")))).message
-    await swarm.admin.deploys.end(await begin(swarm.admin), has_failed=True)
+    await swarm.admin.deploys.steps.end(await begin(swarm.admin), has_failed=True)
     assert not swarm.store.view().all(STACK_DEPLOYS)
 
 
@@ -123,5 +123,5 @@ async def test_roles_apply_to_the_history(swarm):
     assert await outsider.deploys.list("shop") == []
     for client in (viewer, outsider):
         assert (await expect_error(begin(client, ticket=deploy.ticket))).code is Code.PERMISSION_DENIED
-        await expect_error(client.deploys.end(deploy, has_failed=True))
+        await expect_error(client.deploys.steps.end(deploy, has_failed=True))
     assert swarm.store.view().get(STACK_DEPLOYS, deploy.id) == deploy

@@ -34,8 +34,3 @@ def test_cancel_continues_after_a_refusal_and_fails(manager, monkeypatch):
     outcome = manager("swarmpy operation cancel import/data reboot/n2")
     assert (outcome.out, outcome.err) == ("Canceled the reboot of node n2.\n", "Error: it is being swapped\n")
     assert outcome.status == 1
-
-
-def test_an_older_manager_is_named_as_the_cause(manager):
-    outcome = manager("swarmpy operation ls")
-    assert outcome.status == 1 and "upgrade" in outcome.err

@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.client.cluster import ClusterCalls
-from swarmpy.errors import Code, SwarmError
 from swarmpy.model.backup import BackupPoint, BackupStatus
 from swarmpy.model.features import LEVEL
 from swarmpy.model.mesh import MeshImpact, MeshPhase, MeshSpec, MeshStatus
@@ -24,14 +23,11 @@ def without_delays(monkeypatch):
     monkeypatch.setattr("swarmpy.cli.polling.POLL_INTERVAL_S", 0.0)
 
 
-@pytest.mark.parametrize("has_list", [True, False], ids=["new managers", "old managers"])
-def test_a_backup_prints_its_own_wait_once(manager, monkeypatch, has_list):
+def test_a_backup_prints_its_own_wait_once(manager, monkeypatch):
     polls = []
 
     async def list_operations(_):
         polls.append(None)
-        if not has_list:
-            raise SwarmError(Code.NOT_SUPPORTED, "unknown method")
         return [WAITING, replace(WAITING, object_id="other", subject="volume other")]
 
     async def wait(*_):
@@ -44,7 +40,7 @@ def test_a_backup_prints_its_own_wait_once(manager, monkeypatch, has_list):
     monkeypatch.setattr("swarmpy.client.backups.Backups.wait", wait)
     outcome = manager("swarmpy backup run db")
     *waits, result = outcome.out.splitlines()
-    assert waits == ["The backup of volume data waits for db.2 to be ready"] * has_list
+    assert waits == ["The backup of volume data waits for db.2 to be ready"]
     assert (result.startswith("Backed up volume data"), outcome.err) == (True, "")
 
 

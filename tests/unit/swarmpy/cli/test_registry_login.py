@@ -6,9 +6,9 @@ import json
 
 import pytest
 
-from swarmpy.cli.image.local_registry import local_registry
 from swarmpy.cli.main import run
 from swarmpy.cli.session import Session
+from swarmpy.deploy.local_registry import open_registry
 from swarmpy.errors import SwarmError
 from swarmpy.registry.errors import RegistryTlsError
 from tests.support.registries import ScriptedRegistry
@@ -33,5 +33,5 @@ async def test_login_verifies_and_stores_on_this_machine(tmp_path, on_user_port)
 async def test_a_tls_error_names_the_settings_of_this_machine(tmp_path):
     session = Session(out=io.StringIO(), err=io.StringIO(), environ={"DOCKER_CONFIG": str(tmp_path)})
     with pytest.raises(SwarmError, match=r"certs\.d/hub:5000/ca\.crt .* SWARMPY_INSECURE_REGISTRIES=hub:5000$"):
-        async with local_registry(session):
+        async with open_registry(session.environ):
             raise RegistryTlsError("hub:5000", "the TLS handshake failed", "change the node's configuration")

@@ -66,6 +66,7 @@ async def test_service_lifecycle(client: Client, cluster: FakeCluster) -> None:
 
 
 async def test_retry_reuses_the_request_id(client: Client, cluster: FakeCluster) -> None:
+    await client.cluster.get()  # otherwise the check before the first write would get the failures
     cluster.failures = [UNAVAILABLE, SwarmError(Code.NOT_LEADER, "ask another manager")]
     await client.services.create(make_spec("web"))
     ids = [request.request_id for method, request in cluster.calls if method == "CreateService"]
@@ -94,7 +95,7 @@ async def test_retries_stop_at_the_deadline_with_the_last_error(client: Client, 
 @pytest.mark.slow
 async def test_removed_node_is_reported_instead_of_lost_quorum(client: Client, cluster: FakeCluster) -> None:
     cluster.failures = [UNAVAILABLE] * 1000
-    cluster.info.error = node_removed().message
+    cluster.info.error, cluster.info.error_reason = node_removed().message, node_removed().reason.value
     with pytest.raises(SwarmError, match="this node was removed from the cluster: run `swarmpy swarm leave --force`"):
         await client.nodes.list(timeout_s=TIME_FOR_AN_ANSWER_S)
     cluster.failures = []
@@ -264,16 +265,23 @@ async def test_streams_are_retried_while_there_is_no_leader(client: Client, clus
     async with aclosing(client.watch()) as changes:
         assert (await anext(changes)).revision == cluster.revision
     cluster.failures = [UNAVAILABLE] * 2
-    assert [line.data async for batch in client.logs("web") for line in batch.lines] == [b"hello"]
+    assert [line.data async for batch in client.search_logs("web") for line in batch.lines] == [b"hello"]
 
 
 async def test_logs_resume_after_the_last_received_line(client: Client, cluster: FakeCluster) -> None:
     """Of the last time there may be more lines than had come."""
     lines = [pb.LogLine(task_id="t", at=at, data=data) for at, data in ((1.0, b"a"), (2.0, b"b"), (2.0, b"c"))]
     cluster.output, cluster.broken_logs = lines, [2]
-    assert [line.data async for batch in client.logs("web") for line in batch.lines] == [b"a", b"b", b"c"]
-    asked = [dict(request.task_since) for method, request in cluster.calls if method == "Logs"]
-    assert asked == [{}, {"t": 2.0}]
+    assert [line.data async for batch in client.search_logs("web") for line in batch.lines] == [b"a", b"b", b"c"]
+    assert [request.since for method, request in cluster.calls if method == "SearchLogs"] == [0.0, 2.0]
+
+
+async def test_logs_leave_out_the_tasks_that_were_removed(client: Client, cluster: FakeCluster) -> None:
+    await client.converge((await client.services.create(make_spec("web"))).service)
+    task = (await client.tasks.list())[0]
+    cluster.output = [pb.LogLine(task_id="removed", at=1.0, data=b"a"), pb.LogLine(task_id=task.id, at=2.0, data=b"b")]
+    assert [line.data async for batch in client.logs("web") for line in batch.lines] == [b"b"]
+    assert [line.data async for batch in client.search_logs("web") for line in batch.lines] == [b"a", b"b"]
 
 
 async def test_a_watch_from_too_long_ago_is_compacted(client: Client, cluster: FakeCluster) -> None:
@@ -310,8 +318,8 @@ async def test_reads_may_be_stale(cluster: FakeCluster, tmp_path: Path) -> None:
         assert [node.name for node in await client.nodes.list()] == ["n1"]
         async with aclosing(client.watch()) as changes:
             assert (await anext(changes)).revision == cluster.revision
-        assert [batch async for batch in client.logs("web")] != []
-    assert cluster.stale_reads == ["ListNodes", "Watch", "Logs"]
+        assert [batch async for batch in client.search_logs("web")] != []
+    assert cluster.stale_reads == ["ListNodes", "Watch", "SearchLogs"]
 
 
 def test_blocking_client_supports_stale_reads(cluster: FakeCluster, tmp_path: Path) -> None:

@@ -69,7 +69,7 @@ async def test_past_events_of_node_and_swarm_come_once_and_in_order(until: float
     assert "".join(ids) == expected
 
 
-async def test_an_older_manager_gives_an_upgrade_hint_for_detailed_events(tmp_path: Path) -> None:
+async def test_a_failure_of_the_detailed_events_is_reported(tmp_path: Path) -> None:
     async def no_node_events(**_):
         await interrupted.wait()
         return
@@ -85,4 +85,4 @@ async def test_an_older_manager_gives_an_upgrade_hint_for_detailed_events(tmp_pa
             client.containers = SimpleNamespace(events=no_node_events)
             options = {"since": 0.0, "until": 0.0, "now": lambda: 1.0, "pause_s": 0.0}
             await follow_events(client, None, **options, on_interruption=on_interruption, detailed=True)
-    assert messages == ["this manager reports no task events: upgrade it"]
+    assert messages == ["the peer does not support this call: upgrade the client and the server to the same release"]

@@ -67,28 +67,3 @@ def test_unknown_reason_and_malformed_problems_are_ignored(problems):
         {CODE_KEY: "invalid_argument", REASON_KEY: "from_the_future", PROBLEMS_KEY: problems},
     )
     assert (error.code, error.reason, error.message) == (Code.INVALID_ARGUMENT, Reason.NONE, "text")
-
-
-@pytest.mark.parametrize(
-    ("code", "message", "reason"),
-    [
-        ("failed_precondition", "Swarm is encrypted and needs to be unlocked before it", Reason.SWARM_LOCKED),
-        ("failed_precondition", "This node is not part of a swarm", Reason.NOT_IN_SWARM),
-        ("failed_precondition", "This node is not a swarm manager: run this on a manager", Reason.NOT_A_MANAGER),
-        ("failed_precondition", "This node is already part of a swarm: use", Reason.ALREADY_IN_SWARM),
-        ("failed_precondition", "m1 is the last manager: promote another node first", Reason.LAST_MANAGER),
-        ("failed_precondition", "command not found: the image has no 'x'", Reason.COMMAND_NOT_FOUND),
-        ("invalid_argument", "subnet 10.0.0.0/24 overlaps 10.0.0.0/8 of network lan", Reason.SUBNET_OVERLAP),
-        ("not_found", "Could not find the file /x in the container", Reason.FILE_NOT_FOUND),
-        ("not_found", "No such container: x", Reason.NONE),
-    ],
-)
-def test_reason_of_a_released_node_is_recognized(code, message, reason):
-    assert status_to_error(grpc.StatusCode.UNKNOWN, message, {CODE_KEY: code}).reason is reason
-
-
-def test_problems_of_a_released_node_are_recognized():
-    message = "too big; task.container.env[0]: is odd; really: task.x: no; labels['a']: empty"
-    error = status_to_error(grpc.StatusCode.INVALID_ARGUMENT, message, {CODE_KEY: "invalid_argument"})
-    assert error.message == InvalidSpecError(error.problems).message == message
-    assert [problem.path for problem in error.problems] == ["", "task.container.env[0]", "really", "labels['a']"]

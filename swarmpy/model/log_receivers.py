@@ -1,5 +1,0 @@
-"""Public names kept for compatibility; see `swarmpy.model.logs.receivers`."""
-
-from swarmpy.model.logs.receivers import LogReceiver
-
-__all__ = ["LogReceiver"]
