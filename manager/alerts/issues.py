@@ -171,14 +171,7 @@ def find_issues(
         _record(findings, "service", service, _check_tasks(view, service, down, own_waits, now))
     _record_server_errors(findings, view, server_errors or {}, now)
     _record_unsaved_files(findings, view, reports)
-    findings.issues += (*network_issues(view, waits), *adoption_issues(view), *subnet_issues(view), *clone_issues(view))
-    findings.issues += (
-        *backup_issues(view, now),
-        *image_issues(view),
-        *token_issues(view, now),
-        *protection_issues(view),
-    )
-    findings.issues += (*mesh_issues(view, now), *zone_issues(view, certificates, now), *deploy_issues(view))
+    findings.issues += (*network_issues(view, waits), *zone_issues(view, certificates, now), *_stored_issues(view, now))
     _record_clocks(findings, view, clock_offsets)
     _record_receivers(findings, view, delivery_errors or {}, now)
     findings.issues += list(operation_issues(view, findings.issues, now))
@@ -186,6 +179,13 @@ def find_issues(
     _record_outages(findings, view, down)
     findings.issues.sort(key=lambda issue: (issue.severity != Severity.CRITICAL, issue.kind, issue.name, issue.key))
     return _unless_halted(view, findings)
+
+
+def _stored_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
+    """Yield the issues that follow from stored rows alone, without any node's report."""
+    yield from (*adoption_issues(view), *subnet_issues(view), *clone_issues(view), *deploy_issues(view))
+    yield from (*backup_issues(view, now), *image_issues(view), *token_issues(view, now), *mesh_issues(view, now))
+    yield from protection_issues(view)  # COMPAT(0.10.0)
 
 
 def _unless_halted(view: StoreView, findings: DetectedIssues) -> DetectedIssues:

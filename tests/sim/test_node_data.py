@@ -37,7 +37,7 @@ async def test_a_drain_lists_data_and_interruptions(world: World) -> None:
     staying, moving = [
         await world.cluster.call(ADMIN, "GetDrainImpact", ref=world.home, move_volumes=flag) for flag in (False, True)
     ]
-    assert staying.warnings[0].startswith("shop_db.1 will wait")
+    assert staying.warnings[0].startswith("shop_db.1 will not run")
     assert (staying.warnings[1:], staying.volumes) == ([agent], [DATA])
     assert (moving.warnings, moving.volumes) == ([agent], [DATA])
 

@@ -260,10 +260,10 @@ async def test_refusals_queue_nothing(world: Shop) -> None:
             await world.cluster.call(caller, "RebootNodes", refs=["w1"])
         assert refused.value.code is Code.PERMISSION_DENIED
     node: Node = world.cluster.node("w2")
-    for version, cause in (("0.7.0", "is too old"), ("0.8.0", "cannot be rebooted: .*managed = false")):
+    for version, cause in (("0.7.0", "it runs release 0.7.0"), ("0.8.0", "managed = false")):
         description = replace(node.description, capabilities=(Capability.CONTAINER,), engine_version=version)
         await world.change(NODES, "w2", description=description)
-        with pytest.raises(SwarmError, match=f"node w2 .*{cause}"):
+        with pytest.raises(SwarmError, match=f"node w2 cannot be rebooted: .*{cause}"):
             await world.reboot("w1", "w2")
     assert not any(map(world.step, NODE_NAMES))
 

@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
@@ -12,7 +13,7 @@ from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.second_tries import find_moved_starts
 from swarmpy.model.spec import OmittedSettings, ServiceMode, UpdateConfig
-from swarmpy.model.states import Availability, UpdateOrder
+from swarmpy.model.states import Availability, Defaults, UpdateOrder
 from tests.sim.production.cluster import MANAGER
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import Releases, service
@@ -196,12 +197,16 @@ async def test_a_task_with_data_stays_with_it(world):
     assert (len(ended), set(started(world, 2)) - {""}) == (1, {home})
 
 
+@pytest.mark.parametrize(("level", "result"), [(features.LAST_LEVEL, "FAILED"), (features.LEVEL, "SUCCEEDED")])
+@pytest.mark.parametrize("defaults", [Defaults.DOCKER, Defaults.SAFE])
 @scenario
-async def test_there_is_no_second_try_until_an_upgrade_is_finalized(world):
+async def test_all_services_get_second_tries_from_finalization_on(world, defaults, level, result):
     app, _ = await with_failing_node(world, "health check")
     (cluster,) = world.cluster.store.view().all(CLUSTERS)
-    await world.change(CLUSTERS, cluster.id, feature_level=features.LAST_LEVEL, spec=ClusterSpec())
-    assert (await app.deploy(web(2))).result is DeployResult.ROLLED_BACK
+    await world.change(CLUSTERS, cluster.id, feature_level=level, spec=ClusterSpec(defaults=defaults))
+    new = web(2)
+    new = new if defaults is Defaults.DOCKER else replace(new, spec=replace(new.spec, omitted=None))
+    assert (await app.deploy(new)).result is DeployResult[result]
 
 
 @scenario

@@ -98,9 +98,9 @@ class Shop:
     @asynccontextmanager
     async def without_protections(self) -> AsyncIterator[None]:
         """Go back to before the rules for data and health, to reach a state that they would have prevented."""
-        await self.change(CLUSTERS, "c", feature_level=features.LAST_LEVEL)
+        await Shop.change(self, CLUSTERS, "c", feature_level=features.LAST_LEVEL)
         yield
-        await self.change(CLUSTERS, "c", feature_level=features.LEVEL)
+        await Shop.change(self, CLUSTERS, "c", feature_level=features.LEVEL)
 
     async def make_managers(self, *names: str) -> None:
         """Make these nodes the Raft group. The first is the leader."""
