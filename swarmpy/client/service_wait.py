@@ -35,7 +35,6 @@ LEADER_CHECK_INTERVAL_S: Final = 45.0
 survives an outage of this length."""
 
 Received = Changes | SwarmError
-Condition = Callable[[Progress], bool]
 
 
 class Watches(Protocol):
@@ -62,9 +61,9 @@ class ServiceWait:
         self._client = client
         self.state = ProgressTracker(service, rollback=rollback, now=now)
 
-    async def follow(self, show: Callable[[Progress], None], until: Condition = lambda progress: False) -> Progress:
+    async def follow(self, show: Callable[[Progress], None]) -> Progress:
         """Start or resume the wait. See `wait_for_verdict`."""
-        return await wait_for_verdict(self._client, self.state, show, until)
+        return await wait_for_verdict(self._client, self.state, show)
 
     async def follow_rollback(self) -> None:
         """Wait for the automatic rollback that the managers started because the update failed."""
@@ -76,7 +75,6 @@ async def wait_for_verdict(
     client: Watches,
     state: ProgressTracker,
     show: Callable[[Progress], None],
-    until: Condition,
     patience_s: float = PROGRESS_TIMEOUT_S,
 ) -> Progress:
     """Update `state` until the service matches its spec, and the managers have confirmed that its version works.
@@ -85,7 +83,6 @@ async def wait_for_verdict(
 
     Args:
         show: a callback for each change in progress.
-        until: gets each state without a failure, and ends the wait early by returning True.
         patience_s: how long all unfinished tasks may keep failing or waiting, beyond the service's own deadline.
 
     Raises:
@@ -109,7 +106,7 @@ async def wait_for_verdict(
         changes = client.watch(kinds=kinds, since=revision, service_id=service.id)
         with suppress_code(Code.COMPACTED):
             async with read_into_queue(changes, partial(client.services.get, service.id)) as queue:
-                return await _apply_changes(state, queue, show, deadline, until)
+                return await _apply_changes(state, queue, show, deadline)
 
 
 class _ProgressDeadline:
@@ -151,7 +148,6 @@ async def _apply_changes(
     queue: asyncio.Queue[Received],
     show: Callable[[Progress], None],
     deadline: _ProgressDeadline,
-    until: Condition,
 ) -> Progress:
     loop = asyncio.get_running_loop()
     shown: Progress | None = None
@@ -165,7 +161,7 @@ async def _apply_changes(
             shown = progress
         if progress.failure:
             raise precondition(progress.failure)
-        if progress.verified or progress.awaits or until(progress):
+        if progress.verified or progress.awaits:
             return progress
         deadline.update(progress, loop.time())
         ends_at_s = None if progress.converged else deadline.expires_at_s

@@ -313,7 +313,7 @@ class ProgressTracker:
             serving = [task for task in serving if task.spec_version == self._service.spec_version]
         newest = max(serving or tasks, key=_recency_key)
         is_final = not serving and self._is_final(newest)
-        done = (bool(serving) and self._has_started(newest)) or (is_final and newest.state is TaskState.COMPLETE)
+        done = (bool(serving) and not newest.is_initializing) or (is_final and newest.state is TaskState.COMPLETE)
         done = done or self._is_between_batches(tasks)
         failed = max((t for t in tasks if t.error), key=_recency_key, default=None)
         reason = newest.error or newest.pending_reason or newest.not_ready_reason or newest.port_problem
@@ -343,9 +343,6 @@ class ProgressTracker:
             awaits_update=awaits_update,
             awaits_listener=not done and newest.state is TaskState.RUNNING and bool(newest.closed_ports),
         )
-
-    def _has_started(self, serving: Task) -> bool:
-        return not serving.is_initializing
 
     def _is_between_batches(self, tasks: list[Task]) -> bool:
         """Return whether a slot runs a batch worker that has exited successfully, and is waiting for its restart.

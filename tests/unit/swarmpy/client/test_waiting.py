@@ -305,7 +305,7 @@ async def test_converge_times_out_without_progress(client: Client, cluster: Fake
 
     with pytest.raises(SwarmError, match=r"web has made no progress for .* \(task 1: exit status 3\)"):
         async with asyncio.timeout(10):
-            await wait_for_verdict(client, ProgressTracker(service), crash, lambda progress: False, patience_s=0.2)
+            await wait_for_verdict(client, ProgressTracker(service), crash, patience_s=0.2)
 
 
 @pytest.mark.parametrize("is_removal", [False, True])
