@@ -8,8 +8,6 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from swarmpy.errors import precondition
-from swarmpy.model import features
 from swarmpy.model.base import Model
 from swarmpy.reasons import Reason
 
@@ -41,17 +39,6 @@ class Baseline(Model, frozen=True):
     ports: tuple[int, ...] = ()
     http_status: int = 0
     allows_regressions: bool = False
-
-
-def check_regressions_can_be_allowed(feature_level: int) -> None:
-    """Raise if the swarm's feature level is too low for `--allow-regressions`.
-
-    Clients run this check too, because older managers would ignore the flag.
-    """
-    if feature_level < features.BASELINES:
-        raise precondition(
-            "this swarm's release has no --allow-regressions: run `swarmpy swarm upgrade`, and finalize it"
-        )
 
 
 class Symptom(Model, frozen=True):
