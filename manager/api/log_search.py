@@ -126,13 +126,15 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
     async def _ask_nodes(
         self, subject: LogSubject, query: LogQuery | None, open_requests: ExitStack
     ) -> list[NodeResult]:
-        """Start a search or, without a query, a purge on all nodes, and wait for the first result of each."""
+        """Start a search or, without a query, a purge on the nodes, and wait for the first result of each."""
         view, request_id = self._store.view(), new_id(self._random_bytes)
         grants = tuple(Grant(grant.role, grant.stacks) for grant in current_caller().grants)
         task_ids: defaultdict[str, set[str]] = defaultdict(set)
         for task in subject.tasks(view):
             task_ids[task.node_id].add(task.id)
-        results = [NodeResult(node, self._clock) for node in sorted(view.all(NODES), key=lambda node: node.name)]
+        # Any node may keep logs of a service's removed tasks, but a stored task's log is only on its own node.
+        nodes = (node for node in view.all(NODES) if node.id in task_ids or not (subject.task_id and task_ids))
+        results = [NodeResult(node, self._clock) for node in sorted(nodes, key=lambda node: node.name)]
         async with asyncio.TaskGroup() as group:
             for result in results:
                 selector = LogSelector(frozenset(task_ids[result.node.id]), subject.ref, subject.stack, grants)

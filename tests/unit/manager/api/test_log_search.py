@@ -6,6 +6,7 @@ import asyncio
 from contextlib import aclosing, asynccontextmanager
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1.control_pb2 import LogsRequest
@@ -13,11 +14,12 @@ from swarmpy.api.v1.logs_pb2 import SearchLogsRequest
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.log_search import LogsServicer
 from swarmpy.manager.store import watch
-from swarmpy.manager.store.tables import SERVICES, TASKS
-from swarmpy.model.states import TaskState
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.task import Task
 from tests.support.clock import FakeClock
 from tests.support.dispatcher_harness import random_source, run_dispatcher
+from tests.support.store import put
 
 SHORT_LIVED = Task(id="t2", service_id="s", spec_version=1, slot=2, node_id="n1", state=TaskState.ASSIGNED)
 
@@ -88,3 +90,13 @@ async def test_node_that_returns_is_asked_for_the_tasks_that_were_removed_meanwh
         async with harness.worker() as worker:
             reader.resume_reconnected()
             assert (await worker.next("log_subscription")).task_ids == ["t1"]
+
+
+@pytest.mark.parametrize(("ref", "missing"), [("web", ["n1", "n2"]), ("t1", ["n1"]), ("t2", [])])
+async def test_search_of_one_task_asks_only_its_node(tmp_path, ref, missing):
+    async with run_dispatcher(tmp_path) as harness:
+        await put(harness.store, TASKS, replace(SHORT_LIVED, node_id=""))
+        await put(harness.store, NODES, *(replace(harness.node(name), state=NodeState.DOWN) for name in ("n1", "n2")))
+        servicer = LogsServicer(harness.store, harness.broker, harness.broker.requests, FakeClock(), random_source(3))
+        responses = await collect(servicer.SearchLogs(SearchLogsRequest(ref=ref), None))
+    assert sorted(node.node_id for response in responses for node in response.missing) == missing
