@@ -9,7 +9,7 @@ import pytest
 
 from scripts.keep_state import NODE, ROWS, SAVED, dump_rows, read_state, read_unlock_key
 from swarmpy.manager.recovery.source import read_file
-from swarmpy.manager.store.tables import SERVICES, TABLES
+from swarmpy.manager.store.tables import NEWER_STATES, SERVICES, TABLES
 from swarmpy.model.spec_fields import fields_by_path, paths_in_use
 from swarmpy.security import identity
 from tests.support.release_states import STATES, level_of, missing_fields, unpack
@@ -32,7 +32,8 @@ def test_newest_archive_has_every_table_and_every_new_spec_field_of_its_level(tm
     archive = max(STATES, key=level_of)
     unpack(archive, tmp_path)
     state, level = read_state(tmp_path / NODE, read_unlock_key(tmp_path)), level_of(archive)
-    assert [table.name for table in TABLES if table.level <= level and not state.rows(table).all()] == []
+    empty = [table for table in TABLES if table.level <= level and not state.rows(table).all()]
+    assert empty == [NEWER_STATES], "only a halted swarm has reports of newer state"
     used = {path for service in state.rows(SERVICES).all() for path in paths_in_use(service.spec)}
     new = tuple(f"{path}." for path, row in fields_by_path().items() if row.level == level)
     assert {path for path, row in fields_by_path().items() if f"{path}.".startswith(new) and row.level <= level} <= used
