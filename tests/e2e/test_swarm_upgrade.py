@@ -24,7 +24,15 @@ from swarmpy.model.spec import UpdateConfig
 from swarmpy.model.states import NodeState, UpdateState
 from swarmpy.model.upgrade import UpgradeArchive
 from swarmpy.model.upgrade_path import SHORT_STEPS
-from tests.e2e.test_upgrade import LEVELS, SLEEP, outdated_issues, sources_of, start_on, stop_without_tasks
+from tests.e2e.test_upgrade import (
+    LEVELS,
+    SLEEP,
+    manager_error,
+    outdated_issues,
+    sources_of,
+    start_on,
+    stop_without_tasks,
+)
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.installations import (
     IS_DAEMON,
@@ -350,6 +358,30 @@ async def test_older_swarm_is_refused_follows_the_steps_and_then_upgrades_a_node
         assert (await versions(cluster), count_switches(cluster)) == ([__version__] * 2, [2, 1])
         await wait_for_tasks(cluster, "later", 1)
         assert (await wait_for_tasks(cluster, "web", 2), await outdated_issues(cluster)) == (tasks, [])
+
+
+@pytest.mark.needs("git-history")
+async def test_old_manager_that_returns_is_upgraded_by_the_command_of_its_issue(
+    old: Path, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
+    older = make_release(tmp_path / "older", "0.7.0", sources=sources_of("0.7.0", tmp_path_factory))
+    async with installed_cluster(*[older] * 3, managers=3, spec=SLOW_HEARTBEAT_SPEC) as cluster:
+        *upgraded, late = cluster.nodes
+        for node in cluster.nodes:
+            await asyncio.to_thread(stop_without_tasks, node)
+        for node in upgraded:
+            (cluster.top(node) / "current").unlink()
+            cluster.install(node, old)
+            await start_on(node, ROOT)
+        await until(lambda: has_level(cluster, LAST_LEVEL), what="two managers have opened the state")
+        await start_on(late, ROOT)
+        await until(partial(manager_error, late), what="the old manager has stopped")
+        (issue,) = await until(partial(outdated_issues, cluster), what="the old manager is reported")
+        admin = Admin(cluster.manager, {__version__: old}, __version__)
+        for command in quoted_commands(issue.fix):
+            await admin.run(command)
+        await until(lambda: has_level(cluster, features.LEVEL), what="the level is raised")
+        assert (await versions(cluster), count_switches(cluster)) == ([__version__] * 3, [0, 0, 1])
 
 
 async def is_marked_down(cluster: InstalledCluster, node: Node) -> bool:

@@ -142,7 +142,7 @@ async def test_manager_stays_out_of_a_running_old_swarm_but_opens_a_stopped_one(
         await asyncio.to_thread(stop_without_tasks, third)
         files = await asyncio.to_thread(_manager_files, third)
         await start_on(third, ROOT)
-        assert "cannot take part" in await until(partial(_manager_error, third), what="the manager refuses")
+        assert "cannot take part" in await until(partial(manager_error, third), what="the manager refuses")
         assert "Return this node to its previous release" in (await third.cli("node", "ls", check=False)).err
         await until(partial(_is_upgraded, cluster, third), what="its worker is connected to the old leader")
         assert await asyncio.to_thread(_manager_files, third) == files
@@ -155,7 +155,7 @@ async def test_manager_stays_out_of_a_running_old_swarm_but_opens_a_stopped_one(
         await start_on(first, ROOT)
         await until(partial(is_listening, str(first.state_dir / "run/control.sock")), what="it waits for a quorum")
         await start_on(third, release)
-        assert "cannot take part" in await until(partial(_manager_error, first), what="it has met the old manager")
+        assert "cannot take part" in await until(partial(manager_error, first), what="it has met the old manager")
         assert "feature_level_raised" not in first.log()
 
         await asyncio.to_thread(stop_without_tasks, third)
@@ -163,7 +163,7 @@ async def test_manager_stays_out_of_a_running_old_swarm_but_opens_a_stopped_one(
             await start_on(node, ROOT)
         await until(lambda: _is_at(cluster, features.LAST_LEVEL), what="the absent manager holds the level there")
         await start_on(third, release)
-        assert "install a newer release" in await until(partial(_manager_error, third), what="its level guard stops it")
+        assert "install a newer release" in await until(partial(manager_error, third), what="its level guard stops it")
         (issue,) = await until(partial(outdated_issues, cluster), what="the old manager is reported")
         assert (issue.name, f"install release {__version__} on {third.name}" in issue.fix) == (third.name, True)
         await start_on(third, ROOT)
@@ -178,7 +178,7 @@ async def test_new_cluster_is_forced_from_old_state_while_an_old_manager_runs(re
         await old_cli(node, "service", "create", "--name", "web", "--constraint", "node.hostname==node1", *SLEEP)
         tasks = await wait_for_tasks(cluster, "web", 1)
         await start_on(node, ROOT)
-        await until(partial(_manager_error, node), what="the manager refuses")
+        await until(partial(manager_error, node), what="the manager refuses")
         await node.cli("swarm", "init", "--force-new-cluster")
         await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
         assert await wait_for_tasks(cluster, "web", 1) == tasks
@@ -289,7 +289,7 @@ def _manager_files(node: Node) -> dict[Path, bytes]:
     return {path: path.read_bytes() for path in (node.state_dir / "manager").rglob("*") if path.is_file()}
 
 
-def _manager_error(node: Node) -> str:
+def manager_error(node: Node) -> str:
     report = node.status()["processes"]["manager"]
     return report["error"] if report["state"] == "failed" else ""
 
