@@ -51,26 +51,12 @@ class Capability(enum.StrEnum):
     """A feature that a node supports. Tasks are scheduled only on nodes with all the capabilities they need.
 
     PRIVILEGED: the administrator allows containers that are not isolated from the host.
-    ISOLATION: security options, shm size, namespace modes and volume options, which earlier releases would ignore.
-    IMAGE_VOLUMES: reporting the paths at which a task's image needs a volume.
-    FILES: secrets, configs and volume subpaths.
-    LOGS: remote log drivers and log tags.
-    KEPT_LOGS: keeping and searching the logs of removed tasks, and the default log driver.
-    LOG_CONTEXT: log searches with context, or of standard error only, which earlier releases would ignore.
     ENCRYPTION: encrypted overlay networks.
-    MACVLAN: macvlan networks, which earlier releases would treat as overlays.
+    MACVLAN: macvlan networks.
     EDGE: serving routes, which needs HAProxy.
-    ROUTE_OPTIONS: the route options of feature level 8, which earlier releases would ignore.
     UPGRADE: the node runs from a release archive, so managers can upgrade it. It may still decline.
     REBOOT: managers may reboot the node.
-    SWARM_IMAGES: fetching images from other nodes. Earlier releases would look for a registry.
-    ZSTD_LAYERS: checking an uploaded layer that is compressed with zstd.
-    PING: testing the paths to other nodes, and acknowledging their MTU tests.
-    PROJECT_FILES: unpacking archives, which earlier releases would mount as they are, and looking for paths.
-    SECRET_VARIABLES: secrets as environment variables, which earlier releases would mount as files.
-    KEPT_HOSTNAMES: giving a task the hostname of its replica, which earlier releases would ignore.
-    ADOPTION: reporting what other engines' containers use, and taking over a Compose project.
-    BACKUP_HEARTBEATS: sending heartbeats through every manager while it has no session, so a new leader hears it soon.
+    SWARM_IMAGES: fetching images from other nodes, which every node with containers can do.
     MESH: taking part in a WireGuard mesh, which needs root, `wg`, and the kernel's module or wireguard-go.
     """
 
@@ -85,26 +71,12 @@ class Capability(enum.StrEnum):
     NETWORK = "network"
     ENCRYPTION = "encryption"
     MACVLAN = "macvlan"
-    ISOLATION = "isolation"
-    FILES = "files"
-    LOGS = "logs"
-    KEPT_LOGS = "kept-logs"
-    LOG_CONTEXT = "log-context"
     PRIVILEGED = "privileged"
     EDGE = "edge"
-    ROUTE_OPTIONS = "route-options"
     UPGRADE = "upgrade"
     REBOOT = "reboot"
-    SWARM_IMAGES = "swarm-images"
-    ZSTD_LAYERS = "zstd-layers"
+    SWARM_IMAGES = "swarm-images"  # COMPAT(0.10.0): only the scheduler of 0.8.0 reads it
     MESH = "mesh"
-    KEPT_HOSTNAMES = "kept-hostnames"
-    IMAGE_VOLUMES = "image-volumes"
-    PING = "ping"
-    PROJECT_FILES = "project-files"
-    SECRET_VARIABLES = "secret-variables"
-    ADOPTION = "adoption"
-    BACKUP_HEARTBEATS = "backup-heartbeats"
 
 
 # COMPAT(0.10.0): the managers and the CLI of 0.8.0 use a feature only on nodes that report it.

@@ -70,6 +70,13 @@ def is_blank(server):
     return not any(server.path(name).exists() for name in ("/opt/swarmpy", "/etc/systemd/system/swarmpyd.service"))
 
 
+def test_host_with_an_old_release_is_refused(site):
+    server = site.servers[0]
+    server.run("printf '#!/bin/sh\\necho swarmpyd 0.7.0' >/usr/local/bin/swarmpyd; chmod +x /usr/local/bin/swarmpyd")
+    assert "it has release 0.7.0, which is too old" in site.cli("swarm", "init", "--host", server.login, status=1)
+    assert is_blank(server)
+
+
 def test_servers_become_a_swarm_and_leave_it_again(site):
     first, second, third = site.servers
     assert "2377-2378/tcp" in site.cli("swarm", "init", "--host", first.login)

@@ -108,6 +108,8 @@ async def test_tasks_and_task_hosts_of_a_release_are_taken_over(release: Path, v
         assert await _is_at(cluster, LEVELS[version]), "the manager does not run the release's code"
         await old_cli(manager, "service", "create", "--name", "web", "--replicas", "4", *SLEEP)
         tasks = await wait_for_tasks(cluster, "web", 4)
+        steps = (await manager.cli("swarm", "upgrade")).out
+        assert ("pip install git+URL@" in steps) is (version != features.LAST_RELEASE), steps
         for replicas, node in ((6, manager), (8, worker)):
             if node is worker:
                 node.kill("swarmpyd")
