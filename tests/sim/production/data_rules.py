@@ -132,6 +132,9 @@ class DataObserver(TaskObserver):
                 expected = model.archives[transfer.id]
             else:
                 expected = last_write(self.cluster.backup_store.contents[transfer.backups[number].point.id])
+            # The swarm has forgotten that copy, so it cannot retire it, and rightly reports it as left behind.
+            if (newest := self.lineage.newest.get(volume)) and newest.is_forgotten and newest.node != node:
+                model.gave_up_data = True
             self.lineage.continue_from(node, volume)
             self.lineage.newest[volume].last_write = expected
             if transfer.id in model.disturbed:
