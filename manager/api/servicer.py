@@ -7,11 +7,12 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
+from swarmpy import __version__
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import control_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.clock import Clock
-from swarmpy.errors import invalid
+from swarmpy.errors import invalid, precondition
 from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.advice import issue_for
 from swarmpy.manager.access.caller import current_caller
@@ -123,6 +124,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         if request.accept_older_state:
             cluster = await self._cluster.accept_older_state(checked_request_id(request))
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
+        _refuse_old_client(not request.spec.edge.HasField("proxy_protocol"))
         spec = from_proto(request.spec, ClusterSpec)
         cluster = await self._cluster.update(request.version, spec, checked_request_id(request))
         return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
@@ -288,6 +290,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         _pack(row, service)
 
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> pb.UpdateServiceResponse:
+        _refuse_old_client(not (request.rollback or request.knows_at_most_one))
         spec = None if request.rollback else from_proto(request.spec, ServiceSpec)
         service, warnings = await self._services.update(
             request.service_id,
@@ -490,6 +493,12 @@ def _fill_without_data(entry: types.Config | types.Secret, row: Config | Secret)
 
 def _pack(row: pb.PackedRow, struct: Model) -> None:
     row.object = pack(struct)
+
+
+def _refuse_old_client(is_old: bool) -> None:
+    """Refuse a whole spec from a client that has dropped the settings which it does not know, such as log retention."""
+    if is_old:
+        raise precondition(f"this client is too old to change settings safely: upgrade it to swarmpy {__version__}")
 
 
 def _cluster_to_proto(row: Model) -> types.Cluster:

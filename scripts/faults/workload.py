@@ -165,7 +165,10 @@ class WorkloadClient:
             if operation.kind is Kind.CAS and self._value(operation.key, found) != operation.expected:
                 return "no"
             request = pb.UpdateServiceRequest(
-                request_id=self._request_id(), service_id=found.service.id, version=found.service.version
+                request_id=self._request_id(),
+                service_id=found.service.id,
+                version=found.service.version,
+                knows_at_most_one=True,
             )
             request.spec.CopyFrom(found.service.spec)
             request.spec.labels[LABEL] = operation.argument

@@ -20,7 +20,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, JoinTokens, RootCA
+from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, RootCA
 from swarmpy.model.node import Node
 from swarmpy.model.service import RegistryAuth, Service
 from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, ServiceMode, ServiceSpec, TaskSpec
@@ -57,6 +57,7 @@ class ControlApiHarness:
             request_id=self._id(None),
             service_id=service.id,
             version=service.version if version is None else version,
+            knows_at_most_one=True,
             spec=cast(types.ServiceSpec, to_proto(spec)),
         )
         if auth is not None:
@@ -150,3 +151,11 @@ async def expect_error(call: Awaitable[object]) -> SwarmError:
     with pytest.raises(SwarmError) as raised:
         await call
     return raised.value
+
+
+def cluster_update(request_id: str, version: int, spec: ClusterSpec) -> pb.UpdateClusterRequest:
+    """Return the request that today's client sends."""
+    request = pb.UpdateClusterRequest(request_id=request_id, version=version)
+    fill(request.spec, spec)
+    request.spec.edge.proxy_protocol.SetInParent()
+    return request

@@ -46,7 +46,7 @@ SECOND_TASKS = [
 
 
 async def update(harness: ControlApiHarness, spec: ServiceSpec) -> list[str]:
-    request = pb.UpdateServiceRequest(request_id=harness.new_id())
+    request = pb.UpdateServiceRequest(request_id=harness.new_id(), knows_at_most_one=True)
     request.service_id, request.version = stored(harness).id, stored(harness).version
     fill(request.spec, spec)
     return list((await harness.servicer.UpdateService(request, None)).warnings)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.policy.probation import MAX_PROBATION_S, with_probation
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
@@ -19,8 +18,7 @@ from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, PortSpec
 from swarmpy.model.states import Defaults, MountType, Runtime, TaskState, UpdateOrder
 from swarmpy.model.task import Task
 from swarmpy.model.verdict import Baseline, VerdictState, VersionVerdict
-from swarmpy.rpc.convert import to_proto
-from tests.support.api import api, web_spec
+from tests.support.api import api, cluster_update, web_spec
 from tests.support.store import put
 
 WEB = replace(web_spec(ports=(PortSpec(target=80, published=8080),)), omitted=OmittedSettings())
@@ -28,8 +26,8 @@ WEB = replace(web_spec(ports=(PortSpec(target=80, published=8080),)), omitted=Om
 
 async def choose(harness, defaults):
     cluster = get_cluster(harness.store.view())
-    spec = to_proto(replace(cluster.spec, defaults=defaults))
-    request = pb.UpdateClusterRequest(request_id=harness.new_id(), version=cluster.version, spec=spec)
+    spec = replace(cluster.spec, defaults=defaults)
+    request = cluster_update(harness.new_id(), cluster.version, spec)
     await harness.servicer.UpdateCluster(request, None)
 
 

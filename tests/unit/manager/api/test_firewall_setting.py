@@ -4,16 +4,14 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.rpc.convert import to_proto
-from tests.support.api import api
+from tests.support.api import api, cluster_update
 
 
 async def update(harness, firewall):
     cluster = get_cluster(harness.store.view())
-    spec = to_proto(replace(cluster.spec, firewall=firewall))
-    request = pb.UpdateClusterRequest(request_id=harness.new_id(), version=cluster.version, spec=spec)
+    spec = replace(cluster.spec, firewall=firewall)
+    request = cluster_update(harness.new_id(), cluster.version, spec)
     await harness.servicer.UpdateCluster(request, None)
     return get_cluster(harness.store.view()).spec.firewall
 

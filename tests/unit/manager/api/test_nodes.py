@@ -15,7 +15,7 @@ from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
-from tests.support.api import api, expect_error
+from tests.support.api import api, cluster_update, expect_error
 from tests.support.store import put
 
 
@@ -90,11 +90,11 @@ async def test_get_cluster_omits_keys_and_join_tokens() -> None:
         assert rotated.worker.startswith("SWMTKN-1-" + "0" * 50)
         assert rotated.manager == "m"
         assert (await a.servicer.RotateJoinToken(request, None)).tokens == rotated, "a retry rotates nothing"
-        spec = cast(types.ClusterSpec, to_proto(ClusterSpec(task_history_limit=2)))
-        stale = pb.UpdateClusterRequest(request_id="u", version=cluster.version, spec=spec)
+        spec = ClusterSpec(task_history_limit=2)
+        stale = cluster_update("u", cluster.version, spec)
         assert (await expect_error(a.servicer.UpdateCluster(stale, None))).code is Code.OUT_OF_SEQUENCE
         now = (await a.servicer.GetCluster(pb.GetClusterRequest(), None)).cluster.version
-        fresh = pb.UpdateClusterRequest(request_id="v", version=now, spec=spec)
+        fresh = cluster_update("v", now, spec)
         assert (await a.servicer.UpdateCluster(fresh, None)).cluster.spec.task_history_limit == 2
 
 

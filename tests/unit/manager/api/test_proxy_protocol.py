@@ -5,15 +5,13 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
 from swarmpy.model.spec import EndpointSpec, PortSpec
-from swarmpy.rpc.convert import to_proto
-from tests.support.api import api, control_servicer, expect_error
+from tests.support.api import api, cluster_update, control_servicer, expect_error
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 from tests.support.store import put
@@ -31,9 +29,7 @@ async def harness():
 async def update(harness, setting):
     servicer = control_servicer(harness.store, FakeClock(), random_source(), harness.store)
     version, spec = get_cluster(harness.store.view()).version, ClusterSpec(edge=EdgeSpec(proxy_protocol=setting))
-    await servicer.UpdateCluster(
-        pb.UpdateClusterRequest(request_id=f"r{version}", version=version, spec=to_proto(spec)), None
-    )
+    await servicer.UpdateCluster(cluster_update(f"r{version}", version, spec), None)
     return get_cluster(harness.store.view()).spec.edge.proxy_protocol
 
 
