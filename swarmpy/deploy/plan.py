@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from swarmpy.client.manager_check import require_current_managers
 from swarmpy.deploy.admission import admit_stack
 from swarmpy.deploy.behavior import StackBehavior
 from swarmpy.deploy.changes import PlannedChange
@@ -69,6 +70,7 @@ async def plan_stack(
     """
     resolver = request.resolver_factory(client)
     cluster = (await client.cluster.get()).cluster
+    require_current_managers(cluster.feature_level)
     checked = await check_stack(listener, client, cluster, request, resolver)
     name, desired, data, prune = checked.name, checked.desired, checked.data, checked.prune
     with_images = await checked.images.provide(client, desired)

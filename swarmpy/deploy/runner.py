@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from swarmpy.client.manager_check import require_current_managers
 from swarmpy.deploy.admission import admit_stack
 from swarmpy.deploy.behavior import StackBehavior, report_behaviors
 from swarmpy.deploy.checks import check_stack
@@ -67,6 +68,7 @@ class DeployRunner:
 
     async def run(self) -> DeploySummary:
         listener, client, cluster = self._listener, self._client, self._cluster
+        require_current_managers(cluster.feature_level)
         ticket = self._request.ticket or await client.deploys.steps.ticket()
         request = self._request = await check_stack(listener, client, cluster, self._request, self._resolver)
         built = await request.images.provide(client, request.desired)

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.build.buildah import Buildah
 from swarmpy.build.program import OutputCallback, Program
+from swarmpy.client.manager_check import require_current_managers
 from swarmpy.deploy.credentials import find_auth
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.model.access import Role, is_granted
@@ -38,6 +39,7 @@ _PROBE_TIMEOUT_S: Final = 30.0
 
 async def check_may_upload(client: Client, stack: str) -> None:
     """Raise an error now if an image upload for the stack would be refused, before a slow build or export starts."""
+    require_current_managers((await client.cluster.get()).cluster.feature_level)
     if client.has_node or is_granted((await client.users.whoami()).grants, Role.DEPLOYER, stack):
         return
     if not stack:

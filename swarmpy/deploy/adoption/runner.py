@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from swarmpy.aio.cancellation import race
+from swarmpy.client.manager_check import require_current_managers
 from swarmpy.deploy.adoption import adopted_specs
 from swarmpy.deploy.adoption.guards import docker_names
 from swarmpy.deploy.adoption.images import ImageProvider
@@ -263,6 +264,7 @@ async def _check_swarm(client: Client) -> Cluster:
     if not client.has_node and not is_granted((await client.users.whoami()).grants, Role.ADMIN, ""):
         raise SwarmError(Code.PERMISSION_DENIED, "--adopt stops containers outside the swarm: ask an admin to run it")
     cluster = (await client.cluster.get()).cluster
+    require_current_managers(cluster.feature_level)
     if cluster.awaits_protections:  # COMPAT(0.10.0): the managers would not yet mount the copied image volumes
         raise precondition(
             "with Docker's defaults, --adopt needs a finished upgrade: run `swarmpy swarm upgrade --finalize`"

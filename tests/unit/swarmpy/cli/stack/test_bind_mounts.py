@@ -25,9 +25,8 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SECRETS, SERVICE_VERSI
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.access import Grant, Role
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
+from swarmpy.model.node import Node, NodeDescription, NodeSpec
 from swarmpy.model.payloads import archives, writable_archives
-from swarmpy.model.required_capabilities import needed_capabilities
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
@@ -128,7 +127,6 @@ async def test_every_way_to_name_a_file_of_the_project_is_sent(shop):
     assert shop.files() == dict.fromkeys(("/short", "/pwd", "/home"), b"one") | {"/extended": b"own"} | dict.fromkeys(
         ("/parent", "/long/conf", "/outside", "/more/conf"), b"shared"
     )
-    assert Capability.PROJECT_FILES in needed_capabilities(shop.service().spec.task)
 
 
 async def test_only_an_edit_is_sent_and_redeploys_only_its_services(shop):

@@ -4,12 +4,14 @@ import asyncio
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.client.swarm_images import SwarmImages
 from swarmpy.deploy import image_check, review
 from swarmpy.deploy.image_resolver import ServiceImageResolver
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.model import features
 from swarmpy.model.access import Grant, Role
 from swarmpy.model.node import Capability, Node, NodeDescription
 from swarmpy.model.spec import Resources
@@ -181,3 +183,11 @@ async def test_a_failed_lookup_refuses_only_an_image_that_no_node_can_get(
 ):
     client, error = client_of(role, node_error), SwarmError(code, "")
     assert await image_check.is_missing(client, image, error, has_build=has_build) is is_missing
+
+
+@pytest.mark.parametrize("command", ["stack plan", "stack deploy --build", "stack deploy --adopt"])
+async def test_a_swarm_of_an_earlier_release_is_refused_before_any_build(project, command):
+    (cluster,) = project.api.store.view().all(CLUSTERS)
+    await put(project.api.store, CLUSTERS, replace(cluster, feature_level=features.LAST_LEVEL - 1))
+    project.write("services: {web: {build: .}}")
+    assert f"run a release before {features.LAST_RELEASE}" in (await project.run(f"{command} shop", 1)).err

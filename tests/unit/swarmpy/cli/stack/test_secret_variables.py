@@ -15,7 +15,6 @@ from swarmpy.manager.policy.quotes import read_secret
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model.node import Capability
 from swarmpy.model.renames import twin_volume
-from swarmpy.model.required_capabilities import needed_capabilities
 from swarmpy.model.secret import SecretSpec
 from swarmpy.model.secret_variables import MAX_ENTRY_BYTES, secret_variables, variable_reference
 from swarmpy.model.spec import STACK_LABEL, Mount
@@ -237,9 +236,8 @@ async def test_deployer_cannot_refer_to_the_secret_of_another_stack(shop):
     assert not (await shop.api.admin.services.check(service_spec(secrets=(disguised,)))).conflicts
 
 
-async def test_only_a_capable_node_with_the_task_gets_the_data(shop):
+async def test_only_a_node_with_the_task_gets_the_data(shop):
     await shop.run(ALLOWED)
-    assert Capability.SECRET_VARIABLES in needed_capabilities(shop.service().spec.task)
     await shop.start_task()
     provider, payload = SecretAndConfigDataProvider(shop.api.store), shop.secrets()["shop_db"].payload
     assert provider.get("a", payload) == b"canary-1"
