@@ -217,6 +217,7 @@ if TYPE_CHECKING:
 
     ReleasePolicy = RolloutPolicy  # COMPAT(0.10.0): see `_FORMER_NAMES`
     Written = ServiceWriteResult
+    __all__: list[str]
 
 _EXPORTS_BY_MODULE: Final = {
     "swarmpy.client.blocking": "BlockingClient",

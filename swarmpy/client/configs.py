@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarmpy.client.data_objects import DataObjects
 from swarmpy.client.results import UpdatedConfig
-from swarmpy.client.selection import ConfigFilter
 from swarmpy.model.config import Config, ConfigSpec
-
-EVERY_CONFIG: Final = ConfigFilter()
 
 
 class Configs(DataObjects[ConfigSpec, Config, UpdatedConfig]):

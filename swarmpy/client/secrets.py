@@ -2,14 +2,9 @@
 
 from __future__ import annotations
 
-from typing import Final
-
 from swarmpy.client.data_objects import DataObjects
 from swarmpy.client.results import UpdatedSecret
-from swarmpy.client.selection import SecretFilter
 from swarmpy.model.secret import Secret, SecretSpec
-
-EVERY_SECRET: Final = SecretFilter()
 
 
 class Secrets(DataObjects[SecretSpec, Secret, UpdatedSecret]):

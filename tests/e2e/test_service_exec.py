@@ -76,6 +76,13 @@ async def test_command_gets_the_tasks_environment_and_returns_its_status(swarm):
     assert await service_exec(swarm, "web.2", "sh", "-c", "echo $SWARMPY_TASK_SLOT; kill $$") == (143, "2\n", "")
 
 
+async def test_a_command_that_is_not_attached_reports_each_line_of_its_log_once(swarm):
+    batches = []
+    command = ["sh", "-c", "echo first; sleep 1; echo last; exit 3"]
+    assert await swarm.client.services.run("web", command, on_output=batches.append) == 3
+    assert [line.data for batch in batches for line in batch.lines] == [b"first", b"last"]
+
+
 async def test_large_input_and_output_arrive_whole(swarm):
     data = os.urandom(4_000_000).hex()
     assert await service_exec(swarm, "-i", "web", "cat", stdin=data.encode()) == (0, data, "")
