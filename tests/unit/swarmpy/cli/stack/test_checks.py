@@ -190,4 +190,5 @@ async def test_a_swarm_of_an_earlier_release_is_refused_before_any_build(project
     (cluster,) = project.api.store.view().all(CLUSTERS)
     await put(project.api.store, CLUSTERS, replace(cluster, feature_level=features.LAST_LEVEL - 1))
     project.write("services: {web: {build: .}}")
+    project.write("FROM scratch", "Dockerfile")
     assert f"run a release before {features.LAST_RELEASE}" in (await project.run(f"{command} shop", 1)).err
