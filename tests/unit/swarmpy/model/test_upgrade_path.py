@@ -10,7 +10,8 @@ from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
 from swarmpy.model.node import Capability, ManagerStatus, Node, NodeDescription
 from swarmpy.model.states import NodeState
 from swarmpy.model.upgrade import Upgrade, UpgradeState
-from swarmpy.model.upgrade_path import LAST_RELEASE_COMMIT, SHORT_STEPS, explain_steps, is_upgradable
+from swarmpy.model.upgrade_path import LAST_RELEASE_COMMIT, MANUAL, SHORT_STEPS, explain_steps, is_upgradable
+from tests.support.pages import blocks
 
 UPGRADE, FINALIZE = "swarmpy swarm upgrade --assemble", "swarmpy swarm upgrade --finalize"
 VIA_LAST = [
@@ -63,6 +64,11 @@ def test_steps_name_the_commit_of_the_last_release_and_fit_the_output_of_a_self_
 def test_steps_start_where_the_swarm_is(version: str, state: UpgradeState | None, expected: list[str]) -> None:
     last = state and Upgrade("upgrade", release_version=version, state=state)
     assert commands(explain_steps([node("m", version)], last)) == expected
+
+
+def test_manual_shows_the_steps_that_are_printed() -> None:
+    (block,) = [block for block in blocks(MANUAL) if LAST_RELEASE_COMMIT in block.text]
+    assert [command.text for command in block.commands()] == commands(explain_steps([node("m", "0.6.0")], None))
 
 
 def test_nodes_without_an_archive_get_steps_by_hand() -> None:
