@@ -11,7 +11,7 @@ from hashlib import sha256
 from pathlib import Path
 from queue import SimpleQueue
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, NoReturn, Self
 
 import dnslib
 import grpc
@@ -26,11 +26,13 @@ from swarmpy.api.v1.host_paths_pb2_grpc import add_HostPathsServicer_to_server
 from swarmpy.api.v1.images_pb2_grpc import ImagesServicer, add_ImagesServicer_to_server
 from swarmpy.api.v1.logs_pb2_grpc import LogsServicer, add_LogsServicer_to_server
 from swarmpy.api.v1.node_pb2_grpc import LocalNodeServicer, add_LocalNodeServicer_to_server
+from swarmpy.api.v1.swarm_images_pb2_grpc import add_SwarmImagesServicer_to_server
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.api.adoptions import AdoptionsServicer
 from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.host_paths import HostPathsServicer
 from swarmpy.manager.api.servicer import ControlServicer
+from swarmpy.manager.api.swarm_images import SwarmImagesServicer
 from swarmpy.manager.store.tables import STACK_DEPLOYS
 from swarmpy.model.adoption import NodeSurvey, SurveyQuery
 from swarmpy.model.host_paths import FoundPaths
@@ -73,6 +75,8 @@ class FakeServer:
             add_DeploysServicer_to_server(_Deploys(cluster), self._server)
             adoptions = AdoptionsServicer(cluster.api_store, cluster.store.view, _find_no_docker, lambda *_: None)
             add_AdoptionsServicer_to_server(_Relay(cluster, adoptions), self._server)
+            swarm_images = SwarmImagesServicer(cluster.api_store, cluster.clock, _connect_to_no_node)
+            add_SwarmImagesServicer_to_server(_Relay(cluster, swarm_images), self._server)
             add_HostPathsServicer_to_server(
                 _Relay(cluster, HostPathsServicer(_find_no_paths, cluster.api_store)), self._server
             )
@@ -379,6 +383,10 @@ def _control_servicer(cluster: FakeCluster, kind: str) -> ControlServicer:
 
 async def _find_no_docker(node_id: str, query: SurveyQuery) -> NodeSurvey:
     return NodeSurvey()
+
+
+def _connect_to_no_node(node_id: str) -> NoReturn:
+    raise SwarmError(Code.UNAVAILABLE, f"node {node_id} of the fake cluster has no worker", retryable=False)
 
 
 async def _find_no_paths(node_id: str, paths: Sequence[str]) -> FoundPaths:
