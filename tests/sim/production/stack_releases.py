@@ -83,7 +83,7 @@ class Releases:
     async def start_and_kill(self, services: Sequence[DesiredService], calls: int, **options) -> None:
         """Start a deploy whose client dies before its call number `calls`."""
         await self.cluster.clock.sleep(0.001)
-        client = connect(self.cluster, max_calls=calls)
+        client = connect(self.cluster, max_calls=1 + calls)  # the first call only checks the feature level
         with suppress(SwarmError, ConnectionAbortedError):
             await self.cluster.during(client.deploys.run(APP, services, detach=True, **options))
 
