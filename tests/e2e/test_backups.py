@@ -183,8 +183,8 @@ async def test_a_pause_ends_when_it_is_too_long_or_canceled_or_the_worker_dies(t
     monkeypatch.setenv("PATH", with_hanging_restic(tmp_path / "bin"))
     async with OverlaySwarm(1) as swarm:
         node, pid_file = swarm.manager, tmp_path / "bin/pid"
-        await run(node, "swarm", "update", "--defaults", "docker")  # so that /b stays an anonymous volume
-        key = await deploy(swarm, tmp_path, STACK.replace('"b:/b"', '"/b"'), volumes=2)
+        stack = STACK.replace('"b:/b"', '"/tmp/b"').replace("/b/rows", "/tmp/b/rows")  # which stays an anonymous volume
+        key = await deploy(swarm, tmp_path, stack, volumes=2)
         (task,) = await swarm.running("shop_files", 1)
         rows = data_dir(node, "shop_a") / "rows"
 

@@ -165,8 +165,8 @@ async def test_a_move_stops_the_writer_first_and_reports_its_data(tmp_path):
     async with OverlaySwarm(2) as swarm:
         cli, since = swarm.manager.cli, time.time()
         mounts = ("--mount", f"type=bind,src={tmp_path},dst=/d", "--mount", "src=db,dst=/data")
-        await cli("swarm", "update", "--defaults", "docker")
-        await cli("service", "create", "--name", "db", *mounts, *QUICK, IMAGE, "sh", "-c", UNTIL_STOPPED)
+        prefer = ("--volume-affinity", "prefer")
+        await cli("service", "create", "--name", "db", *mounts, *prefer, *QUICK, IMAGE, "sh", "-c", UNTIL_STOPPED)
         _, old = await only_task(swarm, "db")
         (new,) = (node for node in swarm.nodes if node is not old)
 
@@ -198,7 +198,7 @@ async def test_a_move_stops_the_writer_first_and_reports_its_data(tmp_path):
         assert "earlier data is on" in (await cli("service", "update", "--force", "db")).err
         await new.cli("container", "prune", "--force")
         await new.cli("volume", "rm", "db")
-        assert "data is on" not in (await cli("service", "update", "--force", "db")).err
+        assert "(volume db)" not in (await cli("service", "update", "--force", "db")).err
 
 
 async def test_a_restart_waits_for_a_missing_member_whose_volume_can_be_replaced():

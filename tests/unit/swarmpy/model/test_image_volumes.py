@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.model.image_volumes import (
     can_keep_volumes,
@@ -19,7 +20,7 @@ from swarmpy.model.template import task_template
 from swarmpy.model.validate import validate_service
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.tree import parse
-from swarmpy.stack.legacy_volumes import add_legacy_volumes, keep_legacy_volumes
+from swarmpy.stack.legacy_volumes import keep_legacy_volumes
 
 DATA = "/var/lib/db/data"
 START_FIRST = "update_config: {order: start-first}"
@@ -96,5 +97,6 @@ def test_only_data_changes_the_safe_defaults(paths, policy):
     ],
 )
 def test_volume_of_release_0_5_stays_in_the_spec_unless_it_is_in_the_way(keys, is_kept):
-    kept = keep_legacy_volumes(spec_of(keys), add_legacy_volumes(spec_of(), [DATA]), nodes_decide=True)
+    deployed = replace(spec_of(), task=for_one_replica(with_image_volumes(spec_of(), [DATA]).task, 1))
+    kept = keep_legacy_volumes(spec_of(keys), deployed, nodes_decide=True)
     assert any(mount.source == "s_a-data-65f05c3f" for mount in kept.task.container.mounts) is is_kept
