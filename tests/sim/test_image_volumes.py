@@ -9,10 +9,9 @@ from msgspec.structs import replace
 
 from swarmpy.manager.backups.coverage import coverage
 from swarmpy.manager.store.tables import BACKUPS, SERVICES
-from swarmpy.model.image_volumes import own_volumes, volume_name
+from swarmpy.model.image_volumes import for_one_replica, own_volumes, volume_name, with_image_volumes
 from swarmpy.model.spec import ServiceMode
 from swarmpy.model.states import Availability, Defaults, FailureAction, UpdateState
-from swarmpy.stack.legacy_volumes import add_legacy_volumes
 from tests.sim import test_companions
 from tests.sim.production import model as shop
 from tests.sim.production.model import ADMIN, DATABASE, STACK
@@ -111,7 +110,7 @@ async def test_dump_is_reported_if_the_data_is_in_an_image_volume_below_its_volu
 
 @scenario
 async def test_volume_of_release_0_5_goes_to_the_first_of_several_replicas(world):
-    await world.start(add_legacy_volumes(app(), ["/state"]))
+    await world.start(replace(app(), task=for_one_replica(with_image_volumes(app(), ["/state"]).task, 1)))
     assert own_volumes(world.cluster.service(APP).spec) and not world.cluster.service(APP).image_volumes
     await world.change(APP, task=app().task, mode=ServiceMode(replicas=2))
     await world.assert_has_every_write(world.other)

@@ -308,7 +308,13 @@ class SimulatedCluster:
         """Call `Service/Method`, or a method of `Control`, as a user. Structs in `fields` must be converted already."""
         method = method if "/" in method else f"Control/{method}"
         descriptor = descriptor_pool.Default().FindMethodByName(f"swarmpy.api.v1.{method.replace('/', '.')}")
-        return await self.send(caller, method, message_factory.GetMessageClass(descriptor.input_type)(**fields))
+        request = message_factory.GetMessageClass(descriptor.input_type)(**fields)
+        # The managers refuse these updates without the fields that show a current client.
+        if method == "Control/UpdateService":
+            request.knows_at_most_one = True
+        elif method == "Control/UpdateCluster":
+            request.spec.edge.proxy_protocol.SetInParent()
+        return await self.send(caller, method, request)
 
     async def call_deploys(self, caller: Principal, method: str, **fields):
         return await self.call(caller, f"Deploys/{method}", **fields)
