@@ -82,7 +82,11 @@ class FakeServer:
             )
             add_LogsServicer_to_server(_Logs(cluster), self._server)  # type: ignore[abstract]  # it purges no logs
             self._server.add_generic_rpc_handlers(
-                (_empty_response("Upgrades", "GetUpgrade"), _empty_response("Operations", "ListOperations"))
+                (
+                    _empty_response("Upgrades", "GetUpgrade"),
+                    _empty_response("Operations", "ListOperations"),
+                    _empty_response("SwarmImages", "ListSwarmImages"),
+                )
             )
             self._server.add_insecure_port(f"unix:{run / 'control.sock'}")
 
