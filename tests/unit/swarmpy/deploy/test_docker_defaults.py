@@ -1,8 +1,12 @@
 """A deploy protects data in a swarm with Docker's defaults too, from the finalization of its upgrade on."""
 
+import io
+
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.cli.session import Session
+from swarmpy.cli.swarm.adopt import _keep_docker_defaults
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.payloads import writable_archives
@@ -124,3 +128,14 @@ async def test_a_job_does_not_run_again_only_because_its_files_would_be_writable
     assert (shop.service().spec, shop.service().iteration) == (before.spec, before.iteration)
     await shop.deploy("./src:/app", extra="deploy: {mode: replicated-job}\n    command: migrate")
     assert shop.writable() == ["/app"]
+
+
+@pytest.mark.parametrize("is_finalized", [False, True])
+async def test_adopting_a_docker_swarm_never_turns_the_rules_off(shop, is_finalized):
+    await shop.set_cluster(feature_level=features.LEVEL if is_finalized else features.LAST_LEVEL)
+    out = io.StringIO()
+    await _keep_docker_defaults(Session(out=out, err=out, environ={}), shop.api.admin)
+    cluster = get_cluster(shop.api.store.view())
+    assert not cluster.awaits_protections
+    assert cluster.spec.defaults is (Defaults.DOCKER if is_finalized else Defaults.SAFE)
+    assert ("for an omitted update order, failure action and restart policy" in out.getvalue()) == is_finalized
