@@ -26,7 +26,6 @@ CONTROL_PLANE: Final = ("api", "allocator", "scheduler", "dispatcher", "hooks")
 # The packages in each top-level directory, from the top down. A package imports only those on lower lines.
 LAYERS: Final = {
     "swarmpy": (
-        ("legacy",),  # but see LEGACY_ENTRANCES
         ("dashboard", "gateway"),  # the CLI loads the dashboard's command by name
         ("cli", "engine_api"),
         ("deploy",),
@@ -67,14 +66,6 @@ LAYERS: Final = {
     ),
 }
 
-# The only modules that import the frozen package: two choose it for older managers, and two have released names.
-LEGACY_ENTRANCES: Final = (
-    "swarmpy/deploy/entry.py",
-    "swarmpy/client/waiting.py",
-    "swarmpy/client/convergence.py",
-    "swarmpy/client/early_exits.py",
-)
-
 # Modules without side effects: no event loop, clock, randomness, files or network.
 PURE: Final = (
     "swarmpy/model",
@@ -88,8 +79,6 @@ PURE: Final = (
     "swarmpy/deploy/adoption/start.py",
     "swarmpy/client/exits.py",
     "swarmpy/client/tracker.py",
-    "swarmpy/legacy/convergence.py",
-    "swarmpy/legacy/failure_report.py",
     "swarmpy/dashboard/ansi.py",
     "swarmpy/dashboard/charts.py",
     "swarmpy/dashboard/mirror.py",
@@ -118,8 +107,8 @@ PURE: Final = (
     "swarmpy/ids.py",
     "swarmpy/errors.py",
     "swarmpy/reasons.py",
-    "swarmpy/legacy_messages.py",
     "swarmpy/parsing/lenient_json.py",
+    "swarmpy/parsing/times.py",
     "swarmpy/archive/compression.py",
     "swarmpy/archive/file_tree.py",
     "swarmpy/registry/docker_daemon.py",
@@ -136,7 +125,9 @@ PURE: Final = (
     "manager/alerts/halt.py",
     "manager/alerts/issues.py",
     "manager/alerts/messages.py",
+    "manager/alerts/old_nodes.py",
     "manager/alerts/operations.py",
+    "manager/alerts/protection_changes.py",
     "manager/alerts/outages.py",
     "manager/alerts/pairs.py",
     "manager/alerts/policy.py",
@@ -443,24 +434,15 @@ def test_packages_import_only_lower_layers(top: str) -> None:
         if first == top and rest:
             assert package in depth, f"add {top}/{package} to LAYERS"
             imported = roots(name.removeprefix(prefix) for name in imports(path) if name.startswith(prefix))
-            others = (imported - {package, "legacy" if relative(path) in LEGACY_ENTRANCES else ""}) & depth.keys()
+            others = (imported - {package}) & depth.keys()
             upward |= {f"{relative(path)} imports {other}" for other in others if depth[other] <= depth[package]}
     assert sorted(upward) == []
 
 
-def test_nothing_loads_the_frozen_package_before_it_is_chosen() -> None:
-    released = ("swarmpy.client.convergence", "swarmpy.client.early_exits")
-    for path in LIBRARY:
-        assert not imports(path).intersection(released), relative(path)
-        if not module_name(path).startswith(("swarmpy.legacy.", *released)):
-            assert not [name for name in parsed(path).loads if name.startswith("swarmpy.legacy.")], relative(path)
-
-
 def test_a_deploy_needs_neither_the_cli_nor_a_terminal() -> None:
-    """`deploy` loads the frozen package for older managers, so that package must not import the CLI either."""
     terminal_or_signals = re.compile(r"\bprint\(|sys\.std|add_signal_handler|signal\.signal\(|asyncio\.run\(")
     for path in LIBRARY:
-        if relative(path).startswith(("swarmpy/deploy/", "swarmpy/legacy/")):
+        if relative(path).startswith("swarmpy/deploy/"):
             assert not [name for name in imports(path) if f"{name}.".startswith(("click.", "swarmpy.cli."))], path
             assert not terminal_or_signals.search(path.read_text()), path
 
