@@ -37,9 +37,10 @@ async def test_a_reboot_does_not_count_against_a_new_version(world, canaries):
     await world.finish_update(1, 2)
 
 
-@pytest.mark.parametrize(("condition", "reboots"), [(RestartCondition.NONE, 1), (RestartCondition.ANY, 4)])
+@pytest.mark.parametrize(("condition", "reboots"), [(RestartCondition.NONE, 1), (RestartCondition.ANY, 5)])
 @scenario
 async def test_an_update_fails_if_its_task_is_lost_for_good_or_repeatedly(world, condition, reboots):
+    """Three losses are excused, and the fourth gets a second try on another node."""
     await world.start(app(restart=RestartPolicy(condition=condition)))
     await world.update(update=LONG_MONITOR)
     for _ in range(reboots):

@@ -178,7 +178,7 @@ async def test_requests_that_cannot_succeed_are_refused_and_change_nothing(world
         await world.cluster.call(ADMIN, "UpdateCluster", version=stored(world).version, spec=spec)
     world.cluster.workers["w1"].downgrade()
     await world.cluster.wait(2)
-    with pytest.raises(SwarmError, match=r"node w1 cannot join the mesh: it runs a release before 0\.4"):
+    with pytest.raises(SwarmError, match=r"node w1 cannot join the mesh: .* is too old for this swarm"):
         await start(world)
     await remove(world, "w1")
     assert stored(world).spec.mesh is None
