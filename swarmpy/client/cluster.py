@@ -61,7 +61,7 @@ class ClusterCalls:
         """
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), version=cluster.version)
         fill(request.spec, spec)
-        # COMPAT(0.10.0): managers of 0.8.0 keep their current settings for each of these fields that is absent.
+        # Managers take a client that leaves out these fields for an old one, which does not know them.
         for settings in (request.spec.logs, request.spec.edge.acme_dns, request.spec.edge.proxy_protocol):
             settings.SetInParent()
         if spec.edge.acme_dns.provider and spec.edge.acme_dns != cluster.spec.edge.acme_dns:

@@ -122,7 +122,7 @@ class Services:
             version=service.version,
             deploy_id=deploy_id,
             take_routes=take_routes,
-            knows_at_most_one=True,  # COMPAT(0.10.0): without it, managers of 0.8.0 keep the stored `at_most_one`
+            knows_at_most_one=True,  # managers take a client without it for an old one
             allow_regressions=allow_regressions,
         )
         fill(request.spec, spec)

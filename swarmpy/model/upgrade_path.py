@@ -24,8 +24,8 @@ LAST_RELEASE_COMMIT: Final = "33a3cf97"
 """The steps name the commit, because a clone may have no tags."""
 MANUAL: Final = "docs/reference/upgrading.md"
 
-# pip makes its own clone for this URL, so the user's checkout and its build directory are left alone.
-_INSTALL_LAST_CLI: Final = f'pipx install --force "git+file://$PWD@{LAST_RELEASE_COMMIT}"'
+# pip makes its own clone for this URL, so the user's checkout is left alone. Debian 12's pipx requires the host name.
+_INSTALL_LAST_CLI: Final = f'pipx install --force "git+file://localhost$PWD@{LAST_RELEASE_COMMIT}"'
 _INSTALL_THIS_CLI: Final = "pipx install --force ."
 _UPGRADE: Final = "swarmpy swarm upgrade --assemble"
 _FINALIZE: Final = "swarmpy swarm upgrade --finalize"

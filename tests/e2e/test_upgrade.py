@@ -98,7 +98,7 @@ async def _is_at(cluster: Cluster, level: int) -> bool:
     [
         features.LAST_RELEASE,
         "0.5.0",
-        pytest.param("0.1.0", marks=pytest.mark.skipif(not hasattr(os, "pidfd_open"), reason="needs os.pidfd_open")),
+        pytest.param("0.1.0", marks=pytest.mark.needs("pidfd")),
     ],
 )
 async def test_tasks_and_task_hosts_of_a_release_are_taken_over(release: Path, version: str) -> None:

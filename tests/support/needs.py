@@ -127,6 +127,8 @@ _IPTABLES: Final = [
 NEEDS: Final = {
     "root": Need(Source.ROOT, "root with all capabilities", probe=_is_root),
     "git-history": Need(Source.GIT, "its full history", probe=_has_history),
+    # Releases up to 0.2.0 need this function, which some builds of Python lack.
+    "pidfd": Need(Source.BUILD, "a Python that has os.pidfd_open", probe=lambda: hasattr(os, "pidfd_open")),
     # Programs
     "age": _apt("age", "age", "age-keygen"),
     "actionlint": Need(Source.CONDA, "actionlint", ("actionlint",)),

@@ -1794,7 +1794,7 @@ class UpdateServiceRequest(_message.Message):
     in_deploy: _builtins.str
     """as in CreateServiceRequest"""
     knows_at_most_one: _builtins.bool
-    """COMPAT(0.10.0): the managers of 0.8.0 turn `at_most_one` off only if it is set"""
+    """managers refuse a spec without it, since that client would drop fields"""
     allow_regressions: _builtins.bool
     """do not judge the version against what worked before"""
     @_builtins.property

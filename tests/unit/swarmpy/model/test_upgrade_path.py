@@ -15,7 +15,7 @@ from tests.support.pages import blocks
 
 UPGRADE, FINALIZE = "swarmpy swarm upgrade --assemble", "swarmpy swarm upgrade --finalize"
 VIA_LAST = [
-    f'pipx install --force "git+file://$PWD@{LAST_RELEASE_COMMIT}"',
+    f'pipx install --force "git+file://localhost$PWD@{LAST_RELEASE_COMMIT}"',
     UPGRADE,
     FINALIZE,
     "pipx install --force .",
