@@ -90,7 +90,7 @@ def bootstrap(
 
 
 class RaftThread:
-    """A `ReplicatedLog` that runs its `RaftNode` on a dedicated thread. Use it from one loop and start it only once.
+    """The replicated log. It runs its `RaftNode` on a dedicated thread. Use it from one loop and start it only once.
 
     Args:
         network: the settings for reaching other members; without it, this member runs alone.
@@ -130,6 +130,11 @@ class RaftThread:
     # Lifecycle
 
     async def start(self) -> None:
+        """Restore the latest snapshot and start running. Entries and leadership changes arrive through the callbacks.
+
+        Raises:
+            SwarmError: CORRUPT, NOT_FOUND, FAILED_PRECONDITION or NOT_SUPPORTED if the directory cannot be used.
+        """
         loop = asyncio.get_running_loop()
         self._failed: asyncio.Future[SwarmError] = loop.create_future()
         self._ended: asyncio.Future[None] = loop.create_future()
@@ -192,10 +197,15 @@ class RaftThread:
         self.set_peers(self._peers, self._next_member_id, self._removed_nodes)
 
     async def failed(self) -> SwarmError:
+        """Wait until the log has failed permanently, and return the error. The manager must then stop."""
         return await asyncio.shield(self._failed)
 
     async def stop(self) -> None:
-        """Stop the Raft thread, aborting any snapshot in progress. Idempotent, and safe after a failure."""
+        """Finish the current write, stop the Raft thread and release all resources.
+
+        Uncommitted proposals fail with UNAVAILABLE, and any snapshot in progress is aborted. Idempotent, and safe after
+        a failure.
+        """
         if not self._started:
             return
         self._closed_error = self._closed_error or _stopped_error()
@@ -212,6 +222,14 @@ class RaftThread:
     # Requests
 
     async def propose(self, data: bytes) -> LogPosition:
+        """Propose `data` and wait until it is committed and applied. Concurrent calls keep their order.
+
+        Cancelling the call does not withdraw the entry; it may still be committed.
+
+        Raises:
+            SwarmError: NOT_LEADER or RESOURCE_EXHAUSTED (disk full, too much in flight) if nothing was appended.
+                INTERNAL or UNAVAILABLE (log failed or stopped, leadership lost) if the outcome is unknown.
+        """
         self._check_running()
         self._pending.check(len(data))
         waiter = self._pending.new(len(data))
@@ -220,17 +238,34 @@ class RaftThread:
         return commit
 
     async def read_barrier(self) -> None:
+        """Wait until every write acknowledged by any member before this call has been applied locally.
+
+        Raises:
+            SwarmError: UNAVAILABLE if no leader responded, or the log failed or was stopped.
+        """
         self._check_running()
         await self._barriers.wait()
 
     async def change_members(self, change: MembershipChangeEntry) -> ConfState:
+        """Change the membership, as leader. Return the new membership once it is applied and any joint stage has ended.
+
+        Raises:
+            SwarmError: NOT_LEADER; FAILED_PRECONDITION if the change is invalid or another is in progress;
+                RESOURCE_EXHAUSTED; UNAVAILABLE or INTERNAL if the outcome is unknown.
+        """
         conf: ConfState = await self._submit(lambda node, waiter: node.change_members(change, waiter))
         return conf
 
     async def transfer(self, to: int = 0) -> None:
+        """Transfer leadership to a member (0: the most up-to-date one), and wait until the local member steps down.
+
+        Raises:
+            SwarmError: NOT_LEADER; FAILED_PRECONDITION if there is no such voter; UNAVAILABLE if it did not take over.
+        """
         await self._submit(lambda node, waiter: node.transfer(to, waiter))
 
     async def resign(self) -> None:
+        """Step down if this member is the leader and not the only voter. The others then hold an election."""
         await self._call(RaftNode.resign)
 
     def release_reserve(self) -> None:
@@ -241,7 +276,11 @@ class RaftThread:
     def set_peers(
         self, peers: Mapping[int, RaftPeer], next_member_id: int | None = None, removed_nodes: Set[str] = frozenset()
     ) -> None:
-        """Replace the addresses of the other Raft members. May be called before `start`."""
+        """Replace the addresses of the other Raft members. May be called before `start`.
+
+        The other arguments decide which incoming connections are accepted. `next_member_id` is the lowest unused member
+        id, and `removed_nodes` has the node ids of former managers that were removed from the swarm.
+        """
         self._peers, self._next_member_id, self._removed_nodes = dict(peers), next_member_id, removed_nodes
         if self._started and not self._ended.done():
             self.inbound.peers, self.inbound.next_member_id = self._peers, next_member_id
@@ -249,7 +288,15 @@ class RaftThread:
             self._engine.inbox.post(PeerRouterCommand(lambda streams: streams.set_peers(self.inbound.peers)))
 
     async def snapshot(self, index: int, chunks: Iterable[bytes] | AsyncIterable[bytes]) -> SnapshotMark:
-        """Store a snapshot of the state at `index` and compact the log. The file is written on the file I/O thread."""
+        """Store a snapshot of the state at `index` and compact the log. The file is written on the file I/O thread.
+
+        `index` must be applied and newer than the last snapshot. `chunks` is consumed incrementally between other work,
+        so it may be lazy.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if nothing is new or a snapshot is being written; RESOURCE_EXHAUSTED if the
+                disk is full. The previous snapshot remains.
+        """
         if self._snapshot_lock.locked():
             raise precondition("a snapshot is already being written: wait for it")
         async with self._snapshot_lock:
@@ -268,6 +315,7 @@ class RaftThread:
         return mark
 
     def status(self) -> RaftStatus:
+        """Return the member's most recently published status."""
         found, applied = self._engine.status, self._applied_index
         return msgspec.structs.replace(
             found,

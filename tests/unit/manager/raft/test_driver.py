@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.raft.api import ReplicatedLog, StateMachine
+from swarmpy.manager.raft.api import StateMachine
 from swarmpy.manager.raft.driver import RaftThread, RaftThreadConfig, bootstrap
 from swarmpy.manager.raft.node import RaftNodeConfig
 from swarmpy.manager.raft.types import Entry, EntryKind, LeadershipStatus, LogMetadata, SnapshotMark
@@ -118,8 +118,7 @@ async def test_a_long_backlog_is_applied_in_order(disk: FakeDisk) -> None:
 
 async def test_a_proposal_is_applied_before_it_returns(disk: FakeDisk) -> None:
     async with running(disk) as (log, machine):
-        typed: ReplicatedLog = log
-        commit = await typed.propose(b"a")
+        commit = await log.propose(b"a")
         assert (machine.applied, commit.index, commit.term) == ([b"a"], 2, 1)
         status = log.status()
         assert (status.applied_index, status.commit_index, status.leader_id) == (2, 2, 7)

@@ -13,7 +13,7 @@ import pytest
 from scripts.cluster import until
 from swarmpy.api.v1 import raft_pb2 as pb
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.raft.api import RaftPeer, ReplicatedLog
+from swarmpy.manager.raft.api import RaftPeer
 from swarmpy.manager.raft.transport.handshake import make_hello
 from swarmpy.manager.raft.types import ConfState, LogMetadata, MemberChangeKind, RaftRole
 from swarmpy.model.states import NodeRole
@@ -42,9 +42,8 @@ async def everywhere(running: RaftCluster, data: list[bytes]) -> None:
 async def test_three_members_agree() -> None:
     async with cluster(3) as running:
         leader = await running.leader()
-        typed: ReplicatedLog = leader.raft
         data = [b"%d" % number for number in range(300)]
-        await asyncio.gather(*(typed.propose(d) for d in data))
+        await asyncio.gather(*(leader.raft.propose(d) for d in data))
         assert leader.machine.applied == data
         await everywhere(running, data)
         status = leader.raft.status()
